@@ -1,4 +1,7 @@
-"""pysyncobj's election and commit rules behind seams of ours; everything that touches its private names is here."""
+"""pysyncobj's election and commit rules behind seams of ours.
+
+Only this module and :mod:`.steady` touch its private names.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +24,8 @@ logger = logging.getLogger("django_raftsqlite.raft")
 
 REGULAR, NO_OP = b"\x00", b"\x01"
 """Type bytes of commands; pysyncobj's other types (membership, version) are treated as no-ops. See CONFIGURATION."""
+
+FOLLOWER, CANDIDATE, LEADER = library._RAFT_STATE.FOLLOWER, library._RAFT_STATE.CANDIDATE, library._RAFT_STATE.LEADER
 
 
 def payload_of(command: bytes) -> bytes:
@@ -111,7 +116,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         self._address = config.address
         self.may_campaign = False
         self.members = Members.none()
-        self._nodes: dict[str, MemberNode] = {}
+        self.nodes: dict[str, MemberNode] = {}
         self._progress: dict[str, Progress] = {}  # of all members but this one
         self._outlet = Outlet(send)
         # With batches "on" the constructor makes no pipe (audit A9); they are off from then on, see below.
@@ -144,9 +149,9 @@ class Consensus(SyncObj):  # type: ignore[misc]
             self.election_deadline = float("-inf")
 
     def _node(self, address: str) -> MemberNode:
-        node = self._nodes.get(address)
+        node = self.nodes.get(address)
         if node is None:
-            node = self._nodes[address] = MemberNode(address)
+            node = self.nodes[address] = MemberNode(address)
         return node
 
     def _restore(self, applied: int | None, applied_term: int | None, founders: Members | None) -> None:
@@ -188,12 +193,12 @@ class Consensus(SyncObj):  # type: ignore[misc]
     @property
     def is_leader(self) -> bool:
         """This member believes to lead; a later leader may exist."""
-        return bool(self._SyncObj__raftState == library._RAFT_STATE.LEADER)
+        return bool(self._SyncObj__raftState == LEADER)
 
     @property
     def is_candidate(self) -> bool:
         """This member holds an election."""
-        return bool(self._SyncObj__raftState == library._RAFT_STATE.CANDIDATE)
+        return bool(self._SyncObj__raftState == CANDIDATE)
 
     @property
     def leader(self) -> str | None:
@@ -296,12 +301,14 @@ class Consensus(SyncObj):  # type: ignore[misc]
 
     def commit_may_advance(self) -> bool:
         """Leader only: a tick would find something to commit."""
-        if not self.is_leader:
-            return False
-        on_disk = sorted(
-            self.log.durable_index if voter == self._address else self.match(voter) for voter in self.members.voters
-        )
-        return bool(on_disk) and on_disk[(len(on_disk) - 1) // 2] > self.commit_index
+        return self.is_leader and self.held_by_majority() > self.commit_index
+
+    def held_by_majority(self) -> int:
+        """Leader only: the last index that is on the disks of a majority of the voters."""
+        match, nodes, own = self._SyncObj__raftMatchIndex, self.nodes, self._address
+        held = [self.log.durable_index if voter == own else match[nodes[voter]] for voter in self.members.voters]
+        held.sort()
+        return held[(len(held) - 1) // 2] if held else 0
 
     # What happens to it
 
@@ -341,7 +348,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         """A peer knows a higher term: follow (Raft paper figure 2, all servers)."""
         assert term > self.term
         self._SyncObj__setCurrentTerm(term, None)
-        self._SyncObj__setState(library._RAFT_STATE.FOLLOWER)
+        self._SyncObj__setState(FOLLOWER)
         self._SyncObj__raftLeader = None
         self.election_deadline = library.monotonicTime() + self.election_timeout()
 
@@ -476,7 +483,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
 
     def resign(self) -> None:
         """Leader only: follow whoever is elected next."""
-        self._SyncObj__setState(library._RAFT_STATE.FOLLOWER)
+        self._SyncObj__setState(FOLLOWER)
         self._SyncObj__raftLeader = None
         self.election_deadline = library.monotonicTime() + self.election_timeout()
 
@@ -556,10 +563,10 @@ class Consensus(SyncObj):  # type: ignore[misc]
 
     def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802, RUF100
         """Hand over what is committed. False: the followers hear of it from :meth:`announce`, not within the tick."""
-        for _ in range(APPLY_PER_TICK):
-            if self.applied >= self.commit_index or self.apply_fault is not None or not self._room():
+        applied = self._SyncObj__raftLastApplied
+        for index in range(applied + 1, min(self._SyncObj__raftCommitIndex, applied + APPLY_PER_TICK) + 1):
+            if self.apply_fault is not None or not self._room():
                 break
-            index = self.applied + 1
             command, _, term = self.log.entry(index)
             # First, so that nothing is handed over twice, whatever happens (audit A2).
             self._SyncObj__raftLastApplied = index

@@ -143,10 +143,10 @@ def validated(message: Mapping[str, Any]) -> Message:
     fields = _FIELDS.get(kind) if isinstance(kind, str) else None
     if fields is None:
         raise ProtocolViolation(f"unknown message type {kind!r:.40}")
-    if message.keys() - {"type"} != fields.keys():
+    if len(message) != len(fields) + 1:
         raise ProtocolViolation(f"{kind}: unexpected or missing fields")
     for name, check in fields.items():
-        if not check(message[name]):
+        if not check(message.get(name)):
             raise ProtocolViolation(f"{kind}: {name} is not valid")
     result = dict(message)
     if kind == "append_entries":
@@ -252,7 +252,7 @@ class Filter:
                     message["next_node_idx"] = min(message["next_node_idx"], state.commit_index + 1)
             case "request_vote":
                 message["transfer"] = transfer
-            case "append_entries" | "response_vote" | "timeout_now":
+            case "response_vote" | "timeout_now":
                 pass
             case kind:
                 raise AssertionError(f"pysyncobj wants to send {kind!r}, which is not in use")

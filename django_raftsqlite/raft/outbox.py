@@ -46,7 +46,7 @@ class Outbox:
         kind = message["type"]
         if self.quiet and kind == "next_node_idx" and message["success"]:
             return True  # It would tell the leader what it knows.
-        if kind in ("append_entries", "next_node_idx", "request_vote", "response_vote", "timeout_now"):
+        if kind in ("next_node_idx", "request_vote", "response_vote", "timeout_now"):
             transfer = self.transfer_term == message.get("term")
             message = self._filter.outgoing(message, self._state, transfer=transfer)
         if kind in QUESTIONS:
@@ -57,10 +57,14 @@ class Outbox:
         elif kind in ANSWERS:
             assert self.answering is not None, "an answer is sent while its question is handled"
             message["re"] = self.answering
+        return self.send_stamped(peer, message)
+
+    def send_stamped(self, peer: str, message: Message) -> bool:
+        """As :meth:`send`, for a message that has its term and its number."""
         session = self._peers.sessions.get(peer)
         if session is None:
             return False
-        if kind in PROMISES and (self._log.dirty or self._held):
+        if message["type"] in PROMISES and (self._log.dirty or self._held):
             self._held.append((peer, session, message))
             return True
         return self._transmit(peer, message)

@@ -24,6 +24,7 @@ from .outbox import Outbox
 from .peers import Peers
 from .reads import Done, ReadIndex, ReadRounds
 from .roundtrips import Pings, RoundTrips
+from .steady import Steady
 
 REST = 4
 """Heartbeats between two ticks of a member that has nothing to do."""
@@ -47,6 +48,9 @@ class Replica:
     takes over from it as the leader), ``installation`` (snapshots) and ``standing`` (its looks from outside). Its own
     are sessions, the way out, elections, reads and pings. Nothing that promises durability leaves before the log is
     synced, by :meth:`flush` or :meth:`tick`.
+
+    ``eventful`` becomes true whenever something happened that :class:`~.steady.Steady` did not handle, so that the
+    member's place in the group may have changed. The driver resets it.
 
     LogFault may come out of every method; then this member has stopped and nothing more is promised.
 
@@ -75,7 +79,7 @@ class Replica:
         self._reluctance = Reluctance(config.election_timeout, reluctant=config.reluctant)
         self._round_trips = RoundTrips()
         self._leadership: int | None = None
-        self._work = True
+        self._work = self.eventful = True
         self._last_tick: float | None = None
         self._noted = float("-inf")
         self._peers = Peers(config.address)
@@ -106,6 +110,9 @@ class Replica:
             reluctance=self._reluctance,
         )
         self._rounds = ReadRounds(self._reads, self._raft, self._peers, self._outbox, heartbeat=config.heartbeat)
+        self._steady = Steady(
+            self._raft, self._peers, self._outbox, admission=self.admission, elections=self._elections, reads=self._reads
+        )
         self._pings = Pings(
             config,
             self._raft,
@@ -274,6 +281,10 @@ class Replica:
     def receive(self, peer: str, message: dict[str, Any]) -> None:
         """Take a message of the peer's present session. Raises ProtocolViolation for what no correct peer sends."""
         message = validated(message)
+        if self._prevote.term is not None or not self._steady.receive(peer, message):
+            self._receive(peer, message)
+
+    def _receive(self, peer: str, message: Message) -> None:
         kind: str = message["type"]
         peers, outbox = self._peers, self._outbox
         if kind in ADMISSION:
@@ -388,7 +399,7 @@ class Replica:
         The caller passes on what was committed and then calls :meth:`announce`.
         """
         self._outbox.settle()
-        if self._work or self._raft.commit_may_advance() or self._can_apply():
+        if self._work or (not self._steady.advance() and (self._raft.commit_may_advance() or self._can_apply())):
             self._work = False
             self._elections.gate()
             self._raft.doTick(0.0)
@@ -399,7 +410,7 @@ class Replica:
     @property
     def awaits_acknowledgement(self) -> bool:
         """This member leads, and an entry of its log is not committed yet."""
-        return self.is_leader and self.last_index > self.commit_index
+        return self._leadership is not None and self.log.last_index > self._raft.commit_index
 
     @property
     def announcement_due(self) -> bool:
@@ -457,6 +468,7 @@ class Replica:
 
     def _after(self) -> None:
         """After anything that may have changed the member's place in the group."""
+        self.eventful = True
         if self.log.members is not self._seen:
             self._review()
         leadership = self.term if self.is_leader else None
