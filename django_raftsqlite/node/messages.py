@@ -22,6 +22,9 @@ class RaftPort(Protocol):
 
     def propose(self, payload: bytes) -> tuple[int, int] | None: ...
 
+    def awaited_by(self, peer: str) -> None:
+        """Somebody on this member waits for the log up to its present end."""
+
     def send(self, peer: str, message: Message) -> bool: ...
 
     def read_index(self, done: Callable[[int | None], None]) -> None: ...

@@ -18,7 +18,7 @@ from .config import RaftConfig
 from .log import CONFIGURATION, MAX_ENTRY, LogFault, RaftLog, StateMismatch
 from .members import Members
 from .pinned import MemberNode, NoPoller, Outlet
-from .progress import BATCH_BYTES, BATCH_ENTRIES, Progress
+from .progress import BATCH_BYTES, BATCH_ENTRIES, Pace, Progress
 
 logger = logging.getLogger("django_raftsqlite.raft")
 
@@ -91,6 +91,8 @@ class Consensus(SyncObj):  # type: ignore[misc]
         a snapshot has to be installed first. The term is None if the file never installed a snapshot.
     ``founders``
         The configuration to begin with, if the log has none.
+    ``linger``
+        See :class:`~.progress.Pace`.
 
     Used by one thread. Invariants: ``applied <= commit_index <= last_index``; the commit index counts this member
     only for what is on its disk, because the caller syncs the log before every tick (R10).
@@ -107,17 +109,19 @@ class Consensus(SyncObj):  # type: ignore[misc]
         room: Callable[[], bool],
         applied_term: int | None = None,
         founders: Members | None = None,
+        linger: float = 0.0,
     ) -> None:
         self.log = log
         self.apply_fault: str | None = None
         self._on_commit = on_commit
         self._room = room
-        self._announced = 0
+        self._pace = Pace(linger)
         self._address = config.address
         self.may_campaign = False
         self.members = Members.none()
         self.nodes: dict[str, MemberNode] = {}
         self._progress: dict[str, Progress] = {}  # of all members but this one
+        self._send = send
         self._outlet = Outlet(send)
         # With batches "on" the constructor makes no pipe (audit A9); they are off from then on, see below.
         least = config.election_timeout
@@ -368,34 +372,38 @@ class Consensus(SyncObj):  # type: ignore[misc]
         return self._append(CONFIGURATION + members.encode())
 
     def _append(self, command: bytes) -> tuple[int, int]:
-        index, term = self.last_index + 1, self.term
+        index, term = self.log.last_index + 1, self._SyncObj__raftCurrentTerm
         self.log.add(command, index, term)
         self._follow_members()
-        told = self.commit_index
-        for peer, progress in self._progress.items():
-            if progress.behind:
-                continue
-            if progress.open:
-                self._send_entries(peer)
-            else:
-                told = self._announced
-        self._announced = told
+        self._pace.appended(library.monotonicTime())
+        self.announce()
         return index, term
 
-    @property
-    def announcement_due(self) -> bool:
-        """Leader only: followers have not been told of the newest commit index."""
-        return self.is_leader and self.commit_index > self._announced
+    def awaited_by(self, peer: str) -> None:
+        """Leader only: somebody on this peer waits for the log up to its present end, so none of it may linger."""
+        progress = self._progress.get(peer)
+        if progress is not None:
+            progress.awaited = self.log.last_index
+            self._pace.prefer(peer)
+            self.announce()
 
-    def announce(self) -> None:
-        """Tell the followers the commit index, unless entries that were sent meanwhile have told them.
+    def announce(self) -> float:
+        """Send the followers the entries and the commit index that are due. Returns in how many seconds more is.
 
-        No heartbeat: most followers do not answer, and the time of the next heartbeat stays.
+        No heartbeat: a message without entries wants no answer, and the time of the next heartbeat stays.
         """
-        if self.announcement_due:
-            self._announced = self.commit_index
-            for peer in self._progress:
-                self._send_entries(peer, quiet=True)
+        if self._SyncObj__raftState != LEADER:
+            return inf
+        now, soonest = library.monotonicTime(), inf
+        for peer, progress in self._progress.items():
+            entries = self._SyncObj__raftNextIndex[self.nodes[peer]] <= self.log.last_index and progress.open
+            if entries or progress.told < self._SyncObj__raftCommitIndex:
+                left = self._pace.due(peer, progress, entries=entries) - now
+                if left <= 0:
+                    self._send_entries(peer, quiet=True)
+                elif left < soonest:
+                    soonest = left
+        return soonest
 
     def replied(self, peer: str, message: dict[str, Any]) -> None:
         """After pysyncobj handled a next_node_idx: keep what it forgets about what is under way."""
@@ -414,7 +422,10 @@ class Consensus(SyncObj):  # type: ignore[misc]
             # It takes an acknowledgement for the end of what was sent, and would send the rest again.
             if progress.in_flight:
                 next_index[node] = max(next_index[node], progress.in_flight[-1][0] + 1)
-            if next_index[node] <= self.last_index:
+            if message["next_node_idx"] - 1 > self._SyncObj__raftCommitIndex:
+                self._pace.prefer(peer)
+            lacks = next_index[node] <= self.log.last_index
+            if lacks and self._pace.due(peer, progress, entries=True) <= library.monotonicTime():
                 self._send_entries(peer)
 
     def begin_install(self, index: int, term: int, members: Members, *, least: int) -> bool:
@@ -476,6 +487,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
                 next_index[node], match[node] = self.last_index + 1, 0
                 heard[node] = library.monotonicTime()
         voters = {self._node(address) for address in members.voters if address != self._address}
+        self._pace.follow(members.voters - {self._address}, len(voters) - (len(members.voters) - 1) // 2)
         if self._address not in members.voters and len(voters) % 2 == 0:
             match[_NOBODY], heard[_NOBODY] = 0, float("-inf")
             voters.add(_NOBODY)
@@ -517,7 +529,6 @@ class Consensus(SyncObj):  # type: ignore[misc]
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802, RUF100
         self._SyncObj__newAppendEntriesTime = library.monotonicTime() + self.conf.appendEntriesPeriod
-        self._announced = self.commit_index
         for peer in self._progress:
             self._send_entries(peer)
 
@@ -537,17 +548,18 @@ class Consensus(SyncObj):  # type: ignore[misc]
         node, progress = self._node(peer), self._progress[peer]
         if node not in self._SyncObj__connectedNodes or (quiet and progress.behind):
             return
+        progress.told, progress.sent_at = self._SyncObj__raftCommitIndex, library.monotonicTime()
         while True:
             # The log begins with an entry that is committed, so there is always an entry before.
             start = max(self._SyncObj__raftNextIndex[node], self.log.first_index + 1)
             wanted = progress.open and not progress.behind
             entries = self.log.batch(start, BATCH_BYTES, BATCH_ENTRIES) if wanted else []
-            sent = self._outlet.send(
-                node,
+            sent = self._send(
+                peer,
                 {
                     "type": "append_entries",
-                    "term": self.term,
-                    "commit_index": self.commit_index,
+                    "term": self._SyncObj__raftCurrentTerm,
+                    "commit_index": progress.told,
                     "prevLogIdx": start - 1,
                     "prevLogTerm": self.log.term_at(start - 1),
                     "entries": entries,
@@ -558,7 +570,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
                 return
             self._SyncObj__raftNextIndex[node] = start + len(entries)
             progress.sent(entries[-1][1], sum(len(entry[0]) for entry in entries))
-            if start + len(entries) > self.last_index or not progress.open:
+            if start + len(entries) > self.log.last_index or not progress.open:
                 return
 
     def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802, RUF100

@@ -7,6 +7,7 @@ import contextlib
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
+from math import inf
 from typing import Any
 
 import msgpack
@@ -28,6 +29,9 @@ from .thread import LoopThread, lower_switch_interval
 from .transport import Transport
 
 logger = logging.getLogger("django_raftsqlite.raft")
+
+LINGER = 0.008
+"""Seconds for which what nobody waits for may collect in a burst of writes; see :class:`~.progress.Pace`."""
 
 _SOONER = 0.001
 """Seconds by which a tick must be due before the timer's time for that to be set again."""
@@ -107,7 +111,7 @@ class RaftDriver:
         self._timer: asyncio.TimerHandle | None = None
         self._due = 0.0
         self._delivery = Delivery(on_commit)
-        self._settle_wanted = False
+        self._settle_wanted = self._settling = self._lingers = False
         self._stopping = False
         self._cut_at = 0
         self._failed: RaftView | None = None
@@ -186,6 +190,11 @@ class RaftDriver:
             self._want_settle()
         return place
 
+    def awaited_by(self, peer: str) -> None:
+        """As the leader, send a peer the present entries and their commit without delay: somebody waits there."""
+        if peer != self.config.address:
+            self._routinely(lambda replica: replica.awaited_by(peer))
+
     def read_index(self, done: Callable[[int | None], None]) -> None:
         """Ask for an index such that a state that has applied it has all that was committed before this call.
 
@@ -211,7 +220,7 @@ class RaftDriver:
             raise ValueError(f"an application message has a type of its own, not {message.get('type')!r}")
         if self._transport is None or self._failed is not None:
             return False
-        self._cork()
+        self._transport.cork()
         self._want_settle()
         return self._transport.send(peer, message)
 
@@ -291,7 +300,7 @@ class RaftDriver:
         if log is not None and log.fault is None and log.expect_milestones(data[unpacker.tell() :], index):
             # The member that sends it had no log yet when its session began. The next handshake says what is wrong.
             if self._replica is not None:
-                self._replica.membership.sessions_stale = True
+                self._replica.membership.sessions_stale = self._replica.eventful = True
             return False
         begun: list[bool] = []
         self._with_replica(lambda replica: begun.append(replica.installation.begin(index, term, known)))
@@ -319,6 +328,7 @@ class RaftDriver:
         """
         if self._replica is None or self._failed is not None or self._stopping:
             raise ChangeRefused("this node does not lead the group", passing=True)
+        self._replica.eventful = True
         try:
             index = self._replica.membership.change(make)
         except LogFault as fault:
@@ -367,7 +377,7 @@ class RaftDriver:
 
     def prefer(self, willing: frozenset[str]) -> None:
         """Which peers are known to be not reluctant: leadership is handed to one of them, if possible."""
-        self._with_replica(lambda replica: replica.handover.prefer(willing))
+        self._routinely(lambda replica: replica.handover.prefer(willing))
 
     def hinder(self, index: int) -> None:
         """See :meth:`Installation.hinder`."""
@@ -433,6 +443,7 @@ class RaftDriver:
             applied=applied,
             applied_term=self._applied_term,
             room=self._room,
+            linger=LINGER,
         )
 
     def _identity(self, log: RaftLog, others: frozenset[str], *, fresh: bool) -> Identity:
@@ -546,6 +557,12 @@ class RaftDriver:
         self._want_settle()
 
     def _with_replica(self, step: Callable[[Replica], object]) -> None:
+        if self._replica is not None:
+            self._replica.eventful = True
+        self._routinely(step)
+
+    def _routinely(self, step: Callable[[Replica], object]) -> None:
+        """Take a step of which the replica itself says whether it was ``eventful``."""
         if self._replica is None or self._failed is not None or self._stopping:
             return
         try:
@@ -605,7 +622,8 @@ class RaftDriver:
     def _want_settle(self) -> None:
         if not self._settle_wanted:
             self._settle_wanted = True
-            self.loop.call_soon(self._settle_if_wanted)
+            if not (self._settling or self._thread.calling):  # else one follows anyway
+                self.loop.call_soon(self._settle_if_wanted)
 
     def _settle_if_wanted(self) -> None:
         if self._settle_wanted:
@@ -613,29 +631,45 @@ class RaftDriver:
 
     def _settle(self) -> None:
         """Make durable, send, and deliver what the last events brought about."""
-        self._cork()
-        self._run_calls()
-        self._settle_wanted = False
-        self._forgive_stall()
-        self._send_corked()  # entries are on their way while this member's log is made durable
-        self._with_replica(lambda replica: replica.flush())
-        self._with_replica(self._look_if_removed)
-        self._follow_contacts()
-        self._deliver()
-        self._announce()
-        self._expect()
-        if self._replica is not None and self.loop.time() + self._replica.rest < self._due - _SOONER:
-            self._rest()
-        if self._transport is not None:
-            self._transport.uncork()
+        transport = self._transport
+        self._settling = True
+        try:
+            if transport is not None:
+                transport.cork()
+            self._run_calls()
+            self._settle_wanted = False
+            self._forgive_stall()
+            if transport is not None:
+                transport.flush()  # entries are on their way while this member's log is made durable
+            self._routinely(Replica.flush)
+            replica = self._replica
+            eventful = replica is not None and replica.eventful
+            if replica is not None and eventful:
+                replica.eventful = False
+                self._routinely(self._look_if_removed)
+                self._follow_contacts()
+            self._deliver()
+            if replica is not None and (eventful or replica.eventful):
+                self._announce()
+                if self.loop.time() + replica.rest < self._due - _SOONER:
+                    self._rest()
+            self._expect()
+            if transport is not None:
+                transport.uncork()
+        finally:
+            self._settling = False
+            if self._settle_wanted:
+                self.loop.call_soon(self._settle_if_wanted)
 
-    def _cork(self) -> None:
-        if self._transport is not None:
-            self._transport.cork()
+    def _send_what_is_due(self, replica: Replica) -> None:
+        left = replica.announce()
+        if left < inf and not self._lingers:
+            self._lingers = True
+            self.loop.call_later(max(left, _SOONER), self._lingered)
 
-    def _send_corked(self) -> None:
-        if self._transport is not None:
-            self._transport.flush()
+    def _lingered(self) -> None:
+        self._lingers = False
+        self._routinely(self._send_what_is_due)
 
     def _run_calls(self) -> None:
         self._thread.run_calls()
@@ -658,8 +692,9 @@ class RaftDriver:
             if problem is not None:
                 self._fail(problem)
         # After on_commit: the entries that it proposed, if any, have told it as well.
-        self._with_replica(lambda replica: replica.announce())
-        self._send_corked()
+        self._routinely(self._send_what_is_due)
+        if self._transport is not None:
+            self._transport.flush()
         self._on_told()
         delivery.hand_on_answers()
 

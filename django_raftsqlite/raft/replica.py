@@ -67,6 +67,7 @@ class Replica:
         applied: int | None,
         room: Callable[[], bool] | None = None,
         applied_term: int | None = None,
+        linger: float = 0.0,
     ) -> None:
         self.config = config
         self.log = log
@@ -93,6 +94,7 @@ class Replica:
             applied_term=applied_term,
             room=lambda: not (self.installation.halted or self.installation.under_way) and (room is None or room()),
             founders=self.admission.founders(),
+            linger=linger,
         )
         self.installation = Installation(
             self._raft,
@@ -405,6 +407,8 @@ class Replica:
             self._raft.doTick(0.0)
             self._after()
             self._outbox.settle()
+        elif self._can_apply():
+            self.eventful = True  # no room for all that is committed: the next tick must come soon
         self._rounds.begin()
 
     @property
@@ -412,14 +416,13 @@ class Replica:
         """This member leads, and an entry of its log is not committed yet."""
         return self._leadership is not None and self.log.last_index > self._raft.commit_index
 
-    @property
-    def announcement_due(self) -> bool:
-        """The followers are still to be told of the newest commit index."""
-        return self._raft.announcement_due
+    def announce(self) -> float:
+        """See :meth:`Consensus.announce`. A tick does it too."""
+        return self._raft.announce()
 
-    def announce(self) -> None:
-        """Tell them, unless entries that were sent since have done so. A tick does it too."""
-        self._raft.announce()
+    def awaited_by(self, peer: str) -> None:
+        """See :meth:`Consensus.awaited_by`."""
+        self._raft.awaited_by(peer)
 
     def _look_around(self) -> None:
         self._work = True

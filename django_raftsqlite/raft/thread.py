@@ -49,7 +49,7 @@ class LoopThread:
         self._stop_lock = threading.Lock()
         self._inbox: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
         self._awake = False
-        self.expects = False
+        self.expects = self.calling = False
         self._stopper: asyncio.Task[None] | None = None
 
     @property
@@ -103,13 +103,17 @@ class LoopThread:
         return self.expects or self._wake(loop)
 
     def run_calls(self) -> None:
-        """Run the calls that are here. Loop thread."""
+        """Run the calls that are here; ``calling`` is true meanwhile. Loop thread."""
+        if not self._inbox:
+            return
+        self.calling = True
         for _ in range(len(self._inbox)):
             fn, args = self._inbox.popleft()
             try:
                 fn(*args)
             except Exception:
                 logger.exception("A call on the loop failed")
+        self.calling = False
 
     def expect(self, expects: bool) -> None:
         """Say whether something is about to happen on the loop, at which

@@ -62,7 +62,7 @@ class Transport:
         """Raises OSError (ssl.SSLError is one) when a certificate, key or authority cannot be used."""
         self.identity = identity
         self.encoder = FrameEncoder()
-        self.corked = False
+        self.corked = self._collected = False
         self.tls_server = tls_context(config, server=True)
         self.tls_client = tls_context(config, server=False)
         self._config = config
@@ -164,6 +164,7 @@ class Transport:
         except FrameError as error:
             logger.error("A message for %s was not sent: %s", peer, error)
             return False
+        self._collected = True
         return True
 
     def cork(self) -> None:
@@ -175,8 +176,10 @@ class Transport:
 
     def flush(self) -> None:
         """Let go what has collected."""
-        for session in self._open.values():
-            session.flush()
+        if self._collected:
+            self._collected = False
+            for session in self._open.values():
+                session.flush()
 
     def uncork(self) -> None:
         """Let go what has collected, and what is sent from now on at once."""

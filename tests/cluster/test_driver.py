@@ -85,6 +85,7 @@ def test_a_tick_comes_sooner_when_an_election_may(tmp_path: Path) -> None:
         driver._tick()
         before = driver._due - driver.loop.time()
         driver._replica._raft.election_deadline = library.monotonicTime() + 0.04
+        driver._replica.eventful = True
         driver._settle()
         return before, driver._due - driver.loop.time()
 
@@ -343,10 +344,11 @@ def test_the_followers_are_told_of_a_commit_before_other_threads_of_the_leader_a
         order: list[str] = []
         announce = Replica.announce
 
-        def recorded(replica: Replica) -> None:
-            if replica.config.address == leader.address and replica.announcement_due:
+        def recorded(replica: Replica) -> float:
+            before, left = replica.seq, announce(replica)
+            if replica.config.address == leader.address and replica.seq > before:
                 order.append("announced")
-            announce(replica)
+            return left
 
         monkeypatch.setattr(Replica, "announce", recorded)
         newest = b""

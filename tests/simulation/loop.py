@@ -133,7 +133,7 @@ class LoopThread:
         self._after_calls = after_calls
         self._inbox: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
         self._awake = False
-        self.expects = False
+        self.expects = self.calling = False
         self._loop: Loop | None = None
         self._over = False
         self._problem: BaseException | None = None
@@ -182,9 +182,11 @@ class LoopThread:
         return True
 
     def run_calls(self) -> None:
+        self.calling = True
         for _ in range(len(self._inbox)):
             fn, arguments = self._inbox.popleft()
             fn(*arguments)
+        self.calling = False
 
     def expect(self, expects: bool) -> None:
         self.expects = expects

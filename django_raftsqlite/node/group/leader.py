@@ -180,7 +180,7 @@ class Leader:
     def pump(self) -> None:
         """Let go what may go: the next entry, the lease to the next in line, the word that others wait."""
         self._arrived = False
-        if self.view.role != "leader" or not self.view.established or self.stopped:
+        if self.view.role != "leader" or not self.view.established or self.stopped or not self.sequencer:
             return
         waits = bool(self._untold) and self._clock() < self._wait_until
         while not self._in_flight and self.stuck is None and self._room():
@@ -196,10 +196,17 @@ class Leader:
             if place is None:
                 break  # no longer leading: the view will say so, and every node sends its own again
             self._in_flight[place[0]] = [write.request for write in batch]
+            for source in {write.source for write in batch}:
+                self._raft.awaited_by(source)
+        if self.sequencer:
+            self._pass_lease(grants=not waits)
+
+    def _pass_lease(self, *, grants: bool) -> None:
         # A leader that stood still may have been deposed meanwhile, and would grant what is another's to grant.
-        grants = not waits and self._raft.hears_a_quorum
+        grants = grants and self.sequencer.lease_is_next and self._raft.hears_a_quorum
         while grants and (lease := self.sequencer.next_grant(self._clock())) is not None:
             message = {"type": "node.granted", "lease": lease.id, "index": self._raft.view.last_index}
+            self._raft.awaited_by(lease.source)
             if not self._answer(lease.source, message):
                 self.sequencer.release(lease.id)
         self._ask_back()
@@ -311,6 +318,7 @@ class Leader:
         number = message["number"]
 
         def answer(index: int | None) -> None:
+            self._raft.awaited_by(peer)
             self._answer(peer, {"type": "node.barrier_ok", "number": number, "index": index})
 
         if self.view.role == "leader":

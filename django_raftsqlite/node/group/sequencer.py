@@ -199,13 +199,18 @@ class Sequencer:
         """The request is committed, so that its id may be forgotten: from here on apply knows it."""
         self._known.discard(request)
 
+    @property
+    def lease_is_next(self) -> bool:
+        """Whether the lease is free, and a claim is first in line."""
+        first = self.holder is None and not self._commits and not self._locks
+        return first and bool(self._queue) and isinstance(self._queue[0], Lease)
+
     def next_grant(self, now: float) -> Lease | None:
         """Give the lease to the next claim and return it; None if there is none.
 
         The grant is valid from the last index in the log on; the caller sends that index with it.
         """
-        first = not self._commits and not self._locks
-        if self.holder is None and first and self._queue and isinstance(self._queue[0], Lease):
+        if self.lease_is_next:
             lease = self._queue.popleft()
             assert isinstance(lease, Lease)
             lease.granted = lease.active = now

@@ -35,6 +35,10 @@ class Port:
         self.view = group.view_of(address)
         self.reads: list[Callable[[int | None], None]] = []
         self.hears_a_quorum = True
+        self.awaited: dict[str, int] = {}
+
+    def awaited_by(self, peer: str) -> None:
+        self.awaited[peer] = len(self.group.log)
 
     def propose(self, payload: bytes) -> tuple[int, int] | None:
         if self.group.leader != self.address:
