@@ -8,11 +8,12 @@ import os
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from math import inf
 from typing import Any
 
 from ..exceptions import OperationalError
 from ..raft.config import RaftView
-from ..raft.driver import RaftDriver
+from ..raft.driver import LINGER, RaftDriver
 from ..raft.handshake import Facts
 from ..raft.log import LogFault
 from ..raft.members import Members
@@ -112,7 +113,8 @@ class HostedNode:
         self._closing = False
         self._view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
         self._noted: Members | None = None
-        self._committed: list[tuple[int, int, bytes]] = []  # which apply is yet to be given
+        self._woken = self._waited = -inf
+        self._lingers = False
         self._expired = self._placed = time.monotonic()
         self._timer: asyncio.TimerHandle | None = None
         self._rests = False
@@ -482,13 +484,15 @@ class HostedNode:
     # The loop thread ----------------------------------------------------------------------------------------
 
     def _on_commit(self, index: int, term: int, payload: bytes) -> None:
-        self._committed.append((index, term, payload))
+        self._applier.put(index, term, payload)
         self._core.on_committed(index)
 
     def _on_events(self) -> None:
         self._core.on_events()
-        if self._rests and self._somebody_waits():
-            self._look_in(TICK)
+        if self._somebody_waits():
+            self._waited = time.monotonic()
+            if self._rests:
+                self._look_in(TICK)
 
     def _send_together(self, attempts: Sequence[Attempt]) -> None:
         self._driver.leave(self._core.submit, *attempts)
@@ -504,9 +508,23 @@ class HostedNode:
             self._core.open_origin(Opening(os.urandom(16), deadline, ItemKind.VERIFY))
 
     def _on_told(self) -> None:
-        committed, self._committed = self._committed, []
-        for index, term, payload in committed:
-            self._applier.put(index, term, payload)
+        """Have committed entries applied: at once if somebody here may wait for them, else every LINGER seconds."""
+        if not self._applier.collected:
+            return
+        now = time.monotonic()
+        left = self._woken + LINGER - now
+        if left <= 0 or now - self._waited < TICK or self._applied.awaited:
+            self._woken = now
+            self._applier.wake()
+        elif not self._lingers:
+            self._lingers = True
+            self._driver.loop.call_later(left, self._lingered)
+
+    def _lingered(self) -> None:
+        self._lingers = False
+        if self._applier.collected:
+            self._woken = time.monotonic()
+            self._applier.wake()
 
     def _on_message(self, peer: str, message: Message) -> None:
         kind = message["type"]

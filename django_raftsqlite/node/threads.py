@@ -84,6 +84,11 @@ class Applied:
         """The newest applied log index."""
         return self._index
 
+    @property
+    def awaited(self) -> bool:
+        """Whether a thread waits for more."""
+        return self._waiters > 0
+
     def advance(self, index: int) -> None:
         """``index`` is applied."""
         with self._changed:

@@ -42,7 +42,7 @@ class Recorder:
 
     def start(self, limit: int | None = None) -> None:
         """Record from here, until the record takes more than ``limit`` bytes of memory."""
-        shadow = self._shadow = self._find_shadow() if self._shadow is None else self._shadow
+        shadow = self.shadow
         session = apsw.Session(self._connection, "main")
         self._session = session
         session.config(apsw.SQLITE_SESSION_OBJCONFIG_ROWID, True)
@@ -134,11 +134,15 @@ class Recorder:
         """Look again which tables are shadow tables."""
         self._shadow = None
 
-    def _find_shadow(self) -> frozenset[str]:
-        rows: Any = self._connection.execute(
-            "SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'shadow'"
-        )
-        return frozenset(name for (name,) in rows)
+    @property
+    def shadow(self) -> frozenset[str]:
+        """The tables in which virtual tables keep their content."""
+        if self._shadow is None:
+            rows: Any = self._connection.execute(
+                "SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'shadow'"
+            )
+            self._shadow = frozenset(name for (name,) in rows)
+        return self._shadow
 
     # A statement that changes all rows of a large table is one call of SQLite's. It asks us now and then, and seldom,
     # since each time the thread has to wait for the interpreter.

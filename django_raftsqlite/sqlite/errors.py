@@ -50,6 +50,10 @@ class NodeFault(Exception):
         self.retry = retry
 
 
+class NotInGroup(Exception):
+    """An entry needs a SQLite transaction of its own. Nothing of it was done, and its group may be committed."""
+
+
 class MalformedEntry(NodeFault):
     """A committed log entry cannot be decoded: another version wrote it, or the log is damaged."""
 

@@ -144,8 +144,13 @@ class Locks:
         self._known = known
         self._changed: dict[str, Line] = {}
         self._last = known.last
-        # Where there are no claims, nobody can tell.
-        self._stood = known.stood + (max(time - before - LONGEST_STEP, 0) if known.lines else 0)
+        self._stood = known.stood
+        self.step(before, time)
+
+    def step(self, before: int, time: int) -> None:
+        """Let the time pass from one entry to the next, before any claim is changed."""
+        if self._known.lines:  # else nobody can tell
+            self._stood += max(time - before - LONGEST_STEP, 0)
         self.now = time - self._stood
 
     def line(self, name: str) -> Line:

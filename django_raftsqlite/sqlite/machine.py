@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -48,7 +48,7 @@ from .entry import (
     encode_outcome,
     without_seen,
 )
-from .errors import MalformedEntry, NodeFault
+from .errors import MalformedEntry, NodeFault, NotInGroup
 from .functions import Registrar
 from .ledger import Ledger
 from .locks import Asked, Known, Locks, decode_asked, load_known
@@ -153,6 +153,8 @@ class StateMachine:
         self._mode = mode
         self._durable = durable
         self._speaks = NEWEST if speaks is None else speaks
+        self._grouping = False
+        self._group: _Draft | None = None
         self.verifications: list[bytes] = []
         self.begins: Callable[[int], object] = lambda _position: None
         self._written_back: Callable[[Whole], object] = lambda _whole: None
@@ -235,6 +237,11 @@ class StateMachine:
     def digest(self) -> bytes:
         """32 bytes over all that was decided so far; equal on all nodes at equal ``applied_index``."""
         return self._state.digest
+
+    @property
+    def latest(self) -> State:
+        """The state after the latest entry, which within :meth:`group` is not committed yet."""
+        return self._state if self._group is None else self._group.state
 
     @property
     def archive(self) -> Archive | None:
@@ -495,6 +502,25 @@ class StateMachine:
                 self.leave_wal()
         self._connection.close(True)
 
+    @contextmanager
+    def group(self) -> Iterator[None]:
+        """Let the entries that are applied in this block share BEGIN and COMMIT, and nothing else.
+
+        Their outcomes count only when the block has ended. After any exception, all of them are undone, and are to be
+        applied one by one. The exception that may be caught within the block is NotInGroup.
+        """
+        self._grouping = True
+        try:
+            yield
+            if self._group is not None:
+                self._commit(self._group)
+        except BaseException:
+            self._recover()
+            raise
+        finally:
+            self._grouping, self._group = False, None
+        self._wal.committed()
+
     def apply(
         self, index: int, term: int, data: bytes, *, failed: int | None = None
     ) -> list[tuple[RequestId, Outcome]]:
@@ -502,14 +528,17 @@ class StateMachine:
 
         The request at the position ``failed`` is not executed: it ends with an error, by people's decision.
 
-        An entry that is in the file already gives nothing. Raises NodeFault and nothing else: then the file is as
-        it was after the entry before, and the call may be made again (at once, where ``retry`` is true).
+        An entry that is in the file already gives nothing. Outside of :meth:`group`, raises NodeFault and nothing
+        else: then the file is as it was after the entry before, and the call may be made again (at once, where
+        ``retry`` is true).
         """
         if index <= self._state.applied_index:
             return []
-        if self._connection.in_transaction:
+        if self._group is None and self._connection.in_transaction:
             self._recover()
         self._runner.statement = ""
+        if self._grouping:
+            return self._join(index, term, decode_entry(data))
         try:
             self.mend()
             answers = self._apply(index, term, decode_entry(data), {} if failed is None else {failed: _decided()})
@@ -550,23 +579,47 @@ class StateMachine:
     def _attempt(
         self, index: int, term: int, entry: Entry, forced: dict[int, Decision | None]
     ) -> list[tuple[RequestId, Outcome]]:
-        runner = self._runner
         if entry.solo and len(entry.items) != 1:
             raise MalformedEntry("a solo entry holds one item")
-        self._check_protocol(entry)
-        told = [without_seen(item) for item in entry.items]
-        wanted = [_wanted(item) for item, _ in told]
+        items = self._decode(entry)
         self.watch.check_files()
-        alone = self._solo(index, term, entry, wanted[0], forced) if entry.solo else None
+        first = items[0][2] if entry.solo else None
+        alone = self._solo(index, term, entry, first, forced) if entry.solo else None
         if isinstance(alone, Outcome):
-            assert isinstance(wanted[0], Restore)
-            return [(wanted[0].request, alone)]
+            assert isinstance(first, Restore)
+            return [(first.request, alone)]
         draft = self._draft(index, term, entry)
-        self._connection.log_time = draft.state.time
-        runner.begin({} if alone is None else alone.pragmas)
+        self._runner.begin({} if alone is None else alone.pragmas)
         self.watch.check_data_version()
+        answers = self._run(draft, items, forced)
+        self._commit(draft)
+        return answers
+
+    def _join(self, index: int, term: int, entry: Entry) -> list[tuple[RequestId, Outcome]]:
+        """Apply an entry within the SQLite transaction of its group."""
+        items, draft = self._decode(entry), self._group
+        for _, _, asked in items:
+            if not isinstance(asked, Transaction) or not self._runner.may_share(asked):
+                raise NotInGroup
+        if entry.solo:
+            raise NotInGroup
+        if draft is None:
+            self.mend()
+            self.watch.check_files()
+            draft = self._group = self._draft(index, term, entry)
+            self._runner.begin({})
+            self.watch.check_data_version()
+        else:
+            before, draft.state = draft.state, draft.state.at(index, term, entry.time)
+            draft.locks.step(before.time, draft.state.time)
+        return self._run(draft, items, {})
+
+    def _run(
+        self, draft: _Draft, items: list[_Decoded], forced: dict[int, Decision | None]
+    ) -> list[tuple[RequestId, Outcome]]:
+        self._connection.log_time = draft.state.time
         answers: list[tuple[RequestId, Outcome]] = []
-        for position, ((item, seen), asked) in enumerate(zip(told, wanted, strict=True)):
+        for position, (item, seen, asked) in enumerate(items):
             if position:
                 self.begins(position)
             if asked is None:
@@ -582,15 +635,17 @@ class StateMachine:
                     suspected = position in forced and forced[position] is None
                     outcome = self._decide(draft, asked, seen, forced.get(position), position, suspected=suspected)
             answers.append((asked.request, outcome))
+        return answers
+
+    def _commit(self, draft: _Draft) -> None:
         locks = self._save(draft)
-        runner.commit()
+        self._runner.commit()
         self._state, self._locks = draft.state, locks
         self.verifications = draft.verifications
         self._origins = draft.ledger.merged()
         self._parted = draft.parts.held
         self._archive = draft.archive
         self._borrowed = borrowed(self._connection) if draft.redefined else self._borrowed
-        return answers
 
     def _solo(
         self, index: int, term: int, entry: Entry, asked: _Request | None, forced: dict[int, Decision | None]
@@ -673,16 +728,15 @@ class StateMachine:
         self.verifications = []
         return None
 
-    def _check_protocol(self, entry: Entry) -> None:
-        """Stop before what a newer version of this program has put into the log."""
-        since = max((_since(item) for item in entry.items), default=1)
-        if entry.clock:
-            since = max(since, CLOCK_SINCE)
+    def _decode(self, entry: Entry) -> list[_Decoded]:
+        """Decode the items; stop before what a newer version of this program has put into the log."""
+        since = max(1, CLOCK_SINCE if entry.clock else 1, *map(_since, entry.items))
         if since > self._speaks:
             raise NodeFault(
                 f"the group uses protocol {since} from here on, and this node speaks {self._speaks} at most: upgrade "
                 "django-raftsqlite on it"
             )
+        return [(item, seen, _wanted(item)) for item, seen in map(without_seen, entry.items)]
 
     def _draft(self, index: int, term: int, entry: Entry) -> _Draft:
         state, ledger = self._state.at(index, term, entry.time), Ledger(self._connection, self._origins)
@@ -724,7 +778,7 @@ class StateMachine:
         try:
             transaction = draft.parts.transaction(asked) if isinstance(asked, Parted) else asked
             broken = [] if isinstance(transaction, Restore) else map(draft.locks.broken, transaction.fences)
-            lost = next((why for why in broken if why is not None), None)
+            lost = next(filter(None, broken), None)
             if lost is not None:
                 decision = Decision(Outcome(Status.FENCED, message=lost))
             elif isinstance(transaction, Restore):
@@ -791,6 +845,7 @@ def _ask_lock(draft: _Draft, asked: Asked) -> Outcome:
 
 
 _Request = Transaction | Parted | Part | Restore | Asked
+_Decoded = tuple[Item, Seen | None, _Request | None]
 
 
 def _wanted(item: Item) -> _Request | None:

@@ -68,7 +68,7 @@ def verbs(statements: Statements) -> frozenset[str]:
     """Return what the statements do: INSERT, CREATE, VACUUM..."""
     if isinstance(statements, StoredStatements):
         return statements.verbs
-    return frozenset(traits(statement.sql).verb for statement in statements)
+    return frozenset([traits(statement.sql).verb for statement in statements])
 
 
 class TransactionLost(Exception):
@@ -112,6 +112,13 @@ class Runner:
         self._pragmas.set_outside(state)
         self._connection.execute("BEGIN IMMEDIATE")
         self._changed_schema = False
+
+    def may_share(self, transaction: Transaction) -> bool:
+        """Whether it leaves the same rows in every table if other entries are in its SQLite transaction.
+
+        Virtual tables may write to their shadow tables at COMMIT.
+        """
+        return not self._recorder.shadow and DDL.isdisjoint(verbs(transaction.statements))
 
     def commit(self) -> None:
         self._connection.execute("COMMIT")

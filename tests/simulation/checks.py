@@ -175,7 +175,7 @@ class Checks:
 
     def applied(self, machine: Machine, state: Any, index: int, outcomes: list[tuple[RequestId, Outcome]]) -> None:
         """A node has applied an entry."""
-        found = (state.digest, state.base.version)
+        found = (state.latest.digest, state.latest.version)
         if self.simulation.restores.watched and self.simulation.ready and index not in self.states:
             self.simulation.restores.applied(machine, state, index)
         known = self.states.setdefault(index, found)

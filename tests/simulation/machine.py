@@ -49,7 +49,7 @@ class Applying(StateMachine):
 
     def apply(self, index: int, term: int, data: bytes, **options: Any) -> Any:
         seconds = self.machine.apply_seconds()
-        if seconds:
+        if seconds and not self._connection.in_transaction:  # no simulated program can wait for SQLite's lock
             self.machine.world.sleep(seconds)
         before = self.applied_index
         if before < index:

@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from itertools import islice
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -18,7 +19,7 @@ import apsw
 from ...sqlite.connections import Connection, Snapshot
 from ...sqlite.copying import Layout
 from ...sqlite.entry import Base, Outcome, RequestId
-from ...sqlite.errors import Distrust, ForeignWrite, NodeFault
+from ...sqlite.errors import Distrust, ForeignWrite, NodeFault, NotInGroup
 from ...sqlite.machine import StateMachine
 from ...sqlite.room import explain
 from ...sqlite.summary import requests_in
@@ -48,6 +49,9 @@ REASON_SHOWN = 600
 """Characters of what is in its way, which the other members are told twice a second."""
 QUEUE_BYTES = 64 * 1024 * 1024
 QUEUE_ENTRIES = 8192
+GROUP_ENTRIES = 64
+GROUP_SECONDS = 0.01
+"""After so many entries or seconds, those that share a SQLite transaction are committed."""
 
 Outcomes = list[tuple[RequestId, Outcome]]
 
@@ -169,14 +173,16 @@ class Applier:
         self._verify = verify
         self._measured = measured
         self._protocol = protocol
-        self._queue: queue.SimpleQueue[Committed | Installation | Question | Again | None] = queue.SimpleQueue()
+        self._queue: queue.SimpleQueue[list[Committed] | Installation | Question | Again | None] = queue.SimpleQueue()
         self._put_off: deque[Committed] = deque()
         self._checkpoints = Checkpoints(
-            machine, lane, wal_limit, name=name, oldest=oldest, busy=lambda: not self._queue.empty()
+            machine, lane, wal_limit, name=name, oldest=oldest, busy=lambda: self._entries_in > self._entries_out
         )
-        # Bytes in, by the loop thread; bytes out, by the apply thread: one writer each, so no update is lost.
-        self._bytes_in = 0
-        self._bytes_out = 0
+        self._collected: list[Committed] = []
+        self._singly_until = attempts.index  # an entry that ended a process is tried alone
+        # In, by the loop thread; out, by the apply thread: one writer each, so no update is lost.
+        self._bytes_in = self._entries_in = 0
+        self._bytes_out = self._entries_out = 0
         self._stopping = False
         self._stopped = halted
         self._tending = True
@@ -196,9 +202,21 @@ class Applier:
         self._thread.start()
 
     def put(self, index: int, term: int, payload: bytes) -> None:
-        """An entry is committed; an empty payload is Raft's own. Loop thread."""
+        """An entry is committed; an empty payload is Raft's own. It waits for :meth:`wake`. Loop thread."""
         self._bytes_in += len(payload)
-        self._queue.put((index, term, payload))
+        self._entries_in += 1
+        self._collected.append((index, term, payload))
+
+    @property
+    def collected(self) -> int:
+        """How many entries wait for :meth:`wake`."""
+        return len(self._collected)
+
+    def wake(self) -> None:
+        """Have all entries applied that were put. Loop thread."""
+        if self._collected:
+            collected, self._collected = self._collected, []
+            self._queue.put(collected)
 
     def halt(self) -> None:
         """Apply nothing more, after the present entry: the file is not to be relied on. Any thread."""
@@ -218,6 +236,7 @@ class Applier:
         content is still there. When that cannot be said, ``failed`` is called instead. ``resync``: the file itself is
         replaced, whatever has become of it.
         """
+        self.wake()
         self._queue.put(Installation(copy, index, done, resync))
 
     def confirm(self, go_on: Callable[[], object], *, resyncs: int) -> None:
@@ -244,7 +263,7 @@ class Applier:
         """Whether more should be handed over: what waits is bounded in memory."""
         if self._stopped or self.stuck is not None:
             return False
-        return self._bytes_in - self._bytes_out < QUEUE_BYTES and self._queue.qsize() < QUEUE_ENTRIES
+        return self._bytes_in - self._bytes_out < QUEUE_BYTES and self._entries_in - self._entries_out < QUEUE_ENTRIES
 
     def applying(self) -> Applying | None:
         """The entry that is being applied, if that takes long."""
@@ -308,6 +327,7 @@ class Applier:
         An entry that takes long is given LAST_ENTRY seconds. Then it is undone, and applied after the next start.
         """
         self._stopping = True
+        self.wake()
         self._queue.put(None)
         if self._thread.is_alive():
             self._thread.join(LAST_ENTRY)
@@ -334,21 +354,72 @@ class Applier:
 
     def _run(self) -> None:
         while (task := self._next()) is not None:
-            if isinstance(task, Installation):
-                self._install(task)
-            elif isinstance(task, Latch):
-                task.set(self._answer())
+            if isinstance(task, list):
+                self._put_off += task
+                if len(self._put_off) < GROUP_ENTRIES and not self._queue.empty():
+                    continue
             elif isinstance(task, Again):
                 self._pauses.end()
                 if not self._put_off and not self._stopped:
                     self._mend()
             else:
-                self._put_off.append(task)
-            while self._put_off and (self._stopped or not self._pauses.left()):
-                if self._stopped or self._applied_it(*self._put_off[0]):
-                    self._drop_first()
-            if self._stopped and self.stuck is not None:
-                self._go_on()
+                self._catch_up()
+                if isinstance(task, Installation):
+                    self._install(task)
+                else:
+                    task.set(self._answer())
+            self._catch_up()
+        self._catch_up()
+
+    def _catch_up(self) -> None:
+        """Apply the entries that wait, as far as that is possible now."""
+        entries = self._put_off
+        while entries and (self._stopped or not self._pauses.left()):
+            if self._stopped:
+                self._drop_first()
+                continue
+            together = len(entries) > 1 and self.stuck is None and entries[0][0] > self._singly_until
+            if not (together and self._applied_group()) and self._applied_it(*entries[0]):
+                self._drop_first()
+            if entries and self.stuck is None:
+                self._tend(self._checkpoints.tend)
+        if self._stopped and self.stuck is not None:
+            self._go_on()
+
+    def _applied_group(self) -> bool:
+        """Apply the first entries in one SQLite transaction; False if the next one has to be applied alone."""
+        machine, first, index = self._machine, time.monotonic(), 0
+        outcomes: Outcomes = []
+        steps: list[tuple[int, bytes, float, int, int]] = []
+        try:
+            with self._lane.apply() as settled:
+                with machine.group(), suppress(NotInGroup):
+                    for index, term, payload in islice(self._put_off, GROUP_ENTRIES):
+                        began = time.monotonic()
+                        if not payload or began - first > GROUP_SECONDS or self._stopped:
+                            break
+                        self._present = index, began
+                        self._attempts.begin(index)
+                        found = machine.apply(index, term, payload)
+                        outcomes += found
+                        steps.append((index, machine.latest.digest, time.monotonic() - began, len(found), len(payload)))
+                settled(outcomes)
+            for applied, digest, seconds, transactions, size in steps:
+                self.digests.add(applied, digest)
+                self._measured(seconds, transactions, size)
+            if steps:
+                self._publish(steps[-1][0], outcomes)
+        except Distrust as error:
+            self._wrong(error)
+            return True
+        except Exception:  # alone, the entry that caused it is decided, or reported
+            self._singly_until = max(index, self._singly_until)
+            return False
+        finally:
+            self._present = None
+        for _ in steps:
+            self._drop_first()
+        return bool(steps) or self._stopped
 
     def _mend(self) -> None:
         try:
@@ -360,6 +431,7 @@ class Applier:
             logger.warning("%s", error)
 
     def _drop_first(self) -> None:
+        self._entries_out += 1
         self._bytes_out += len(self._put_off.popleft()[2])
 
     def _applied_it(self, index: int, term: int, payload: bytes) -> bool:
@@ -494,25 +566,32 @@ class Applier:
         self.digests.add(machine.applied_index, machine.digest)
         return State(machine.applied_index, machine.base, machine.digest, machine.counts(), machine.protocol)
 
-    def _next(self) -> Committed | Installation | Question | Again | None:
+    def _next(self) -> list[Committed] | Installation | Question | Again | None:
         """The next task, which is waited for; meanwhile the WAL is kept small, unless the node is stuck."""
         while not self._stopped and (self._tending or self._put_off):
+            if not self._put_off:
+                self._tend(self._checkpoints.tend)
             try:
-                if not self._put_off:
-                    self._checkpoints.tend()
-                with suppress(queue.Empty):
-                    return self._queue.get(timeout=self._rest())
+                return self._queue.get(timeout=self._rest())
+            except queue.Empty:
                 if self._put_off and not self._pauses.left():
                     return Again()
-                self._check()
-                self._checkpoints.look()
-            except Distrust as error:
-                self._wrong(error)
-            except Exception:
-                if not self._put_off:  # else it is in the way of the entry as well, which is tried again
-                    self._tending = False
-                    logger.exception("the WAL is not kept below its limit any more")
+            self._tend(self._check)
+            self._tend(self._checkpoints.look)
         return self._queue.get()
+
+    def _tend(self, chore: Callable[[], None]) -> None:
+        """Look after the file or its WAL, between entries."""
+        if self._stopped or not (self._tending or self.stuck):
+            return
+        try:
+            chore()
+        except Distrust as error:
+            self._wrong(error)
+        except Exception:
+            if self.stuck is None:  # else it is in the way of the entry as well, which is tried again
+                self._tending = False
+                logger.exception("the WAL is not kept below its limit any more")
 
     def _rest(self) -> float:
         """Seconds for which there is nothing to be done but for what comes."""
@@ -531,6 +610,12 @@ class Applier:
         finally:
             self._present = None
         self._measured(time.monotonic() - began, len(outcomes), len(payload))
+        # That of a later entry, if this one's group was committed although an error was reported.
+        self.digests.add(self._machine.applied_index, self._machine.digest)
+        self._publish(index, outcomes)
+
+    def _publish(self, index: int, outcomes: Outcomes) -> None:
+        """The file holds the entries up to ``index``: let everybody know."""
         machine, counts = self._machine, self.state.counts
         if time.monotonic() - self._counted > COUNT_EVERY:
             self._counted, counts = time.monotonic(), machine.counts()
@@ -538,8 +623,7 @@ class Applier:
             counts = {**counts, "parted": machine.parted}
         if machine.protocol != self.state.protocol:
             self._protocol(machine.protocol)
-        self.digests.add(index, machine.digest)
-        self.state = State(index, machine.base, machine.digest, counts, machine.protocol)
+        self.state = State(machine.applied_index, machine.base, machine.digest, counts, machine.protocol)
         self.applied.advance(index)
         for verification in machine.verifications:
             self._verify(verification, index)
