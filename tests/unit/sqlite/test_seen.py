@@ -213,3 +213,19 @@ def test_a_table_whose_changes_sqlite_cannot_tell_is_written_all_the_same(
     )
     author.scratch.close()
     assert replica.rows("SELECT x1 FROM w") == [(3,)]
+
+
+def test_a_delete_of_all_rows_is_recorded_although_it_first_ran_unrecorded(author: Author, replica: Replica) -> None:
+    """Otherwise only the nodes that were restarted since would commit it."""
+    large = with_seen(replica.next("DELETE FROM t", base=replica.machine.base), Seen(Way.COUNTED, b""))
+    assert replica.apply(large)[0].status is Status.DONE
+    replica.done(FILL.format(3, "'new'"))
+    assert author.run("DELETE FROM t").status is Status.DONE
+    assert replica.rows("SELECT * FROM t") == []
+
+
+def test_scratch_records_a_delete_of_all_rows_that_it_ran_below_another_transaction(author: Author) -> None:
+    author.scratch.begin({})
+    author.scratch.execute(statement("DELETE FROM t"))
+    author.scratch.rollback()
+    assert author.run("DELETE FROM t").status is Status.DONE
