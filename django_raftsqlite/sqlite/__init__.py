@@ -9,7 +9,8 @@
   group. ``tables`` has our own tables in the file.
 - Why all nodes get the same: ``clock``, ``vfs``, ``functions`` and ``rowids`` replace what could differ, and
   ``errors`` tells a statement's error from a fault of the node. What nothing can replace, ``computing`` gives a name,
-  so that nodes can compare it. ``digest`` and ``content`` are for comparing what they hold.
+  so that nodes can compare it. ``digest`` and ``content`` are for comparing what they hold;
+  ``inserts`` is a shorter way to the digest of one new row.
   ``patterns`` searches by regular expressions that may take for ever, in the process of ``matcher``.
 - Where a transaction runs before it is replicated: ``scratch``.
 - The database file: ``connections`` opens it, ``readers`` lends read-only connections, ``watch`` notices other

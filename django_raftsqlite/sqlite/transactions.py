@@ -31,9 +31,10 @@ from .entry import (
 )
 from .errors import Damaged, NodeFault, StatementError
 from .execution import result_of, run
+from .inserts import Inserts
 from .parts import StoredStatements
 from .pragmas import STATE, StatePragmas
-from .rowids import Rowids
+from .rowids import LARGEST_BYTES, Rowids
 from .tables import announce_statistics
 from .text import CONTROL, DDL, DEFINING, DML, tokens, traits
 
@@ -100,6 +101,7 @@ class Runner:
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
         self._recorder = Recorder(connection)
+        self._inserts = Inserts(connection)
         self._rowids = Rowids(connection)
         self._pragmas = StatePragmas(connection)
         self._changed_schema = False
@@ -205,7 +207,7 @@ class Runner:
         elif protocol < BOUNDED_SINCE:
             decision = self._recorded(run, None)
         elif seen is None:
-            decision = self._bounded(run)
+            decision = self._one_row(run, transaction) or self._bounded(run)
         elif seen.way is Way.COUNTED:
             decision = self._counted(run())
         else:
@@ -230,6 +232,26 @@ class Runner:
             return decision
         finally:
             self._recorder.stop()
+
+    def _one_row(self, run: Callable[[], Decision], transaction: Transaction) -> Decision | None:
+        """As :meth:`_bounded`, if it is an INSERT of one row; else None, and nothing is changed."""
+        statements = transaction.statements
+        if not isinstance(statements, tuple) or len(statements) != 1 or transaction.groups or transaction.base:
+            return None
+        target = self._inserts.target(statements[0].sql)
+        if target is None:
+            return None
+        decision = run()
+        if decision.changed:
+            result = decision.outcome.result
+            changes = self._inserts.changeset(target, None if result is None else result.lastrowid)
+            if changes is None:
+                self._undo()
+                return None
+            if LARGEST_BYTES in changes:
+                self._rowids.forget()
+            decision.changes = hashlib.blake2b(changes, digest_size=32).digest()
+        return decision
 
     def _bounded(self, run: Callable[[], Decision]) -> Decision:
         """Run it, with the rows that it changes in the digest if they are few.
@@ -379,6 +401,7 @@ class Runner:
         """
         self._connection.execute("PRAGMA writable_schema = RESET")
         self._recorder.schema_changed()
+        self._inserts.forget()
         self._rowids.forget()
         self._pragmas.forget()
 

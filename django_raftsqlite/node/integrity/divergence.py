@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections import Counter
+from collections import Counter, OrderedDict
 from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass, field
 from typing import Any
@@ -27,13 +27,13 @@ class Digests:
     """The digests (bytes) after the latest entries; the apply thread adds, any thread asks."""
 
     def __init__(self) -> None:
-        self._kept: dict[int, bytes] = {}
+        self._kept: OrderedDict[int, bytes] = OrderedDict()
 
     def add(self, index: int, digest: bytes) -> None:
         """``digest`` is that of the state after the entry ``index``."""
         self._kept[index] = digest
         if len(self._kept) > KEPT:
-            del self._kept[next(iter(self._kept))]
+            self._kept.popitem(last=False)
 
     def get(self, index: int) -> bytes | None:
         """The digest after an entry, if it is remembered."""
@@ -41,7 +41,7 @@ class Digests:
 
     def clear(self) -> None:
         """The file holds another state now."""
-        self._kept = {}
+        self._kept = OrderedDict()
 
 
 def majority(votes: Mapping[str, bytes], voters: Set[str]) -> bytes | None:
