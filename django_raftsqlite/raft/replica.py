@@ -113,7 +113,12 @@ class Replica:
         )
         self._rounds = ReadRounds(self._reads, self._raft, self._peers, self._outbox, heartbeat=config.heartbeat)
         self._steady = Steady(
-            self._raft, self._peers, self._outbox, admission=self.admission, elections=self._elections, reads=self._reads
+            self._raft,
+            self._peers,
+            self._outbox,
+            admission=self.admission,
+            elections=self._elections,
+            reads=self._reads,
         )
         self._pings = Pings(
             config,

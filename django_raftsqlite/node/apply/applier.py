@@ -402,7 +402,9 @@ class Applier:
                         self._attempts.begin(index)
                         found = machine.apply(index, term, payload)
                         outcomes += found
-                        steps.append((index, machine.latest.digest, time.monotonic() - began, len(found), len(payload)))
+                        steps.append(
+                            (index, machine.latest.digest, time.monotonic() - began, len(found), len(payload))
+                        )
                 settled(outcomes)
             for applied, digest, seconds, transactions, size in steps:
                 self.digests.add(applied, digest)

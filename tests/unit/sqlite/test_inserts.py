@@ -16,7 +16,10 @@ VALUES = [None, 0, -1, 2**63 - 1, 1.0, -0.0, 1e999, "", "12", "é\0😀", b"", b
 SIZES = [127, 128, 16_383, 16_384, 70_000]
 ROWS = [*((None, value) for value in [*VALUES, *("x" * size for size in SIZES)]), (1, 1), (-(2**63), 2), ("no", 3)]
 SHORT = [
-    *(f"CREATE TABLE t(id INTEGER PRIMARY KEY, a {kind})" for kind in ("", "TEXT", "REAL", "NUMERIC", "NOT NULL UNIQUE")),
+    *(
+        f"CREATE TABLE t(id INTEGER PRIMARY KEY, a {kind})"
+        for kind in ("", "TEXT", "REAL", "NUMERIC", "NOT NULL UNIQUE")
+    ),
     "CREATE TABLE t(a, b DEFAULT (random()), id integer NOT NULL PRIMARY KEY AUTOINCREMENT)",
     "CREATE TABLE t(id INTEGER PRIMARY KEY, a REFERENCES t DEFERRABLE INITIALLY DEFERRED)",
 ]
