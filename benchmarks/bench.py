@@ -32,7 +32,7 @@ from tests.process.cluster import ROOT
 from .contenders import PROCESSORS, Contender, Field, others, worker_of
 from .memory import print_memory
 from .postgresql import PostgresqlMissing
-from .processor import print_comparison
+from .processor import print_comparison, print_idle
 from .results import PLAIN, Results, judge, processor_table, table
 
 OPERATIONS = ("create", "update", "transfer", "get", "page")
@@ -45,6 +45,8 @@ Three nodes: "at the leader" and "at a follower" have all clients in that node's
 process of node n modulo 3. Where one process has 16 threads, they share its interpreter lock. "pinned": that process
 keeps to one processor (see docs/processes.md); the other nodes and PostgreSQL's servers don't. Each is compared with
 PostgreSQL whose clients are laid out alike.
+"attached": the clients are in a process of their own beside the leader's. While reads are measured, another process
+creates 200 rows a second.
 Processor time is that of the processes with clients, then that of the other nodes, or of PostgreSQL's primary and
 standbys. Each client is a thread of its own, never the main thread of its process."""
 
@@ -62,8 +64,9 @@ def main() -> int:
         if "transfer" in options.only:
             met = print_comparison(console, field, 50 if options.quick else 200) and met
         field.close()
+        field = Field(folder / "alone")
+        met = print_idle(console, field, 5 if options.quick else 20) and met
         if not options.no_memory:
-            field = Field(folder / "memory")
             met = print_memory(console, field, 2_000 if options.quick else 50_000) and met
     finally:
         field.close()
@@ -123,13 +126,14 @@ def postgresql(console: Console, field: Field, options: argparse.Namespace) -> l
         console.print(f"PostgreSQL is left out: {error}", highlight=False)
         return []
     console.print(f"PostgreSQL {group.version}, files in {group.folder}", highlight=False)
-    workers = field.clients_of(group, max(options.processes, 3))
+    *workers, writer = field.clients_of(group, max(options.processes, 3) + 1)
+    rival = partial(Contender, servers=group.processes, writer=writer)
     if options.processes > 1:
-        return [Contender(POSTGRESQL, workers[: options.processes], group.processes)]
+        return [rival(POSTGRESQL, workers[: options.processes])]
     return [
-        Contender(POSTGRESQL, workers[:1], group.processes),
-        Contender(POSTGRESQL_PINNED, workers[:1], group.processes, pinned=True),
-        Contender(POSTGRESQL_SPREAD, workers, group.processes),
+        rival(POSTGRESQL, workers[:1]),
+        rival(POSTGRESQL_PINNED, workers[:1], pinned=True),
+        rival(POSTGRESQL_SPREAD, workers),
     ]
 
 
@@ -140,8 +144,8 @@ def line_up(field: Field, processes: int) -> list[Contender]:
     leader = three.wait_leader()
     followers = three.followers()
     nodes = [leader, *followers]
-    alone = partial(Contender, ours=True)
-    group = partial(Contender, ours=True, replicated=True, rival=POSTGRESQL)
+    alone = partial(Contender, ours=True, writer=one[0].attach())
+    group = partial(Contender, ours=True, replicated=True, rival=POSTGRESQL, writer=leader.attach())
     pinned = partial(group, rival=POSTGRESQL_PINNED, pinned=True)
     if processes == 1:
         return [
@@ -149,8 +153,8 @@ def line_up(field: Field, processes: int) -> list[Contender]:
             alone("one node", [worker_of(one[0])]),
             group("three: at the leader", [worker_of(leader)], others(three, leader)),
             group("three: at a follower", [worker_of(followers[0])], others(three, followers[0])),
+            group("three: attached", [leader.attach()], [worker_of(node).pid for node in nodes]),
             pinned("leader, pinned", [worker_of(leader)], others(three, leader)),
-            pinned("follower, pinned", [worker_of(followers[0])], others(three, followers[0])),
             group("three: spread", [worker_of(node) for node in nodes], rival=POSTGRESQL_SPREAD),
         ]
     return [

@@ -20,6 +20,9 @@ from .postgresql import PostgresqlGroup, PostgresqlMissing
 PROCESSORS = sorted(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else []
 """Those that may be used; none where nobody can choose (macOS)."""
 
+READS = ("get", "page")
+WRITES_PER_SECOND = 200
+
 
 class MeasuredWorker(Worker):
     """A process with the benchmark's verbs."""
@@ -46,6 +49,7 @@ class Contender:
 
     ``rival`` is the contender on PostgreSQL whose clients are laid out as here, in as many processes. ``pinned``:
     each of the workers has one processor while it is measured; what else there is runs where the kernel wants it to.
+    ``writer`` is another process, which creates rows while reads are measured.
     """
 
     name: str
@@ -55,6 +59,7 @@ class Contender:
     replicated: bool = False
     rival: str = ""
     pinned: bool = False
+    writer: Worker | None = None
 
     def measure(self, operation: str, clients: int, seconds: float) -> Sample:
         """Run an operation with that many clients at once, for so long."""
@@ -66,10 +71,15 @@ class Contender:
             mine = [client for client in range(clients) if client % len(self.workers) == place]
             if mine:
                 waiting.append(worker.send("measure", name=operation, clients=mine, start=start, seconds=seconds))
+        writes = None
+        if self.writer is not None and operation in READS:
+            writes = self.writer.send("trickle", rate=WRITES_PER_SECOND, until=start + seconds)
         time.sleep(max(start - time.monotonic(), 0))  # until all clients are connected
         before = [processor_seconds(pid) for pid in processes]
         times = [taken for future in waiting for client in future.result(seconds + 120) for taken in client]
         used = [processor_seconds(pid) - earlier for pid, earlier in zip(processes, before, strict=True)]
+        if writes is not None:
+            writes.result(120)
         return Sample(len(times) / seconds, sorted(times), used)
 
     def _place(self) -> None:
@@ -150,7 +160,7 @@ class Field:
         folder.mkdir()
         workers = [self.sqlite3_worker(folder) for _ in range(processes)]
         workers[0].call("prepare", wait=120)
-        return Contender("sqlite3", workers)
+        return Contender("sqlite3", workers, writer=self.sqlite3_worker(folder))
 
     def sqlite3_worker(self, folder: Path) -> Worker:
         """One process on the plain database in ``folder``."""

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import statistics
 from collections.abc import Callable, Sequence
+from typing import NamedTuple
 
 from rich.console import Console
 from rich.table import Table
 
-from .contenders import Contender, Sample
+from .contenders import READS, Contender, Sample
 
 PLAIN = "sqlite3"
 Results = dict[tuple[str, str, int], list[Sample]]
@@ -99,7 +100,7 @@ def processor_table(
 
 def judge(console: Console, results: Results, contenders: Sequence[Contender], operations: Sequence[str]) -> bool:
     """Print the targets, and whether they were met; whether all were."""
-    ours = [contender for contender in contenders if contender.ours]
+    ours = [contender for contender in contenders if contender.ours and not contender.pinned]
     checks = [
         *against_sqlite3(results, ours, operations),
         *against_postgresql(results, ours, operations),
@@ -109,43 +110,54 @@ def judge(console: Console, results: Results, contenders: Sequence[Contender], o
     return all(met for _, _, met in checks)
 
 
+class Target(NamedTuple):
+    """A share of the rival's figure: a rate must reach it, a time must stay within it."""
+
+    operation: str
+    clients: int
+    measure: Measure
+    share: float
+
+    def check(self, results: Results, name: str, rival: str, called: str) -> Check:
+        """Compare a contender with its rival, which is ``called`` so in the text."""
+        found = ratio(results, name, rival, self.operation, self.clients, self.measure)
+        who = f"{self.operation}, {name}, {self.clients} client{'s' * (self.clients > 1)}"
+        if self.measure is rate:
+            return f"{who}: at least {self.share:g} of {called}'s rate", found, found >= self.share
+        what = "processor time" if self.measure is cost else self.measure.__name__
+        return f"{who}: {what} at most {self.share:g} of {called}'s", found, found <= self.share
+
+
 def against_sqlite3(results: Results, ours: Sequence[Contender], operations: Sequence[str]) -> list[Check]:
     """Reads, creations and the slowest of the writers."""
-    checks: list[Check] = []
-    for operation in ("get", "page"):
-        for name in (contender.name for contender in ours if operation in operations):
-            found = ratio(results, name, PLAIN, operation, 1)
-            checks.append((f"{operation}, {name}, 1 client: at least 0.9 of sqlite3's rate", found, found >= 0.9))
-    three = [contender.name for contender in ours if contender.replicated]
-    if "create" in operations:
-        found = median(results[three[0], "create", 1], p50)
-        checks.append((f"create, {three[0]}, 1 client: p50 at most 2 ms", found, found <= 2))
-        for name in three:
-            found = ratio(results, name, PLAIN, "create", 16)
-            checks.append((f"create, {name}, 16 clients: at least 0.3 of sqlite3's rate", found, found >= 0.3))
-    for operation in ("create", "update", "transfer"):
-        for name in three if operation in operations else ():
-            found = ratio(results, name, PLAIN, operation, 16, p99)
-            checks.append((f"{operation}, {name}, 16 clients: p99 at most 0.2 of sqlite3's", found, found <= 0.2))
-    return checks
+    reads = [Target(operation, 1, rate, 0.97) for operation in READS]
+    one = [Target("create", 1, p50, 1.3)]
+    three = [
+        Target("create", 16, rate, 1.0),
+        *(Target(each, 16, p99, 0.2) for each in ("create", "update", "transfer")),
+    ]
+    return [
+        target.check(results, contender.name, PLAIN, PLAIN)
+        for contender in ours
+        for target in reads + (three if contender.replicated else one)
+        if target.operation in operations
+    ]
 
 
 def against_postgresql(results: Results, ours: Sequence[Contender], operations: Sequence[str]) -> list[Check]:
-    """Transfers, on three nodes each; and the processor time of all processes."""
-    checks: list[Check] = []
-    first = next((contender for contender in ours if contender.replicated and contender.rival), None)
-    for operation, clients, most in (("create", 1, 1.3), ("create", 16, 1.0), ("transfer", 16, 1.2)):
-        if first is not None and operation in operations:
-            found = ratio(results, first.name, first.rival, operation, clients, cost)
-            text = (
-                f"{operation}, {first.name}, {clients} client{'s' * (clients > 1)}: processor time at most {most:g}"
-            )
-            checks.append((f"{text} of PostgreSQL's", found, found <= most))
-    for contender in ours if "transfer" in operations else ():
-        if contender.replicated and contender.rival:
-            name = contender.name
-            found = ratio(results, name, contender.rival, "transfer", 16)
-            checks.append((f"transfer, {name}, 16 clients: at least 0.9 of PostgreSQL's rate", found, found >= 0.9))
-            found = ratio(results, name, contender.rival, "transfer", 1, p50)
-            checks.append((f"transfer, {name}, 1 client: p50 at most 1.5 of PostgreSQL's", found, found <= 1.5))
-    return checks
+    """Creations and transfers, on three nodes each."""
+    targets = [
+        Target("create", 1, cost, 1.3),
+        Target("create", 16, cost, 1.0),
+        Target("transfer", 16, cost, 1.2),
+        Target("create", 1, p50, 1.3),
+        Target("create", 16, rate, 1.2),
+        Target("transfer", 16, rate, 1.0),
+        Target("transfer", 1, p50, 1.5),
+    ]
+    return [
+        target.check(results, contender.name, contender.rival, "PostgreSQL")
+        for target in targets
+        for contender in ours
+        if contender.rival and target.operation in operations
+    ]

@@ -120,6 +120,15 @@ def write(count: int, clients: int) -> float:
     return time.monotonic() - began
 
 
+def trickle(rate: float, until: float) -> None:
+    """Create ``rate`` rows a second until a moment of the monotonic clock."""
+    due = time.monotonic()
+    while (now := time.monotonic()) < until:
+        time.sleep(max(due - now, 0))
+        Event.objects.create(text="written while others read")
+        due += 1 / rate
+
+
 def ballast(mebibytes: int) -> None:
     """That much in a table."""
     with connection.cursor() as cursor:
@@ -171,5 +180,5 @@ def finish() -> None:
 
 
 VERBS: dict[str, Callable[..., Any]] = {
-    verb.__name__: verb for verb in (prepare, measure, ballast, write, memory, compare, profile)
+    verb.__name__: verb for verb in (prepare, measure, trickle, ballast, write, memory, compare, profile)
 } | {"open": open_node, "migrate": prepare}

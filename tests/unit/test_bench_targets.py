@@ -46,7 +46,7 @@ def test_transfers_are_judged_against_the_rival_with_the_same_layout() -> None:
     found["PostgreSQL: spread", "transfer", 1] = rounds(100, 5)
     missed = [text for text, _, met in against_postgresql(found, OURS, ["transfer"]) if not met]
     assert missed == [
-        "transfer, three: spread, 16 clients: at least 0.9 of PostgreSQL's rate",
+        "transfer, three: spread, 16 clients: at least 1 of PostgreSQL's rate",
         "transfer, three: spread, 1 client: p50 at most 1.5 of PostgreSQL's",
     ]
 
