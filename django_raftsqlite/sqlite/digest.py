@@ -35,8 +35,8 @@ class Recorder:
 
     def __init__(self, connection: apsw.Connection) -> None:
         self._connection = connection
-        # A DELETE without WHERE that is prepared while there is no session reports no rows, for as long as it stays in
-        # the statement cache (https://sqlite.org/lang_delete.html#truncateopt). So there always is one.
+        # A DELETE without WHERE that is prepared while there is no session reports no rows, for as long as it stays
+        # in the statement cache (https://sqlite.org/lang_delete.html#truncateopt). So there always is one.
         self._idle = apsw.Session(connection, "main")
         self._idle.enabled = False
         self._session: apsw.Session | None = None

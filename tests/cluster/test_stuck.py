@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -264,3 +265,18 @@ def test_pauses_grow_and_end_at_once_when_they_are_told_to(monkeypatch: pytest.M
     rule.reset()
     rule.failed(took=0.0)
     assert rule.left() == 0.5
+
+
+def test_a_member_is_stuck_at_the_entry_that_failed_in_the_middle_of_a_group(nodes: Group, trouble: Trouble) -> None:
+    victim, leader = nodes.follower(), nodes.nodes[nodes.leader()]
+    applier = nodes.host(victim)._applier
+    trouble.of = {victim}
+    with mock.patch.object(applier, "wake"):
+        for table in ("other", "other", "t", "other"):
+            write(leader, f"INSERT INTO {table} VALUES (1)")
+        eventually(lambda: applier.collected >= 4, "all four wait together")
+    eventually(lambda: trouble.stuck(victim), "it says so")
+    assert read(nodes.nodes[victim], "SELECT count(*) FROM other") == [(2,)]
+    trouble.of = set()
+    nodes.settle()
+    assert read(nodes.nodes[victim], "SELECT count(*) FROM other") == [(3,)]

@@ -121,6 +121,7 @@ class Simulation:
         self.now = 1000.0
         self.delay = (0.001, 0.003)
         self.delays: dict[frozenset[str], tuple[float, float]] = {}
+        self.drains = [0.0, 0.0, 0.003]
         self.reconnect = (0.01, 0.05)
         self.leaders: dict[int, str] = {}
         self.committed: dict[int, tuple[int, bytes]] = {}
@@ -418,7 +419,7 @@ class Simulation:
             return
         self.act(target, lambda replica: replica.receive(source, msgpack.unpackb(wire)))
         # A driver drains what its sockets hold before it flushes.
-        drain = self.random.choice([0.0, 0.0, 0.003])
+        drain = self.random.choice(self.drains)
         self._at(drain, lambda: self.act(target, lambda replica: replica.flush()))
 
     # Safety

@@ -1,0 +1,96 @@
+"""Entries that share a SQLite transaction lead to what they lead to one by one, in our own tables too."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+import pytest
+
+from django_raftsqlite.sqlite.entry import NEWEST, Item, RequestId
+from django_raftsqlite.sqlite.errors import NotInGroup
+from django_raftsqlite.sqlite.locks import Act, SentWish, Wish
+from django_raftsqlite.sqlite.machine import StateMachine
+from django_raftsqlite.sqlite.transactions import TransactionLost
+from tests.lockstep.applying import tables
+
+from .replay import CLOCK, ORIGIN, Replica, close_origin, encoded, expire, open_origin, transaction, use_protocol
+
+TABLE = "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, a UNIQUE, p REFERENCES t DEFERRABLE INITIALLY DEFERRED)"
+WRITES = {
+    'INSERT INTO "t" ("a") VALUES (?) RETURNING "t"."id"': 20,
+    "INSERT INTO t(p) VALUES (?)": 5,
+    "INSERT INTO t(a) VALUES (changes() || ' ' || total_changes() || ' ' || raftsqlite_time() || ?)": 5,
+    "UPDATE t SET a = random() WHERE id = ?": 5,
+    "DELETE FROM t WHERE id = ?": 5,
+    "INSERT OR ROLLBACK INTO t(id) VALUES (?)": 2,
+}
+
+
+def random_log(chance: random.Random) -> list[bytes]:
+    origins, log, time = [ORIGIN, b"b" * 16, b"c" * 16], [], CLOCK
+    items = [use_protocol(NEWEST), *map(open_origin, origins)]
+    for sequence in range(2, 300):
+        origin, (sql,) = chance.choice(origins), chance.choices(list(WRITES), list(WRITES.values()))
+        pragmas = {"defer_foreign_keys": 1} if chance.random() < 0.1 else {}
+        low_water = max(sequence - chance.randrange(9), 0)
+        write = transaction(
+            sequence, (sql, [chance.randrange(40)]), origin=origin, low_water=low_water, pragmas=pragmas
+        )
+        lock = Item(*SentWish(Wish(Act.TRY, "a", origin, 3000, "who")).named(RequestId(origin, sequence), 0))
+        schema = transaction(sequence, "ANALYZE", origin=origin)
+        rare = chance.choice([lock, schema, close_origin(origin), expire(5, 1000), *map(open_origin, origins)])
+        items += chance.choices([write, chance.choice(items[-8:]), rare], [8, 2, 1])
+    while items:
+        size, time = chance.randint(1, 2), time + chance.choice([0, 5, 2500])
+        log.append(encoded(*items[:size], time=time))
+        del items[:size]
+    return log
+
+
+def step(machine: StateMachine, data: bytes) -> tuple[Any, ...]:
+    outcomes = machine.apply(machine.latest.applied_index + 1, 1, data)
+    return outcomes, machine.latest.digest, machine.latest.base
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_any_grouping_of_any_log_gives_the_same(make_replica: Callable[..., Replica], seed: int) -> None:
+    chance = random.Random(seed)
+    single, grouped, log, shared = make_replica(TABLE), make_replica(TABLE), random_log(chance), 0
+    while log:
+        steps = []
+        try:
+            with grouped.machine.group(), suppress(NotInGroup):
+                for data in log[: chance.randint(2, 9)]:
+                    steps.append(step(grouped.machine, data))
+                    assert grouped.machine.applied_index == single.machine.applied_index, "it is not committed yet"
+        except TransactionLost:
+            steps = []
+        shared += len(steps) > 1
+        for found in steps or [step(grouped.machine, log[0])]:
+            assert found == step(single.machine, log.pop(0))
+        assert tables(grouped.path) == tables(single.path)
+        if chance.random() < 0.1:
+            grouped.restart()
+    assert shared > 10
+
+
+def test_a_fault_undoes_the_whole_group_and_its_requests_are_executed_later(
+    make_replica: Callable[..., Replica],
+) -> None:
+    replica = make_replica(TABLE)
+    before, entry = tables(replica.path), encoded(replica.next("INSERT INTO t(a) VALUES (1)"))
+    with pytest.raises(OSError, match="full"), replica.machine.group():
+        step(replica.machine, entry)
+        raise OSError("full")
+    assert tables(replica.path) == before
+    step(replica.machine, entry)
+    assert replica.rows("SELECT a FROM t") == [(1,)]
+
+
+def test_a_database_with_a_search_index_applies_each_entry_alone(make_replica: Callable[..., Replica]) -> None:
+    replica = make_replica("CREATE VIRTUAL TABLE ft USING fts5(x)")
+    with pytest.raises(NotInGroup), replica.machine.group():
+        step(replica.machine, encoded(replica.next("INSERT INTO ft VALUES ('word')")))
