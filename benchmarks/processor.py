@@ -93,7 +93,7 @@ def print_idle(console: Console, field: Field, seconds: float) -> bool:
     group.destroy()
     met = share <= IDLE_LIMIT
     console.print(
-        f"{'met   ' if met else 'MISSED'} three idle nodes use at most {IDLE_LIMIT:g} % of a processor: {share:.1f} %",
+        f"{'met   ' if met else 'MISSED'} three idle nodes: at most {IDLE_LIMIT:g} % of a processor: {share:.1f} %",
         highlight=False,
     )
     return met
