@@ -9,7 +9,7 @@ from typing import Any
 import apsw
 import msgpack
 
-from .entry import SEEN_BYTES, Outcome, RequestId, Seen, Way
+from .entry import SEEN_BYTES, Outcome, RequestId, Seen, Way, pack
 from .rowids import LARGEST_BYTES
 from .tables import PREFIX
 
@@ -176,15 +176,12 @@ class Recorder:
 
 def new_digest(previous: bytes) -> hashlib.blake2b:
     """digest(n), to be fed; it begins with digest(n-1)."""
-    digest = hashlib.blake2b(digest_size=32)
-    digest.update(previous)
-    return digest
+    return hashlib.blake2b(previous, digest_size=32)
 
 
 def feed_outcome(digest: hashlib.blake2b, request: RequestId, outcome: Outcome, rowcounts: Sequence[int]) -> None:
     """The decision on a request: codes and row counts, never texts, which differ between versions."""
-    digest.update(request.to_bytes())
-    digest.update(_packed([int(outcome.status), outcome.code, list(rowcounts)]))
+    digest.update(request.to_bytes() + pack((outcome.status, outcome.code, rowcounts)))
 
 
 def feed_schema(digest: hashlib.blake2b, connection: apsw.Connection) -> None:

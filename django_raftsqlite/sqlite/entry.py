@@ -12,11 +12,14 @@ import enum
 import hashlib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cache
 from typing import Any, NamedTuple, Protocol
 
 import msgpack
 
 from .errors import MalformedEntry, StatementError
+
+_FIRST_BUFFER = 512  # bytes, which Python allocates fastest; it grows
 
 SQLiteValue = None | int | float | str | bytes
 Parameters = Sequence[SQLiteValue] | Mapping[str, SQLiteValue] | None
@@ -207,6 +210,8 @@ class ItemKind(enum.IntEnum):
     LEAVE_ARCHIVE = 23
 
 
+_kind = cache(ItemKind)
+
 OLDEST, NEWEST = 1, 3
 """The versions of the protocol that this program speaks. What came with a version is named below, in
 :mod:`django_raftsqlite.node.protocol` and in :data:`django_raftsqlite.raft.roundtrips.SINCE`."""
@@ -320,7 +325,8 @@ def make_transaction(head: Sequence[Any], statements: Statements) -> Transaction
     origin, sequence, low_water, base, pragmas, solo, *told = head
     request, found = RequestId(origin, sequence), None if base is None else Base(*base)
     transaction = Transaction(request, low_water, statements, found, pragmas, solo, *told)
-    transaction.fences = tuple(Fence(*fence) for fence in transaction.fences)
+    if transaction.fences != ():
+        transaction.fences = tuple(Fence(*fence) for fence in transaction.fences)
     if transaction.groups and (min(transaction.groups) < 1 or sum(transaction.groups) != len(statements)):
         raise ValueError(f"{len(statements)} statements are not {transaction.groups}")
     return transaction
@@ -336,7 +342,7 @@ def decode_transaction(data: bytes) -> Transaction:
     """The inverse of :func:`~.parts.encode_pieces`, of all pieces together; raises MalformedEntry."""
     try:
         *head, statements = unpack(data)
-        return make_transaction(head, tuple(make_statement(statement) for statement in statements))
+        return make_transaction(head, tuple(map(make_statement, statements)))
     except (TypeError, ValueError) as error:
         raise MalformedEntry(f"a transaction cannot be decoded: {error}") from error
 
@@ -344,14 +350,14 @@ def decode_transaction(data: bytes) -> Transaction:
 def encode_entry(entry: Entry) -> bytes:
     """Encode an entry for the log."""
     told = (entry.clock,) if entry.clock else ()  # versions that do not know of it take it for damage
-    return pack((entry.time, entry.solo, [tuple(item) for item in entry.items], *told))
+    return pack((entry.time, entry.solo, entry.items, *told))
 
 
 def decode_entry(data: bytes) -> Entry:
     """The inverse of :func:`encode_entry`; raises MalformedEntry."""
     try:
         time, solo, items, *clock = unpack(data)
-        return Entry(time, tuple(Item(ItemKind(kind), payload) for kind, payload in items), solo, *clock)
+        return Entry(time, tuple([Item(_kind(kind), payload) for kind, payload in items]), solo, *clock)
     except (TypeError, ValueError) as error:
         raise MalformedEntry(f"a log entry cannot be decoded: {error}") from error
 
@@ -360,8 +366,7 @@ def encode_result(result: Result | None) -> Any:
     """A result as plain msgpack types."""
     if result is None:
         return None
-    columns = None if result.columns is None else [tuple(column) for column in result.columns]
-    return (columns, result.rows, result.rowcount, result.lastrowid)
+    return (result.columns, result.rows, result.rowcount, result.lastrowid)
 
 
 def decode_result(value: Any) -> Result | None:
@@ -416,13 +421,13 @@ def result_digest(code: int, result: Result | None) -> bytes:
 
 def pack(value: Any) -> bytes:
     """Encode plain types. Raises OverflowError for an integer beyond 64 bits and TypeError for a foreign type."""
-    packed: bytes = msgpack.packb(value, use_bin_type=True, unicode_errors="surrogatepass")
+    packed: bytes = msgpack.Packer(unicode_errors="surrogatepass", buf_size=_FIRST_BUFFER).pack(value)
     return packed
 
 
 def unpack(data: bytes) -> Any:
     """The inverse of :func:`pack`; raises ValueError."""
     try:
-        return msgpack.unpackb(data, raw=False, strict_map_key=False, use_list=True, unicode_errors="surrogatepass")
+        return msgpack.unpackb(data, strict_map_key=False, unicode_errors="surrogatepass")
     except (msgpack.UnpackException, UnicodeDecodeError) as error:
         raise ValueError(str(error)) from error

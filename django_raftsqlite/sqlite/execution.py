@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 import apsw
 
 from . import clock
@@ -9,7 +11,7 @@ from .connections import Connection
 from .entry import Column, Result, Statement
 from .errors import MISSING, MISSING_COLLATION, StatementError, convert_error
 from .tables import forget_own_statistics
-from .text import traits
+from .text import LONGEST_KEPT, traits
 
 # https://sqlite.org/rescode.html. Errors that follow from the statement and the data alone, on every machine.
 _RESULTS = frozenset(
@@ -34,7 +36,7 @@ def run(connection: Connection, statement: Statement) -> Result:
         # The only moment at which SQLite tells the columns of a result without rows. It comes again for a comment
         # behind the statement.
         nonlocal columns
-        columns = columns or tuple(Column(*column) for column in cursor.get_description()) or None
+        columns = columns or (_kept_columns if len(sql) <= LONGEST_KEPT else _columns)(cursor.get_description())
         return True
 
     cursor = connection.cursor()
@@ -60,6 +62,13 @@ def run(connection: Connection, statement: Statement) -> Result:
         return Result(columns, rows)
     changes = connection.changes()
     return Result(columns, rows, changes, connection.counters.inserted() if kind.insert and changes else None)
+
+
+def _columns(description: tuple[tuple[str, str], ...]) -> tuple[Column, ...] | None:
+    return tuple(Column(*column) for column in description) or None
+
+
+_kept_columns = lru_cache(maxsize=256)(_columns)
 
 
 def result_of(exc: BaseException, *, tried: bool = True) -> StatementError | None:

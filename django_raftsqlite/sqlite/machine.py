@@ -777,8 +777,8 @@ class StateMachine:
         parted = not isinstance(asked, Transaction)
         try:
             transaction = draft.parts.transaction(asked) if isinstance(asked, Parted) else asked
-            broken = [] if isinstance(transaction, Restore) else map(draft.locks.broken, transaction.fences)
-            lost = next(filter(None, broken), None)
+            fences = () if isinstance(transaction, Restore) else transaction.fences
+            lost = next(filter(None, map(draft.locks.broken, fences)), None) if fences else None
             if lost is not None:
                 decision = Decision(Outcome(Status.FENCED, message=lost))
             elif isinstance(transaction, Restore):

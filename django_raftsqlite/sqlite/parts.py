@@ -126,10 +126,8 @@ def encode_pieces(transaction: Transaction, *, limit: int, part_bytes: int = PAR
 
 def _chunks(transaction: Transaction, packer: msgpack.Packer) -> Iterator[bytes]:
     head = transaction_head(transaction)
-    yield packer.pack_array_header(len(head) + 1)
-    for field in head:
-        yield packer.pack(field)
-    yield packer.pack_array_header(len(transaction.statements))
+    # An empty array is one byte; the header of the statements takes its place.
+    yield packer.pack((*head, ()))[:-1] + packer.pack_array_header(len(transaction.statements))
     for statement in transaction.statements:
         yield packer.pack(plain(statement))
 

@@ -138,6 +138,8 @@ class StatePragmas:
 
     def set_within(self, state: Mapping[str, int]) -> None:
         """Set all others. Within the transaction."""
+        if not state and self._present == STATE:
+            return
         for name in STATE:
             if name != "foreign_keys":
                 self._set(name, state)

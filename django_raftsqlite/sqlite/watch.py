@@ -107,8 +107,7 @@ class Watch:
     def _identify_files(self) -> tuple[tuple[int, ...], ...]:
         # By name, never opened: closing a descriptor would drop SQLite's locks in this process. Only checkpoints
         # write to the database itself, and they run on this connection; scratch may write to the WAL.
-        names = self._connection.filename, self._connection.filename_wal
-        database, wal = (os.stat(name) for name in names)  # noqa: PTH116
+        database, wal = os.stat(self._connection.filename), os.stat(self._connection.filename_wal)  # noqa: PTH116
         self.wal_bytes = wal.st_size
         return (
             (database.st_dev, database.st_ino, database.st_nlink, database.st_size, database.st_mtime_ns),
