@@ -61,7 +61,7 @@ class Steady:
     def _append(self, peer: str, message: Message) -> bool:
         raft, log, term, entries = self._raft, self._log, message["term"], message["entries"]
         if (
-            raft._SyncObj__raftLeader is not raft.nodes[peer]
+            raft.leader != peer
             or raft._SyncObj__transferInProgress
             or message["prevLogIdx"] != log.last_index
             or not message["prevLogTerm"] == log.entry(log.last_index)[2] == term

@@ -6,7 +6,7 @@
 - What is replicated: ``entry``, and ``parts`` of a transaction that is too large for one.
 - How an entry is applied: ``machine`` decides, ``transactions`` runs each transaction, ``execution`` each
   statement. ``ledger`` remembers requests, so that each is applied once, and ``locks`` who has which lock of the
-  group. ``tables`` has our own tables in the file.
+  group. ``draft`` holds both until COMMIT, and ``tables`` has our own tables in the file.
 - Why all nodes get the same: ``clock``, ``vfs``, ``functions`` and ``rowids`` replace what could differ, and
   ``errors`` tells a statement's error from a fault of the node. What nothing can replace, ``computing`` gives a name,
   so that nodes can compare it. ``digest`` and ``content`` are for comparing what they hold;

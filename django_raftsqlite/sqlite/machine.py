@@ -5,12 +5,11 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import apsw
-import msgpack
 
 from . import room
 from .computing import borrowed
@@ -27,7 +26,7 @@ from .copying import (
     pace,
     put_in_place,
 )
-from .digest import new_digest
+from .draft import Draft, numbers_in
 from .entry import (
     CLOCK_SINCE,
     DEFINITIONS_SINCE,
@@ -90,34 +89,6 @@ LARGEST_KEPT = 64 * 1024
 NOT_ALONE = "a restore must be alone in its entry"
 
 
-@dataclass(slots=True)
-class _Draft:
-    """The state that an entry leads to, until it is committed."""
-
-    state: State
-    ledger: Ledger
-    parts: PartTable
-    solo: bool
-    archive: Archive | None
-    locks: Locks
-    verifications: list[bytes] = field(default_factory=list)
-    backups: list[bytes] = field(default_factory=list)
-    left: dict[bytes, tuple[int, bytes]] = field(default_factory=dict)
-    redefined: bool = False
-
-    def defined(self) -> None:
-        """The schema is another one."""
-        self.redefined = True
-        if self.state.protocol >= DEFINITIONS_SINCE:
-            self.state.definitions += 1
-
-    def record(self, decision: Decision, request: RequestId) -> None:
-        """Go on from digest(n-1) to digest(n)."""
-        digest = new_digest(self.state.digest)
-        decision.feed(digest, request)
-        self.state.digest = digest.digest()
-
-
 class StateMachine:
     """The apply connection: the only one that ever commits to the file.
 
@@ -154,7 +125,7 @@ class StateMachine:
         self._durable = durable
         self._speaks = NEWEST if speaks is None else speaks
         self._grouping = False
-        self._group: _Draft | None = None
+        self._group: Draft | None = None
         self.verifications: list[bytes] = []
         self.begins: Callable[[int], object] = lambda _position: None
         self._written_back: Callable[[Whole], object] = lambda _whole: None
@@ -615,7 +586,7 @@ class StateMachine:
         return self._run(draft, items, {})
 
     def _run(
-        self, draft: _Draft, items: list[_Decoded], forced: dict[int, Decision | None]
+        self, draft: Draft, items: list[_Decoded], forced: dict[int, Decision | None]
     ) -> list[tuple[RequestId, Outcome]]:
         self._connection.log_time = draft.state.time
         answers: list[tuple[RequestId, Outcome]] = []
@@ -623,21 +594,21 @@ class StateMachine:
             if position:
                 self.begins(position)
             if asked is None:
-                _apply_upkeep(draft, item)
+                draft.apply_upkeep(item)
                 continue
             outcome = self._settled(draft, asked.request)
             if outcome is None:
                 if isinstance(asked, Part):
-                    outcome = self._keep_part(draft, asked)
+                    outcome = draft.keep_part(asked)
                 elif isinstance(asked, Asked):
-                    outcome = _ask_lock(draft, asked)
+                    outcome = draft.ask_lock(asked)
                 else:
                     suspected = position in forced and forced[position] is None
                     outcome = self._decide(draft, asked, seen, forced.get(position), position, suspected=suspected)
             answers.append((asked.request, outcome))
         return answers
 
-    def _commit(self, draft: _Draft) -> None:
+    def _commit(self, draft: Draft) -> None:
         locks = self._save(draft)
         self._runner.commit()
         self._state, self._locks = draft.state, locks
@@ -671,8 +642,8 @@ class StateMachine:
                 self.watch.note()
         return alone
 
-    def _save(self, draft: _Draft) -> Known:
-        self._drop_parts(draft)
+    def _save(self, draft: Draft) -> Known:
+        draft.drop_parts()
         draft.ledger.save()
         save_state(self._connection, draft.state)
         if draft.archive is not None and draft.archive != self._archive:
@@ -687,7 +658,7 @@ class StateMachine:
             save_definitions(self._connection, draft.state.definitions)
         return draft.locks.save(self._connection)
 
-    def _restore(self, draft: _Draft, restore: Restore) -> Decision | None:
+    def _restore(self, draft: Draft, restore: Restore) -> Decision | None:
         """Take over the content of the file that was sent in parts, in one SQLite transaction; or why not, which is
         the same on all nodes.
         """
@@ -738,12 +709,12 @@ class StateMachine:
             )
         return [(item, seen, _wanted(item)) for item, seen in map(without_seen, entry.items)]
 
-    def _draft(self, index: int, term: int, entry: Entry) -> _Draft:
+    def _draft(self, index: int, term: int, entry: Entry) -> Draft:
         state, ledger = self._state.at(index, term, entry.time), Ledger(self._connection, self._origins)
         locks = Locks(self._locks, self._state.time, state.time)
-        return _Draft(state, ledger, PartTable(self._connection, self._parted), entry.solo, self._archive, locks)
+        return Draft(state, ledger, PartTable(self._connection, self._parted), entry.solo, self._archive, locks)
 
-    def _alone(self, draft: _Draft, asked: _Request | None) -> Transaction | None:
+    def _alone(self, draft: Draft, asked: _Request | None) -> Transaction | None:
         """The transaction of a solo entry, which says how the SQLite transaction around it begins."""
         if isinstance(asked, Parted):
             try:
@@ -752,7 +723,7 @@ class StateMachine:
                 return None  # decided as such in its turn
         return asked if isinstance(asked, Transaction) else None
 
-    def _settled(self, draft: _Draft, request: RequestId) -> Outcome | None:
+    def _settled(self, draft: Draft, request: RequestId) -> Outcome | None:
         """The outcome of a request that is not to be executed (again)."""
         origin = draft.ledger.origin(request.origin)
         if origin is None or request.sequence < origin.low_water:
@@ -764,7 +735,7 @@ class StateMachine:
 
     def _decide(
         self,
-        draft: _Draft,
+        draft: Draft,
         asked: Transaction | Parted | Restore,
         seen: Seen | None,
         forced: Decision | None,
@@ -809,39 +780,10 @@ class StateMachine:
         draft.ledger.keep(request, kept, state.version)
         return decision.outcome
 
-    # Parts leave no trace in the digest: what they are for does, and how it was cut must not matter.
-
-    def _keep_part(self, draft: _Draft, part: Part) -> Outcome:
-        ledger, state = draft.ledger, draft.state
-        whole = RequestId(part.request.origin, part.sequence)
-        origin = ledger.origin(whole.origin)
-        assert origin is not None
-        if whole.sequence < origin.low_water:
-            return Outcome(Status.REFUSED, message="it is part of a transaction that was given up")
-        if ledger.outcome(whole) is None:  # else it would stay for ever
-            draft.parts.store(part, state.time)
-        ledger.heard_of(part.request, part.low_water, state.version, state.time)
-        return Outcome(Status.DONE)
-
-    def _drop_parts(self, draft: _Draft) -> None:
-        for request in list(draft.parts.held):
-            origin = draft.ledger.origin(request.origin)
-            if origin is None or request.sequence < origin.low_water:
-                draft.parts.drop(request)
-
 
 def _decided() -> Decision:
     message = "no node could apply it, and an operator decided that it failed (raft recover)"
     return Decision(Outcome(Status.ERROR, code=apsw.SQLITE_ABORT, message=message))
-
-
-def _ask_lock(draft: _Draft, asked: Asked) -> Outcome:
-    ledger, state, locks = draft.ledger, draft.state, draft.locks
-    ledger.heard_of(asked.request, asked.low_water, state.version, state.time)
-    outcome = locks.decide(asked.wish)
-    draft.record(Decision(outcome, changes=locks.told(asked.wish.name)), asked.request)
-    ledger.keep(asked.request, encode_outcome(outcome), state.version)
-    return outcome
 
 
 _Request = Transaction | Parted | Part | Restore | Asked
@@ -863,59 +805,6 @@ def _wanted(item: Item) -> _Request | None:
     return None
 
 
-def _apply_upkeep(draft: _Draft, item: Item) -> None:
-    state, ledger = draft.state, draft.ledger
-    digest = new_digest(state.digest)
-    digest.update(bytes([item.kind]) + item.payload)
-    if item.kind is ItemKind.OPEN_ORIGIN:
-        ledger.open(item.payload, state.version, state.time)
-    elif item.kind is ItemKind.CLOSE_ORIGIN:
-        ledger.close(item.payload)
-    elif item.kind is ItemKind.VERIFY:
-        draft.verifications.append(item.payload)
-    elif item.kind is ItemKind.CLAIM_BACKUP:
-        draft.backups.append(item.payload)
-    elif item.kind in {ItemKind.BEGIN_ARCHIVE, ItemKind.LEAVE_ARCHIVE}:
-        _archive(draft, item)
-    elif item.kind is ItemKind.LINEAGE:
-        state.lineage = item.payload
-        if state.protocol >= LOCKS_SINCE:
-            draft.locks.begin_lineage()
-        if draft.archive is not None:
-            # The former one may hold entries that were lost here, at indexes that are given again.
-            draft.archive = Archive(item.payload, state.applied_index)
-    elif item.kind is ItemKind.PROTOCOL:
-        state.protocol = max(state.protocol, _unpack(item)[0])
-    elif item.kind is ItemKind.EXPIRE_PARTS:
-        draft.parts.expire(state.time - _unpack(item)[0])
-    else:
-        versions, milliseconds = _unpack(item)
-        for origin in ledger.expire(state.version - versions, state.time - milliseconds):
-            digest.update(origin)
-    state.digest = digest.digest()
-
-
-def _archive(draft: _Draft, item: Item) -> None:
-    present, index = draft.archive, draft.state.applied_index
-    if item.kind is ItemKind.BEGIN_ARCHIVE:
-        draft.archive = present or Archive(item.payload, index)
-        return
-    former, name, last = item.payload[:16], item.payload[16:32], int.from_bytes(item.payload[32:], "big")
-    if present is not None and present.name == former:  # else it was asked for twice
-        draft.left[former] = last, name
-        draft.archive = Archive(name, last + 1, former)
-
-
 def _since(item: Item) -> int:
     """The version of the protocol that an item needs."""
-    return _unpack(item)[0] if item.kind is ItemKind.PROTOCOL else SINCE.get(item.kind, 1)
-
-
-def _unpack(item: Item) -> list[int]:
-    try:
-        numbers: list[int] = msgpack.unpackb(item.payload)
-        if not numbers or not all(type(number) is int for number in numbers):
-            raise ValueError("there are no numbers in it")
-    except (ValueError, TypeError, msgpack.UnpackException) as error:
-        raise MalformedEntry(f"an {item.kind.name} item cannot be decoded: {error}") from error
-    return numbers
+    return numbers_in(item)[0] if item.kind is ItemKind.PROTOCOL else SINCE.get(item.kind, 1)
