@@ -308,4 +308,4 @@ class Shell:
 
     def next_index(self, peer: str) -> int:
         consensus = self.replica._raft
-        return int(consensus._SyncObj__raftNextIndex[consensus._nodes[peer]])
+        return int(consensus._SyncObj__raftNextIndex[consensus.nodes[peer]])
