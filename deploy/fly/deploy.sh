@@ -1,5 +1,5 @@
 #!/bin/sh
-# Deploys a new release to one machine after the other. Don't run "fly deploy" by itself: it updates all process groups at
+# Deploys a new release to one machine after the other. Don't run a plain "fly deploy": it updates all process groups at
 # once, and without a majority nobody can write. The next machine has its turn when the one before passes its health check.
 set -eu
 cd "$(dirname "$0")"

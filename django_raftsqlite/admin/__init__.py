@@ -27,7 +27,7 @@ from .picture import Picture, broken, picture
 
 
 class RaftAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
-    """Looks, and lets staff act; each action is confirmed, and noted in the admin's log."""
+    """The page and its buttons. Each action is confirmed first, and recorded in the admin's log."""
 
     def check(self, **_kwargs: Any) -> list[Any]:
         return []  # of fields, of which there are none
@@ -66,7 +66,7 @@ class RaftAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
     # Views
 
     def page(self, request: HttpRequest, alias: str | None = None) -> HttpResponse:
-        """The page of one alias; of the first one where none is named."""
+        """Show the page of one alias, by default the first."""
         known = self._known(request, alias)
         chosen = alias or next(iter(known), None)
         context = {**self._context(request), "aliases": known, "title": "Raft"}
@@ -80,7 +80,7 @@ class RaftAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         return TemplateResponse(request, "django_raftsqlite/live.html", self._shown(request, alias))
 
     def act(self, request: HttpRequest, alias: str, action: str) -> HttpResponse:
-        """Ask, and with ``confirmed`` do it."""
+        """Ask for confirmation; with ``confirmed``, run the action."""
         if not self.has_change_permission(request):
             raise PermissionDenied
         self._known(request, alias)
@@ -171,7 +171,7 @@ class RaftAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
 
 
 def _transaction(alias: str, name: str) -> dict[str, Any] | None:
-    """What is known of the transaction, so that nobody ends another one than he means."""
+    """Describe the transaction, so that nobody ends the wrong one."""
     return next((each for each in _look(alias)[1].get("transactions", ()) if each["id"] == name), None)
 
 

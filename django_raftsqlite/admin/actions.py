@@ -28,12 +28,14 @@ class ActionFailed(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Action:
-    """A button. ``explains`` is what the question says that will happen; ``run(alias, subject, user)`` does it and
-    returns what is to be told, or raises ActionFailed or django.db.Error.
+    """A button.
 
-    ``about`` "member": there is one for each member that ``offered`` (a status and the member's part of it) says, and
-    ``subject`` is its address. "transaction": one for each of those, and ``subject`` is its id. Else there is one,
-    and the subject is "". ``missing`` (an alias) says why it cannot be used, None where it can.
+    - ``explains``: what will happen, for the confirmation page.
+    - ``run(alias, subject, user)`` does it and returns a message. Raises ActionFailed or django.db.Error.
+    - ``about``: with "member", each member for which ``offered(status, member)`` is true has a button, and the
+      subject is its address. With "transaction", each transaction has one, and the subject is its id. Otherwise there
+      is a single button, and the subject is "".
+    - ``missing(alias)`` returns why the button cannot be used, or None.
     """
 
     name: str
@@ -94,7 +96,7 @@ _mutex = threading.Lock()
 
 
 def _backup(alias: str, *_: str) -> str:
-    """Begun in a thread: a large database takes minutes, and a browser would not wait."""
+    """Start a backup in a thread: a large database takes minutes, and a browser would not wait."""
     config = configure(alias, connections[alias].settings_dict).node
 
     def run() -> None:
@@ -171,5 +173,5 @@ ACTIONS: tuple[Action, ...] = (
 
 
 def find(name: str) -> Action | None:
-    """The action of that name."""
+    """Return the action of that name."""
     return next((action for action in ACTIONS if action.name == name), None)

@@ -45,13 +45,13 @@ class Chart:
 
 
 def writes(recent: Sequence[Point]) -> Chart:
-    """How much the group wrote."""
+    """Chart the group's writes."""
     curves = {"writes": [writes_per_second(point) for point in recent]}
     return _Kind("writes", "Writes per second", "/s", rate).draw(recent, curves)
 
 
 def latency(recent: Sequence[Point]) -> Chart:
-    """How long this node's commits took."""
+    """Chart how long this node's commits took."""
     curves = {
         name: [point[key] for point in recent] for name, key in (("half within", "p50"), ("99 % within", "p99"))
     }
@@ -59,7 +59,7 @@ def latency(recent: Sequence[Point]) -> Chart:
 
 
 def writes_per_second(point: Point) -> float:
-    """The transactions that the group committed in a second."""
+    """Return the transactions that the group committed in a second."""
     return float(point["writes"]) / max(float(point["seconds"]), 0.001)
 
 
@@ -101,14 +101,14 @@ def path(times: Iterable[float], values: Values, top: float, span: float) -> str
             joined = False
             continue
         x, y = 100.0 * (1.0 - ago / span), 100.0 * (1.0 - value / top)
-        # A point without neighbours is a short stroke, else nothing would be seen of it.
+        # A point without neighbours is a short stroke, or it would be invisible.
         parts.append(f"L{x:.2f} {y:.2f}" if joined else f"M{x:.2f} {y:.2f}h0.3")
         joined = True
     return "".join(parts)
 
 
 def nice(value: float) -> float:
-    """The least of 1, 2, 5, 10, 20 ... and their fractions that is not below a value; 1 for none."""
+    """Return the least of 1, 2, 5, 10, 20 ... and their fractions that is not below a value; 1 for none."""
     step = 1e-6
     while value > 0.0:
         for factor in (1.0, 2.0, 5.0):

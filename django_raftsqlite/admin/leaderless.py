@@ -22,10 +22,10 @@ ADVICE = (
 
 
 def seen_without_a_leader(view: View, may_see: Callable[[HttpRequest], bool]) -> View:
-    """A view that somebody who is logged in sees also where no leader is in reach; others are told what to do.
+    """Wrap a view so that logged-in users see it even without a leader; others get advice.
 
-    It reads this node's own state, whatever the settings demand, is in no transaction, and leaves the session as it
-    is. ``may_see`` tells who need not log in.
+    The view reads this node's own state, whatever the settings demand, runs outside of a transaction, and does not
+    save the session. ``may_see`` decides whether a user can skip the login.
     """
 
     @wraps(view)
@@ -55,7 +55,7 @@ def _lacks_leader() -> bool:
 
 
 def _keep_session(request: HttpRequest) -> None:
-    """With SESSION_SAVE_EVERY_REQUEST the response would wait for a leader, and fail."""
+    """Skip saving the session: with SESSION_SAVE_EVERY_REQUEST, the response would wait for a leader and fail."""
     session: Any = getattr(request, "session", None)
     if session is not None:
         session.save = lambda must_create=False: None  # noqa: ARG005 - Django's signature

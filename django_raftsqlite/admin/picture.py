@@ -20,7 +20,7 @@ Status = Mapping[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Warned:
-    """Something that somebody should know; ``grave``: something does not work."""
+    """A warning on the page; ``grave`` means that something does not work."""
 
     text: str
     grave: bool = False
@@ -61,16 +61,16 @@ class Picture:
     queue: list[str] = field(default_factory=list)
     waiting: int = 0
     transactions: list[dict[str, Any]] = field(default_factory=list)
-    """What the status tells of them, with ``age`` in words."""
+    """As in the status, with ``age`` in words."""
     locks: list[dict[str, Any]] = field(default_factory=list)
-    """What the status tells of them, with what is ``left`` of the lease in words."""
+    """As in the status, with what is ``left`` of the lease in words."""
     unknown: list[str] = field(default_factory=list)
     """Members whose transactions are not known."""
     details: list[tuple[str, str]] = field(default_factory=list)
 
 
 def broken(alias: str, error: object) -> Picture:
-    """Where the node cannot be asked."""
+    """Describe a node that does not answer."""
     return Picture(alias, "The node does not answer.", True, [Warned(str(error), grave=True)])
 
 
@@ -101,7 +101,7 @@ def picture(alias: str, status: Status, recent: Sequence[Mapping[str, Any]], now
 
 
 def warnings_of(status: Status, now: float) -> Iterator[Warned]:
-    """Everything that somebody should know, in plain words."""
+    """Yield everything that somebody should know, in plain words."""
     yield from _of_this_node(status)
     yield from _of_members(status)
     if status["snapshots"].get("problem"):
@@ -239,7 +239,7 @@ def _facts(status: Status, recent: Sequence[Status], now: float) -> Iterator[tup
 
 
 def _last_snapshot(log: Status) -> tuple[str, str, str]:
-    """When this node's database file last took the place of the beginning of its Raft log."""
+    """Return when this node's database file last took the place of the beginning of its Raft log."""
     first = log["first_index"]
     if log["synced_ago"] is not None:
         return "Last snapshot", f"{seconds(log['synced_ago'])} ago", f"the Raft log begins at index {first}"
@@ -249,7 +249,7 @@ def _last_snapshot(log: Status) -> tuple[str, str, str]:
 
 
 def _archive(archive: Status | None) -> tuple[str, str]:
-    """How far the log is kept outside of the group, and a few words below that."""
+    """Return how far the log is kept outside of the group, and a few words below that."""
     if archive is None:
         return "none", 'OPTIONS["archive"] is not set'
     if archive["name"] is None:
@@ -319,7 +319,7 @@ def _copied(told: Status | None) -> int | None:
 
 
 def _on_disk(space: Status) -> int | None:
-    """The database file and what is yet to be written back to it."""
+    """Return the database file and what is yet to be written back to it."""
     return space["database"] + space.get("wal", 0) if "database" in space else None
 
 

@@ -15,7 +15,7 @@ from .places import Place
 
 
 class NoMoment(Exception):
-    """The state of that moment cannot be had. The text says why."""
+    """The state of that moment cannot be restored. The text says why."""
 
 
 class Log:
@@ -45,7 +45,7 @@ class Log:
         return sorted(name for name in names if name is not None and name.first <= self._last)
 
     def entries(self, first: int) -> Iterator[LogEntry]:
-        """The entries from ``first`` on, without a gap and each once, up to the end of what is archived.
+        """Yield the entries from ``first`` on, without a gap and each once, up to the end of what is archived.
 
         That may be a segment that was not written to its end. Two leaders may have archived the same entries; where
         they are not the same, two databases did, and none of it is given.
@@ -86,7 +86,7 @@ class Log:
             wanted, broken = name.last + 1, ""
 
     def _parted(self, name: SegmentName, entries: list[LogEntry], names: list[SegmentName]) -> int | None:
-        """The first entry of which another segment has something else."""
+        """Return the first entry of which another segment has something else."""
         found = []
         for other in names:
             if other != name and other.first <= name.last and other.last >= name.first:
@@ -127,10 +127,9 @@ class Log:
 
 
 def prune_archive(backups: Iterable[Manifest], archive: Place, owner: Owner) -> int:
-    """Remove the segments of the owner's archives that none of ``backups`` leads to any more; how many. Raises
-    PlaceError.
+    """Remove the segments of the owner's archives that no backup needs any more, and return their number.
 
-    Of an archive without a backup all stays: its first one may be on its way.
+    An archive without a backup is left alone: its first one may be under way. Raises PlaceError.
     """
     backups = list(backups)
     removed = 0
@@ -140,7 +139,7 @@ def prune_archive(backups: Iterable[Manifest], archive: Place, owner: Owner) -> 
         assert name is not None
         oldest = min(each.index for each in backups if each.archive == name)
         for segment in Log(archive, name).segments():
-            # The entry of the backup itself tells of which time it is.
+            # The backup's own entry gives its time.
             if segment.last < oldest:
                 archive.delete(segment.path(bytes.fromhex(name)))
                 removed += 1

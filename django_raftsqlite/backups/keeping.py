@@ -62,7 +62,7 @@ def find_backups(place: Place) -> list[Found]:
 
 
 def read_manifest(place: Place, name: str) -> Manifest:
-    """The manifest of a data file. Raises NoBackup and PlaceError."""
+    """Return the manifest of a data file. Raises NoBackup and PlaceError."""
     with closing(place.open(name + SUFFIX)) as file:
         data = file.read(LARGEST + 1)
     try:
@@ -97,7 +97,7 @@ def prune(place: Place, found: Iterable[Found], owner: Owner, keep: int, now: da
 
 
 def _begun(name: str, owner: Owner, before: datetime) -> bool:
-    """Whether an unfinished file is one of the owner's, by its name, and was begun before that moment."""
+    """Return whether an unfinished file is one of the owner's, by its name, and was begun before that moment."""
     made = _MADE.fullmatch(name)
     if made is None or not any(known.startswith(made[2]) for known in owner.backups):
         return False
@@ -149,7 +149,7 @@ def _write(
 
 
 def choose(found: Iterable[Found], place: Place, owner: Owner, name: str | None) -> Manifest:
-    """The backup with that name, whosever it is, or the owner's newest. Raises NoBackup."""
+    """Return the backup with that name, whosever it is, or the owner's newest. Raises NoBackup."""
     found = list(found)
     if name is not None:
         for each in found:

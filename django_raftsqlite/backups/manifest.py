@@ -12,7 +12,7 @@ from typing import Any
 FORMAT = 1
 SUFFIX = ".json"
 LARGEST = 64 * 1024
-"""Bytes; what is larger is no manifest."""
+"""Bytes; a larger file is not a manifest."""
 
 
 class ManifestError(ValueError):
@@ -63,7 +63,7 @@ class Manifest:
         return self.id or hashlib.sha256(f"{self.file} {self.time} {self.sha256}".encode()).hexdigest()[:32]
 
     def encode(self) -> bytes:
-        """As it is written down."""
+        """Return the content of the manifest's file."""
         return json.dumps(asdict(self), indent=2).encode() + b"\n"
 
 
@@ -78,7 +78,7 @@ _ID = re.compile("[0-9a-f]{32}")
 
 
 def decode_manifest(data: bytes) -> Manifest:
-    """The inverse of :meth:`Manifest.encode`; raises ManifestError."""
+    """Parse what :meth:`Manifest.encode` returned. Raises ManifestError."""
     if len(data) > LARGEST:
         raise ManifestError("it is too large")
     try:

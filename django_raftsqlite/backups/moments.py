@@ -35,11 +35,10 @@ class Target:
 
 @dataclass(frozen=True, slots=True)
 class Reached:
-    """The result: the state after ``index``. ``time`` is when the last applied entry was written, by its leader's
-    clock;
-    None if no entry was applied to the backup.
+    """The result: the state after ``index``.
 
-    ``complete``: the archive continues behind it, so nothing that belongs to the moment can be missing.
+    ``time`` is when the last applied entry was written, by its leader's clock, or None if no entry was applied to the
+    backup. ``complete`` means that the archive continues after it, so nothing that belongs to the moment is missing.
     """
 
     base: Manifest
@@ -132,7 +131,7 @@ def replay(config: NodeConfig, kept: Kept, target: Target, path: Path, progress:
             progress.say(f"applying the log entries from {base.index + 1} on")
             return _apply(config, log, base, end, path)
         if target.index is not None and name not in {left.next for left in kept.left.values()}:
-            break  # of a log that was begun anew, the same index is another entry: the newest one is meant
+            break  # a log that was restarted uses its indexes again: take the newest
     oldest = min(usable, key=lambda each: each.moment)
     raise NoMoment(
         f"there is no backup from before {target}: the oldest one is of {oldest.time}, log index {oldest.index}"
@@ -142,7 +141,7 @@ def replay(config: NodeConfig, kept: Kept, target: Target, path: Path, progress:
 def _base(
     backups: list[Manifest], log: Log, target: Target, progress: Progress
 ) -> tuple[Manifest, int | None] | None:
-    """The newest backup from before the moment, and its index: None where that is the end of the archive."""
+    """Return the newest backup from before the moment, and its index: None where that is the end of the archive."""
     backups.sort(key=lambda each: each.index)
     if target.time is None:
         before = [each for each in backups if each.index <= (target.index or 0)]
@@ -183,7 +182,7 @@ def _apply(config: NodeConfig, log: Log, base: Manifest, end: int | None, path: 
 
 
 def parse_moment(text: str) -> datetime:
-    """A moment in ISO 8601 with its offset, such as 2026-11-20T14:03:00Z. Raises ValueError."""
+    """Parse a time in ISO 8601 with its offset, such as 2026-11-20T14:03:00Z. Raises ValueError."""
     moment = datetime.fromisoformat(text)
     if moment.tzinfo is None:
         raise ValueError(f"{text} has no offset: write 2026-11-20T14:03:00Z for UTC, or +01:00 at the end")

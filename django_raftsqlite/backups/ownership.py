@@ -39,11 +39,10 @@ class Whose(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """What the database ``alias`` knows about its backups: their ids, its own id in them, and the present archive of
-    its
-    log, all hexadecimal.
+    """What the database ``alias`` knows about its backups.
 
-    ``left``: the archives that it left to a copy of itself. ``empty``: it has no tables except the package's own.
+    These are their ids, its own id in them, and the current archive of its log, all hexadecimal. ``left`` has the
+    archives that it left to a copy of itself. ``empty`` means that it has no tables except the package's own.
     """
 
     alias: str
@@ -62,9 +61,9 @@ class Owner:
         return Whose.COPY if manifest.database == self.database else Whose.OTHER
 
     def removable(self, manifests: Iterable[Manifest]) -> list[Manifest]:
-        """Those that are this database's alone.
+        """Return the backups that belong to this database alone.
 
-        Where a copy of it keeps backups in the same place, what was taken before they parted may be the copy's.
+        If a copy of it keeps backups in the same place, those from before the copy was made may be the copy's, too.
         """
         manifests = list(manifests)
         copies = [each.index for each in manifests if self.whose(each) is Whose.COPY]
@@ -72,10 +71,10 @@ class Owner:
         return [each for each in manifests if self.whose(each) is Whose.OWN and each.index >= parted]
 
     def restorable(self, manifests: Iterable[Manifest]) -> list[Manifest]:
-        """Those that are meant by who names none: this database's. None where that is not clear.
+        """Return the backups to choose from when the user names none: this database's, or none if that is unclear.
 
-        An empty database may be what a lost one is to be restored to: if it has none of its own, those of the only
-        other one that has the same alias. And what nobody knows of, where it may be meant.
+        An empty database may be the replacement of a lost one. If it has no backups of its own, those of the only
+        other database with the same alias count. Backups of unknown origin count if they can be this database's.
         """
         manifests = list(manifests)
         found = {each for each in manifests if self.whose(each) is Whose.OWN}
@@ -94,7 +93,7 @@ class Owner:
 
 
 def _may_be_one(manifests: list[Manifest]) -> bool:
-    """Whether these, in order of time, can be of one database: its log only grows."""
+    """Return whether these, in order of time, can be of one database: its log only grows."""
     indexes = [each.index for each in manifests]
     return indexes == sorted(indexes)
 

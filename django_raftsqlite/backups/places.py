@@ -36,7 +36,7 @@ class Place(Protocol):
         """Return the sorted names of the folders in a folder; none if the folder does not exist."""
 
     def open(self, name: str) -> io.BufferedIOBase:
-        """A file to be read, which the caller closes."""
+        """Return a file to be read, which the caller closes."""
 
     def write(self, name: str, source: IO[bytes], told: Callable[[int], object]) -> None:
         """Keep what ``source`` holds under exactly this name, which must be free; ``told`` hears of bytes."""
@@ -180,7 +180,7 @@ class StoragePlace:
             self._sync(saved)
 
     def _sync(self, name: str) -> None:
-        """A storage on a file system of this machine has the file in memory so far."""
+        """Flush the file to disk, if the storage is on a file system of this machine."""
         with suppress(NotImplementedError):
             path = Path(self._storage.path(name))
             files.sync(path)
@@ -243,7 +243,7 @@ class _Told(io.BufferedIOBase):
 
 
 def storage_place(storage: str, alias: str) -> StoragePlace:
-    """The place of a database's backups and archive in ``STORAGES[storage]``. Raises PlaceError."""
+    """Return the place of a database's backups and archive in ``STORAGES[storage]``. Raises PlaceError."""
     try:
         return StoragePlace(storages[storage], f"raftsqlite/{alias}", f'STORAGES["{storage}"]')
     except InvalidStorageError as error:
@@ -262,7 +262,7 @@ class OpenStorage:
 
 
 def digest_of(file: io.BufferedIOBase, told: Callable[[int], object] = lambda _: None) -> tuple[str, int]:
-    """SHA-256 (hexadecimal) and size of what is left of a file."""
+    """Return the SHA-256 (hexadecimal) and the size of the rest of a file."""
     digest, size = hashlib.sha256(), 0
     for block in iter(lambda: file.read(BLOCK), b""):
         digest.update(block)
@@ -274,7 +274,7 @@ def digest_of(file: io.BufferedIOBase, told: Callable[[int], object] = lambda _:
 def check_kept(
     place: Place, name: str, sha256: str, size: int, told: Callable[[int], object] = lambda _: None
 ) -> None:
-    """Read a file again and compare it. Raises PlaceError where it is another."""
+    """Read a file back and compare it. Raises PlaceError if it differs."""
     with _told_as(f"{name} cannot be read from {place}"), place.open(name) as file:
         found = digest_of(file, told)
     if found != (sha256, size):

@@ -9,9 +9,9 @@ from typing import Any, TextIO
 
 
 class Progress:
-    """Says what is being done: a bar on a terminal (with tqdm, the extra "progress"), else one line each.
+    """Reports progress: as a bar on a terminal (with tqdm, the extra "progress"), otherwise as a line for each step.
 
-    ``write`` takes a line; None: nothing is said at all.
+    ``write`` takes a line; with None, nothing is reported.
     """
 
     def __init__(self, write: Callable[[str], object] | None, stream: TextIO | None = None) -> None:
@@ -20,7 +20,7 @@ class Progress:
 
     @contextmanager
     def step(self, what: str, total: int) -> Iterator[Callable[[int], object]]:
-        """A step over ``total`` bytes; what is yielded is told of more of them."""
+        """Begin a step of ``total`` bytes. Yields a function to call with the size of each finished piece."""
         bar = self._bar(what, total)
         if bar is None:
             if self._write is not None:
@@ -31,7 +31,7 @@ class Progress:
             yield bar.update
 
     def say(self, text: str) -> None:
-        """A line."""
+        """Write a line."""
         if self._write is not None:
             self._write(text)
 

@@ -49,7 +49,7 @@ class Ready:
         return self.path.stat().st_size
 
     def restore(self, timeout: float = TIMEOUT) -> str:
-        """Put it in the place of the whole group's content; the new lineage (hexadecimal). Raises RestoreFailed."""
+        """Replace the whole group's content, and return the new lineage (hexadecimal). Raises RestoreFailed."""
         node = open_node(self.config)
         seen = 0
         try:
@@ -69,7 +69,7 @@ class Ready:
 
 
 def _check_space(status: Mapping[str, Any], size: int) -> None:
-    """Refuse what a member has no room for: it would have to stop itself when the entry is applied."""
+    """Refuse a file that a member has no room for: that member could not apply the restore."""
     needed = SPACE * size + SPARE_BYTES
     for member in status["members"]:
         free = (member.get("space") or {}).get("free")
@@ -150,7 +150,7 @@ def _layout_of(node: ProcessNode) -> Layout:
 
 
 def is_empty(config: NodeConfig) -> bool:
-    """Whether the database holds no tables but the package's own. Raises RestoreFailed."""
+    """Return whether the database holds no tables but the package's own. Raises RestoreFailed."""
     try:
         node = open_node(config)
         connection = node.readers.acquire()

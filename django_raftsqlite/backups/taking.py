@@ -56,11 +56,11 @@ def take_backup(
     compress: bool = False,
     progress: Progress = SILENT,
 ) -> Manifest:
-    """Copy the database as it is now, and keep it in ``place`` with its manifest.
+    """Copy the database as it is now, and store it in ``place`` with its manifest.
 
-    ``name`` is that of the file, else it is made of alias, time and log index. Any process of the node may do this,
-    also while another hosts it; nobody waits for it. The manifest is written last, when what was kept was read again
-    and found to be the same. Sends :data:`~..signals.backup_finished`. Raises BackupFailed.
+    ``name`` is the file's name, by default made of alias, time and log index. Any process of the node may call this,
+    even while another one hosts it, and it blocks nobody. The manifest is written last, after the stored file was
+    read back and compared. Sends :data:`~..signals.backup_finished`. Raises BackupFailed.
     """
     began = time.monotonic()
 
@@ -128,7 +128,7 @@ class _Taking:
             raise BackupFailed(str(error)) from error
 
     def _claim(self, identity: str) -> Exception | None:
-        """Have the database know the backup for its own; why it does not, if so."""
+        """Record in the database that the backup is its own. Returns the reason if that fails."""
         try:
             open_node(self.config).claim_backup(bytes.fromhex(identity), timeout=self.config.timeout)
         except (Unavailable, LeaseTimeout, NotSupportedError) as error:
@@ -223,7 +223,7 @@ def _compress(source: Path, target: Path, told: Callable[[int], object]) -> None
 
 @contextmanager
 def scratch_folder(config: NodeConfig) -> Iterator[Path]:
-    """A folder on the disk of the database, gone at the end; with it goes what killed processes left long ago."""
+    """Yield a temporary folder on the database's disk. Also removes those that killed processes left long ago."""
     for old in config.folder.glob(f"{SCRATCH}*"):
         with suppress(OSError):
             if old.is_dir() and time.time() - old.stat().st_mtime > SCRATCH_SECONDS:

@@ -23,8 +23,10 @@ Messages = Iterable[checks.CheckMessage]
 
 
 def of_certificate(alias: str, node: NodeConfig) -> Messages:
-    """Whether the certificate names this node, and for how long all of them are valid. Nothing where the package
-    cryptography is missing: the nodes say then what they refuse, and only then."""
+    """Check that the certificate names this node, and that no certificate expires soon.
+
+    Without the package cryptography nothing is checked, and a fault shows only when the nodes refuse each other.
+    """
     try:
         from cryptography import x509  # noqa: PLC0415 - an extra
     except ImportError:
@@ -61,7 +63,7 @@ def _now() -> datetime.datetime:
 
 
 def _names(certificate: x509.Certificate) -> frozenset[str]:
-    """The names and addresses that it may speak for: what members compare with what one claims to be."""
+    """Return the names and addresses that it may speak for: what members compare with what one claims to be."""
     from cryptography import x509  # noqa: PLC0415
 
     try:
@@ -91,7 +93,7 @@ def _name(where: str, path: Path, names: frozenset[str], address: str) -> Messag
 
 
 def of_privacy(alias: str, node: NodeConfig, secret_files: Iterable[Path]) -> Messages:
-    """Whether other users of this machine may read what this node proves itself with."""
+    """Warn if other users of this machine can read this node's key or secret."""
     key = () if node.tls is None else (node.tls.key,)
     for path in (*key, *secret_files):
         try:

@@ -20,7 +20,7 @@ ASK_TIMEOUT = 2.0
 
 
 def status_of(node: NodeConfig) -> dict[str, Any] | None:
-    """What the process that hosts the node says; None where there is none, or it does not answer. Hosts nothing."""
+    """Return the status from the hosting process, or None if there is none or it does not answer. Never hosts."""
     if not node.folder.is_dir():
         return None
     try:
@@ -36,7 +36,7 @@ def status_of(node: NodeConfig) -> dict[str, Any] | None:
 
 
 def of_group(alias: str, status: Mapping[str, Any]) -> Iterator[checks.CheckMessage]:
-    """Warnings about the members, as the node knows them."""
+    """Yield warnings about the members, as the node knows them."""
     members = status["members"]
     for member in members:
         offset = member.get("clock_offset")
@@ -61,7 +61,7 @@ def of_group(alias: str, status: Mapping[str, Any]) -> Iterator[checks.CheckMess
 
 
 def of_backups(alias: str, status: Mapping[str, Any]) -> Iterator[checks.CheckMessage]:
-    """A warning where nobody knows of a recent backup."""
+    """Warn if no member knows of a recent backup."""
     last = status.get("last_backup")
     if last is None:
         text = "no backup has been taken, as far as its members know."

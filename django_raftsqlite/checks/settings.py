@@ -43,7 +43,7 @@ Messages = Iterable[checks.CheckMessage]
 def of_alias(
     alias: str, settings_dict: Mapping[str, Any], configuration: Configuration
 ) -> Iterator[checks.CheckMessage]:
-    """Warnings about one alias, whose settings have no error of their own."""
+    """Yield warnings about one alias, whose settings have no error of their own."""
     node = configuration.node
     yield from _django_version()
     yield from _members(alias, node)
@@ -57,7 +57,7 @@ def of_alias(
 
 
 def of_all(configurations: Mapping[str, Configuration]) -> Messages:
-    """What is wrong between aliases, whose own settings have no errors; and with what is for all of them."""
+    """Report conflicts between aliases that are valid on their own, and faults in the settings that they share."""
     files: dict[str, str] = {}
     for alias, configuration in configurations.items():
         name = os.path.realpath(configuration.node.name)
@@ -68,7 +68,7 @@ def of_all(configurations: Mapping[str, Configuration]) -> Messages:
 
 
 def of_deployment(configurations: Mapping[str, Configuration]) -> Messages:
-    """What is well for development, and not for production."""
+    """Report what is acceptable only in development."""
     secrets = [
         (f'DATABASES["{alias}"]["OPTIONS"]["secret"]', secret)
         for alias, each in configurations.items()
@@ -179,7 +179,7 @@ def _temporary_files(alias: str, node: NodeConfig) -> Messages:
 
 
 def file_system_of(folder: Path) -> str | None:
-    """The type of the file system that holds a folder, such as "ext4"; None where the system does not tell."""
+    """Return the type of the file system that holds a folder, such as "ext4"; None where the system does not tell."""
     try:
         mounts = MOUNTS.read_text(errors="surrogateescape").splitlines()
     except OSError:
@@ -271,7 +271,7 @@ def _token() -> Messages:
 
 
 def _settings_sources() -> Iterator[tuple[Path, str]]:
-    """The settings module and the modules beside it."""
+    """Yield the settings module and the modules beside it."""
     name = getattr(settings, "SETTINGS_MODULE", None)
     module = sys.modules.get(name) if name else None
     if not isinstance(module, ModuleType) or not getattr(module, "__file__", None):

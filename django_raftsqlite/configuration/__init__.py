@@ -56,7 +56,7 @@ def configure(alias: str, settings_dict: MutableMapping[str, Any]) -> Configurat
 
 
 def find_problems(alias: str, settings_dict: MutableMapping[str, Any]) -> list[Problem]:
-    """Everything that is wrong with the settings of ``alias``; empty when :func:`configure` would succeed."""
+    """Return everything that is wrong with the settings of ``alias``; empty when :func:`configure` would succeed."""
     try:
         merge_environment(alias, settings_dict)
     except ImproperlyConfigured as error:

@@ -20,7 +20,7 @@ HOLD = 1024 * 1024 * 1024
 
 
 def read_archive(given: Given) -> ArchiveConfig | None:
-    """None where the log is kept nowhere else."""
+    """Return the settings of the archive, or None if the log is not archived."""
     archive = given.option("archive")
     if archive is None:
         return None

@@ -56,7 +56,7 @@ class Addresses:
 
 @dataclass(frozen=True, slots=True)
 class Services:
-    """The hosts and ports of a name's SRV records. ``server`` is the name server to ask, else the machine's."""
+    """The hosts and ports of a name's SRV records. ``server`` is the name server to ask, by default the machine's."""
 
     name: str
     server: tuple[str, int] | None = None
@@ -109,7 +109,7 @@ class Discovery:
 
 
 def is_url(value: object) -> bool:
-    """Whether a setting asks for a look-up."""
+    """Return whether a setting asks for a look-up."""
     return isinstance(value, str) and "://" in value
 
 
@@ -205,7 +205,7 @@ def _services(url: str, name: str, node: str, server: str | None, example: str) 
     if importlib.util.find_spec("dns") is None:
         raise Misspelt(
             f"is {url!r}, and dnspython, which looks SRV records up, is not installed.",
-            "Write: pip install django-raftsqlite[dns]",
+            'Write: pip install "django-raftsqlite[dns]"',
         )
     return Services(name, None if server is None else _server(url, server))
 

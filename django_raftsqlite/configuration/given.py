@@ -81,7 +81,7 @@ class Given:
         self.problems.append(Problem(number, path, text, advice))
 
     def has_problem(self, number: str) -> bool:
-        """Whether one of this number was reported."""
+        """Return whether one of this number was reported."""
         return any(problem.id == number for problem in self.problems)
 
     def check_keys(self) -> None:

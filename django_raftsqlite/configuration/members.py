@@ -13,7 +13,7 @@ LOCALHOST = "localhost"
 
 
 def read_members(given: Given) -> tuple[str, tuple[str, ...]]:
-    """The address of this node, and the voters that the group begins with (none where it joins or looks them up)."""
+    """Return this node's address and the group's founders (none if it joins, or looks them up)."""
     node, peers, join = given.option("node"), given.option("peers"), given.option("join")
     if node is None:
         if peers is not None or join is not None:
@@ -64,7 +64,7 @@ def read_members(given: Given) -> tuple[str, tuple[str, ...]]:
 
 
 def read_join(given: Given, node: str) -> tuple[str, ...]:
-    """The members that ``node`` asks to be admitted; empty where it begins a group or looks them up."""
+    """Return the members that ``node`` asks to be admitted; empty where it begins a group or looks them up."""
     join = given.option("join")
     if join is None or is_url(join):
         return ()
@@ -85,7 +85,7 @@ def read_join(given: Given, node: str) -> tuple[str, ...]:
 
 
 def read_discovery(given: Given, tls: bool) -> Discovery | None:
-    """Members that are to be looked up, in place of those that are written down."""
+    """Return members that are to be looked up, in place of those that are written down."""
     option = next((option for option in ("peers", "join") if is_url(given.option(option))), None)
     if option is None or given.has_problem("E003"):
         return None
@@ -97,7 +97,7 @@ def read_discovery(given: Given, tls: bool) -> Discovery | None:
 
 
 def read_learner(given: Given) -> bool:
-    """Whether this node gets everything and never votes."""
+    """Return whether this node gets everything and never votes."""
     role = given.option("role")
     if role not in (None, "voter", "learner"):
         given.problem("E003", "role", f"is {role!r}.", 'Write "voter" or "learner".')

@@ -16,7 +16,7 @@ UNNAMED = Path("unnamed.sqlite3").absolute()
 
 
 def read_name(given: Given) -> Path:
-    """The absolute path; its folder exists."""
+    """Return the absolute path; its folder exists."""
     try:
         return _read_name(given)
     except PermissionError as error:
@@ -57,7 +57,7 @@ def _read_name(given: Given) -> Path:
 
 
 def _linked(name: Path) -> Path:
-    """The file that a link names: a deployment by releases links one database into the folder of each.
+    """Return the file that a link names: a deployment by releases links one database into the folder of each.
 
     The node's folder belongs beside the file itself, unless it is beside the link already.
     """
@@ -69,7 +69,7 @@ def _linked(name: Path) -> Path:
 
 
 def read_mode(given: Given) -> int:
-    """The permission bits of all files in the node's folder."""
+    """Return the permission bits of all files in the node's folder."""
     value = given.option("mode")
     default: int = DEFAULTS["mode"]
     if value is None:

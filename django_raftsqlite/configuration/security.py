@@ -31,7 +31,7 @@ _TLS_ADVICE = 'Write {"certificate": path, "key": path, "authority": path}, all 
 
 
 def read_credentials(given: Given) -> tuple[Secrets | None, TLSFiles | None]:
-    """The secrets and the TLS files; wrong ones count as missing."""
+    """Return the secrets and the TLS files; wrong ones count as missing."""
     secrets, tls = given.option("secret"), given.option("tls")
     read = None if secrets is None else Secrets(secrets)
     files = None if tls is None else TLS(tls)
@@ -121,7 +121,7 @@ class Secrets:
             self.found.append(value)
 
     def _read(self, where: str, value: Mapping[object, object]) -> tuple[str, str] | None:
-        """Where the secret is, in words for a message, and the secret."""
+        """Return where the secret is, in words for a message, and the secret."""
         keys = list(value)
         if len(keys) != 1 or keys[0] not in _SOURCES:
             guess = suggest(str(keys[0]), _SOURCES) if len(keys) == 1 else ""

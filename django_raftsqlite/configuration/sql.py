@@ -20,7 +20,7 @@ TRANSACTION_MODES = ("DEFERRED", "IMMEDIATE", "EXCLUSIVE")
 
 
 def read_level(given: Given) -> Level:
-    """The read level outside of any ``with reads(...)``."""
+    """Return the read level outside of any ``with reads(...)``."""
     value = given.option("reads")
     if value is None:
         return "local"
@@ -47,7 +47,7 @@ def read_transaction_mode(given: Given) -> str | None:
 
 
 def read_init_commands(given: Given) -> tuple[str, ...]:
-    """The statements of ``init_command``."""
+    """Return the statements of ``init_command``."""
     value = given.option("init_command")
     if value is None:
         return ()
@@ -85,7 +85,7 @@ def register_django_functions(registry: FunctionRegistry) -> None:
 
 
 def load_functions(path: object) -> Registrar:
-    """The callable at a dotted path. Raises ImproperlyConfigured that says what is wrong with it, in words."""
+    """Return the callable at a dotted path. Raises ImproperlyConfigured that says what is wrong with it, in words."""
     if not isinstance(path, str):
         raise ImproperlyConfigured(f"a {type(path).__name__} is not a dotted path")
     try:

@@ -42,7 +42,7 @@ DEFAULTS: dict[str, Any] = {field.name: field.default for field in fields(NodeCo
 
 
 def read_seconds(given: Given, option: str) -> float:
-    """A number of seconds within :data:`SECONDS`."""
+    """Return a number of seconds within :data:`SECONDS`."""
     value = given.option(option)
     default: float = DEFAULTS[option]
     least, most = SECONDS[option]
@@ -60,7 +60,7 @@ def read_seconds(given: Given, option: str) -> float:
 
 
 def read_bytes(given: Given, option: str) -> int:
-    """A number of bytes within :data:`BYTES`."""
+    """Return a number of bytes within :data:`BYTES`."""
     limits = least, most = BYTES[option]
     lower = f"{least >> 20} MiB" if least >> 20 else f"{least >> 10} KiB"
     default = DEFAULTS[option]
@@ -74,7 +74,7 @@ def read_bytes(given: Given, option: str) -> int:
 
 
 def read_entries(given: Given, option: str) -> int:
-    """A number of log entries within :data:`ENTRIES`."""
+    """Return a number of log entries within :data:`ENTRIES`."""
     limits = least, most = ENTRIES[option]
     return _read_whole(
         given, option, limits, f"Write a number of log entries from {least} to {most}, such as {DEFAULTS[option]}."
@@ -97,7 +97,7 @@ def _read_whole(given: Given, option: str, limits: tuple[int, int], advice: str)
 
 
 def read_host(given: Given) -> bool:
-    """Whether this process may host the node."""
+    """Return whether this process may host the node."""
     value = given.option("host")
     default: bool = DEFAULTS["host"]
     if value is None:
@@ -114,7 +114,7 @@ def read_host(given: Given) -> bool:
 
 
 def read_readmit(given: Given) -> bool:
-    """Whether the group takes this node back with another disk."""
+    """Return whether the group takes this node back with another disk."""
     readmit = given.option("readmit")
     if readmit is None:
         return True

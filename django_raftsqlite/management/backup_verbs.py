@@ -42,7 +42,7 @@ from .text import table
 
 
 def add_verbs(verbs: Any) -> list[ArgumentParser]:
-    """Add the sub-commands; their parsers."""
+    """Add the sub-commands, and return their parsers."""
     backup = verbs.add_parser(
         "backup", help="copy the live database to a folder, a file or a storage, with a manifest; writes continue"
     )
@@ -166,7 +166,7 @@ class BackupVerbs:
             )
 
     def _prune_archive(self, place: Place, left: Sequence[Manifest], owner: Owner) -> None:
-        """Segments are kept for as long as there is a backup that they lead on from, in the same storage."""
+        """Remove the segments that no backup in the same storage needs."""
         archive = self._config.archive
         if archive is not None and self._options["storage"] is not None and str(archive.open()) == str(place):
             removed = prune_archive(left, archive.open(), owner)
@@ -278,14 +278,14 @@ class BackupVerbs:
             raise CommandError(f"all content of {name} would be replaced: say --yes, or run this in a terminal")
         with _interruptible():
             answer = input(
-                f"All that {self._alias} ({name}) holds now, on all members, is to be "
-                f"replaced by {what}.\nType the name of the database, {name}, to go on: "
+                f"Everything in {self._alias} ({name}), on all members, will be "
+                f"replaced by {what}.\nType the database's file name, {name}, to continue: "
             )
         if answer.strip() != name:
             raise CommandError("nothing was changed")
 
     def _destination(self, *, reading: bool = False) -> tuple[Place, str | None]:
-        """Where to, and the name of the file, if one was given."""
+        """Return the place to write to, and the file's name if one was given."""
         dest, storage = self._options["dest"], self._options["storage"]
         if storage is not None:
             if dest is not None:
@@ -301,7 +301,7 @@ class BackupVerbs:
         return Folder(path.parent, self._config.mode), path.name
 
     def _source(self) -> tuple[Place, str | None]:
-        """Where from, and the name of the file; None for the newest."""
+        """Return the place to read from, and the file's name (None for the newest)."""
         source, storage = self._options["source"], self._options["storage"]
         if storage is not None:
             return storage_place(storage, self._alias), source
@@ -312,8 +312,8 @@ class BackupVerbs:
             return Folder(path), None
         if path.is_file() and not path.with_name(path.name + SUFFIX).exists() and find_unlike(path) is None:
             raise CommandError(
-                f"{path} is a SQLite database without a manifest, so it is no backup by `raft backup`. This puts its "
-                f"content in the place of the group's: manage.py raft load {shlex.quote(source)}"
+                f"{path} is a SQLite database without a manifest, so `raft backup` did not write it. To replace "
+                f"the group's content with it: manage.py raft load {shlex.quote(source)}"
             )
         return Folder(path.parent), path.name
 

@@ -54,7 +54,7 @@ def add_cert(verbs: Any) -> ArgumentParser:
 
 
 def run_cert(options: dict[str, Any]) -> str:
-    """Do it; what was done, in words. Raises CertificateError."""
+    """Run the sub-command, and return a message about what was done. Raises CertificateError."""
     try:
         import cryptography  # noqa: F401, PLC0415 - an extra
     except ImportError:
@@ -133,7 +133,7 @@ _USAGES = (
 
 
 def _host(text: str) -> str:
-    """A host as a certificate names it. A port is not part of it, and dropped."""
+    """Return a host as a certificate names it. A port is not part of it, and dropped."""
     try:
         return str(ipaddress.ip_address(text.strip("[]")))
     except ValueError:

@@ -14,7 +14,7 @@ FAR = 0.005
 
 
 def render(alias: str, status: Mapping[str, Any]) -> str:
-    """The status as an aligned table, the members below it."""
+    """Return the status as an aligned table, the members below it."""
     host = status.get("host") or {}
     attached = host.get("attached") or []
     role = str(status["role"])
@@ -86,7 +86,7 @@ def render(alias: str, status: Mapping[str, Any]) -> str:
 
 
 def at_work(status: Mapping[str, Any]) -> str:
-    """The transactions of all nodes as a table, and whose are not known."""
+    """Return the transactions of all nodes as a table, and whose are not known."""
     rows = [("id", "node", "process", "thread", "age", "state", "last statement")]
     rows += [
         (
@@ -107,7 +107,7 @@ def at_work(status: Mapping[str, Any]) -> str:
 
 
 def table(rows: Sequence[Sequence[str]]) -> Iterable[str]:
-    """Rows as lines of aligned columns; the first row is the heading."""
+    """Yield rows as lines of aligned columns; the first row is the heading."""
     widths = [max(len(row[column]) for row in rows) for column in range(len(rows[0]))]
     for row in rows:
         yield "  ".join(f"{cell:<{width}}" for cell, width in zip(row, widths, strict=True)).rstrip()
@@ -143,7 +143,7 @@ def _share(transfer: Mapping[str, Any]) -> str:
 
 
 def _distance(status: Mapping[str, Any]) -> Iterable[tuple[str, str]]:
-    """The election timeout, and how far the other members are, where they are not near."""
+    """Yield the election timeout, and how far the other members are, where they are not near."""
     trips = {m["address"]: m["round_trip"] for m in status["members"] if m.get("round_trip") is not None}
     if status.get("election_timeout") is not None:
         far = ", ".join(f"{address} {1000 * trip:.0f} ms" for address, trip in trips.items() if trip >= FAR)
@@ -180,7 +180,7 @@ class Found:
     status: int
 
     def render(self) -> str:
-        """A table, and what it means."""
+        """Return a table, and what it means."""
         rows = [["member", "content", "log index", "hash", "bytes", "seconds"]]
         for each in self.told:
             shown = [_shown(each[key])[:16] for key in ("answer", "index", "digest", "bytes", "seconds")]

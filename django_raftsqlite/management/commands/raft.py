@@ -37,7 +37,7 @@ POLL = 1.0
 VERIFY_POLL = 0.2
 
 REMOVED = 3
-"""Exit status of a node that is no member any more: to start it again is of no use."""
+"""Exit status of a node that was removed from its group: restarting it will not help."""
 
 
 class Command(BaseCommand):
@@ -224,7 +224,7 @@ class Command(BaseCommand):
         self._tell(done)
 
     def end_transaction(self, config: NodeConfig, name: str, timeout: float) -> None:
-        """End a transaction of any node. Exits with 1 when that cannot be."""
+        """End a transaction of any node. Exits with 1 if that is not possible."""
         try:
             user = getpass.getuser()
         except (KeyError, OSError):  # a container's user may have no name
@@ -255,7 +255,7 @@ class Command(BaseCommand):
         self._tell(f"{config.address} begins a new group when it is started")
 
     def readdress(self, config: NodeConfig, pairs: list[str]) -> None:
-        """Know the members by new addresses."""
+        """Record the members' new addresses."""
         addresses = {old: new for old, _, new in (pair.partition("=") for pair in pairs)}
         for address in (*addresses, *addresses.values()):
             fault = parse_address(address)
@@ -360,7 +360,7 @@ class Command(BaseCommand):
         return node
 
     def host_node(self, config: NodeConfig) -> None:
-        """Host until SIGTERM or SIGINT, also where OPTIONS["host"] keeps other processes from it."""
+        """Host until SIGTERM or SIGINT, even if OPTIONS["host"] keeps other processes from it."""
         stop = StopSignals(signal.SIGTERM, signal.SIGINT)
         node = open_node(dataclasses.replace(config, host=True, reluctant=False))
         try:
@@ -409,7 +409,7 @@ class Command(BaseCommand):
 
 
 def configuration_of(alias: str) -> Configuration:
-    """The settings of an alias that uses this backend. Raises CommandError or ImproperlyConfigured."""
+    """Return the settings of an alias that uses this backend. Raises CommandError or ImproperlyConfigured."""
     settings = connections.settings
     if alias not in settings:
         raise CommandError(f"there is no database {alias!r}; DATABASES has {', '.join(map(repr, settings))}")

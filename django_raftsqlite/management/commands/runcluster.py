@@ -213,7 +213,7 @@ def _configs(node: PlannedNode) -> dict[str, NodeConfig]:
 
 
 def _manage() -> list[str]:
-    """How this command was started, up to its own name: ``manage.py`` or ``-m django``."""
+    """Return how this command was started, up to its own name: ``manage.py`` or ``-m django``."""
     arguments = [str(argument) for argument in get_child_arguments()[1:]]
     own = arguments.index("runcluster")
     return [argument for argument in arguments[:own] if not argument.startswith(("-W", "-X"))]
