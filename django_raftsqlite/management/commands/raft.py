@@ -11,8 +11,10 @@ import sys
 import time
 from argparse import SUPPRESS, ArgumentParser
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
+from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import BaseCommand, CommandError
 from django.db import DEFAULT_DB_ALIAS, connections
 
@@ -31,7 +33,7 @@ from django_raftsqlite.node.attach.client import AttachedNode
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.recovery import plan_recovery, readdress
 from django_raftsqlite.node.registry import attach_node, open_node
-from django_raftsqlite.status import has_leader
+from django_raftsqlite.status import aliases, has_leader
 
 POLL = 1.0
 VERIFY_POLL = 0.2
@@ -75,7 +77,7 @@ class Command(BaseCommand):
         verify = verbs.add_parser(
             "verify",
             help="compare the full content of all members at one log index while they keep running; exit status 1 "
-            "if it differs, 2 if not all members answered",
+            "if it differs, 2 if not all members answered or the command could not run",
         )
         verify.add_argument("--format", choices=["table", "json"], default="table", help="default: table")
         verify.add_argument(
@@ -177,6 +179,12 @@ class Command(BaseCommand):
         if verb == "cert":  # before there are settings that name its files
             self._tell(run_cert(options))
             return
+        if verb == "verify":
+            try:
+                self.verify(configuration_of(database).node, options["format"], options["timeout"])
+            except (CommandError, ImproperlyConfigured, OperationalError) as error:
+                raise CommandError(str(error), returncode=2) from error  # 1 would mean that the contents differ
+            return
         configuration = configuration_of(database)
         if verb == "status":
             self.show_status(database, configuration.node, options)
@@ -187,8 +195,6 @@ class Command(BaseCommand):
             lock_verbs.run(self, verb, configuration.node, {**options, "database": database}, self._status)
         elif verb == "end":
             self.end_transaction(configuration.node, options["id"], options["timeout"])
-        elif verb == "verify":
-            self.verify(configuration.node, options["format"], options["timeout"])
         elif verb in {"snapshot", "retry"}:
             self.have_done(configuration.node, verb, options["timeout"])
         elif verb == "keys":
@@ -270,15 +276,24 @@ class Command(BaseCommand):
         """Ask the process that hosts the node; this one never does. Exits with 1 without a leader in reach."""
         if options["wait"] is not None:
             self._wait_until_it_serves(config, options["wait"])
-        while True:
-            status = self._status(config)
-            form = options["format"]
-            self._tell(json.dumps(status, indent=2) if form == "json" else render(alias, status))
-            if not options["watch"]:
-                break
-            time.sleep(POLL)
-        if not has_leader(status):
+        if options["watch"]:
+            self._watch(alias, config, options["format"])
+        elif not has_leader(self._show(alias, config, options["format"])):
             sys.exit(1)
+
+    def _show(self, alias: str, config: NodeConfig, form: str) -> dict[str, Any]:
+        status = self._status(config)
+        self._tell(json.dumps(status, indent=2) if form == "json" else render(alias, status))
+        return status
+
+    def _watch(self, alias: str, config: NodeConfig, form: str) -> None:
+        with suppress(KeyboardInterrupt):
+            while True:
+                try:
+                    self._show(alias, config, form)
+                except CommandError as error:  # the node may be restarting
+                    self.stderr.write(str(error))
+                time.sleep(POLL)
 
     def _wait_until_it_serves(self, config: NodeConfig, seconds: float) -> None:
         deadline = time.monotonic() + seconds
@@ -325,8 +340,6 @@ class Command(BaseCommand):
                 if found.complete or time.monotonic() > deadline:
                     break
                 time.sleep(VERIFY_POLL)
-        except OperationalError as error:
-            raise CommandError(str(error), returncode=2) from error
         finally:
             node.close()
         self.stdout.write(json.dumps(found.told, indent=2) if form == "json" else found.render())
@@ -413,7 +426,7 @@ def configuration_of(alias: str) -> Configuration:
     settings = connections.settings
     if alias not in settings:
         raise CommandError(f"there is no database {alias!r}; DATABASES has {', '.join(map(repr, settings))}")
-    if settings[alias]["ENGINE"] != "django_raftsqlite":
+    if alias not in aliases():
         raise CommandError(
             f'DATABASES["{alias}"]["ENGINE"] is {settings[alias]["ENGINE"]!r}, not "django_raftsqlite": '
             "it has no node"

@@ -33,6 +33,7 @@ from django_raftsqlite.management.supervisor import Report, Supervisor
 from django_raftsqlite.management.text import table
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.registry import attach_node
+from django_raftsqlite.status import aliases as our_aliases
 
 COLOURS = ("cyan", "green", "yellow", "magenta", "blue", "red")
 PROBE_TIMEOUT = 1.0
@@ -62,9 +63,7 @@ class Command(BaseCommand):
 
     def handle(self, *_args: Any, **options: Any) -> int | None:  # type: ignore[override]
         self._colour = not options["no_color"] and (options["force_color"] or supports_color())
-        aliases = [
-            alias for alias, settings in connections.settings.items() if settings["ENGINE"] == "django_raftsqlite"
-        ]
+        aliases = our_aliases()
         if not aliases:
             raise CommandError('no database in DATABASES has the ENGINE "django_raftsqlite"')
         try:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from io import StringIO
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured
@@ -133,6 +134,42 @@ def test_verify_shows_what_each_member_found_and_says_so_by_its_exit_status(
             for line, answer in zip(lines[1:], answers, strict=False):
                 assert answer in line
     assert node.closed
+
+
+@pytest.mark.parametrize(
+    ("arguments", "options", "reason"),
+    [((), {}, "no process hosts"), (("--database", "gone"), {}, "no database"), ((), {"timeout": -1}, "timeout")],
+)
+def test_verify_that_cannot_run_does_not_look_like_a_difference(
+    monkeypatch: pytest.MonkeyPatch, arguments: tuple[str, ...], options: dict[str, Any], reason: str
+) -> None:
+    monkeypatch.setattr(raft, "attach_node", lambda _config: None)
+    monkeypatch.setitem(connections.settings, "default", {**connections.settings["default"], "OPTIONS": options})
+    with pytest.raises(CommandError, match=reason) as error:
+        shown("verify", *arguments)
+    assert error.value.returncode == 2
+
+
+def test_status_watch_outlasts_a_restart_of_the_node_and_ends_with_ctrl_c(monkeypatch: pytest.MonkeyPatch) -> None:
+    nodes = [FakeNode(STATUS), None, FakeNode(STATUS), KeyboardInterrupt]
+    monkeypatch.setattr(raft, "attach_node", Mock(side_effect=nodes))
+    monkeypatch.setattr(raft, "POLL", 0)
+    out, err = StringIO(), StringIO()
+    call_command("raft", "status", "--watch", stdout=out, stderr=err)
+    assert out.getvalue().count(render("default", STATUS)) == 2
+    assert "no process hosts" in err.getvalue()
+
+
+def test_status_wait_returns_when_the_node_has_caught_up_or_says_what_is_missing(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    lagging, ready = FakeNode(STATUS), FakeNode({**STATUS, "commit_index": 95, "applied_index": 90})
+    monkeypatch.setattr(raft, "attach_node", Mock(side_effect=[None, lagging, ready, ready, lagging]))
+    monkeypatch.setattr(raft, "VERIFY_POLL", 0)
+    assert json.loads(shown("status", "--wait", "60", "--format", "json"))["applied_index"] == 90
+    with pytest.raises(CommandError, match="up to 88 of 90") as error:
+        shown("status", "--wait", "0")
+    assert error.value.returncode == 1
 
 
 def test_snapshot_tells_what_the_host_did_or_why_not(monkeypatch: pytest.MonkeyPatch) -> None:
