@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from ..node.api import NodeConfig
 from ..sqlite.connections import open_plainly
-from ..sqlite.tables import load_archive, load_backups, load_database, load_left
+from ..sqlite.tables import PREFIX, load_archive, load_backups, load_database, load_left
 from .manifest import Manifest
 
 
@@ -105,7 +105,7 @@ def owner_of(config: NodeConfig, alias: str) -> Owner:
     connection = open_plainly(config.name)
     try:
         tables = {name for (name,) in connection.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")}
-        empty = all(str(name).startswith(("_raftsqlite_", "sqlite_")) for name in tables)
+        empty = all(str(name).startswith((PREFIX, "sqlite_")) for name in tables)
         if "_raftsqlite_meta" not in tables:
             return Owner(alias, empty=empty)
         database, archive = load_database(connection), load_archive(connection)

@@ -16,6 +16,7 @@ from django.core.files.base import File
 from django.core.files.storage import InvalidStorageError, Storage, storages
 
 from .. import files
+from ..node.api import ArchiveStore
 from .object_stores import store_of
 
 BLOCK = 1024 * 1024
@@ -26,26 +27,11 @@ class PlaceError(Exception):
     """A place did not do what it was asked to. The text says where and why."""
 
 
-class Place(Protocol):
-    """Files by name, which may be in folders: ``folder/name``. Thread-safe. All of it raises PlaceError."""
+class Place(ArchiveStore, Protocol):
+    """A store that is thread-safe, lists names in order, never overwrites a file, and raises only PlaceError.
 
-    def names(self, folder: str = "", behind: str = "") -> list[str]:
-        """Return the sorted names of a folder's files that sort behind ``behind``; none without that folder."""
-
-    def folders(self, folder: str = "") -> list[str]:
-        """Return the sorted names of the folders in a folder; none if the folder does not exist."""
-
-    def open(self, name: str) -> io.BufferedIOBase:
-        """Return a file to be read, which the caller closes."""
-
-    def write(self, name: str, source: IO[bytes], told: Callable[[int], object]) -> None:
-        """Keep what ``source`` holds under exactly this name, which must be free; ``told`` hears of bytes."""
-
-    def delete(self, name: str) -> None:
-        """Remove a file, if it exists."""
-
-    def __str__(self) -> str:
-        """For messages."""
+    A name may include folders: ``folder/name``. ``write`` calls ``told`` with the size of each piece it has written.
+    """
 
 
 @contextmanager
@@ -100,10 +86,10 @@ class Folder:
                 raise PlaceError(f"{path} exists already")
             path.parent.mkdir(parents=True, exist_ok=True)
             self._tidy(path.parent)
-            descriptor = os.open(made, os.O_CREAT | os.O_TRUNC | os.O_WRONLY | os.O_CLOEXEC, self._mode)
+            made.unlink(missing_ok=True)
+            descriptor = files.create(made, self._mode)
             try:
                 with os.fdopen(descriptor, "wb") as file:
-                    os.fchmod(descriptor, self._mode)
                     for block in iter(lambda: source.read(BLOCK), b""):
                         file.write(block)
                         told(len(block))
