@@ -17,7 +17,6 @@ backends basic bulk_create constraints custom_pk delete fixtures force_insert_up
 introspection m2m_through_regress many_to_many multiple_database raw_query schema select_for_update transaction_hooks
 transactions update update_only_fields
 cache.tests.CacheHandlerTest raftsuite.cache_tests.GroupCacheTests raftsuite.cache_tests.LastTests
---exclude-tag=sleeps
 """
 ONE_NODE_LABELS = f"{LABELS} aggregation db_functions expressions lookup migrations model_fields queries"
 
@@ -42,7 +41,7 @@ def test_no_test_of_django_differs_from_the_built_in_backend(way: Way, django: s
         pytest.skip(f"there is no baseline for Django {django}: make django-baseline DJANGO={django}")
     output = tmp_path / "output"
     try:
-        report = run_django(baseline.about["django"], way, labels.split(), output=output)
+        report = run_django(baseline.about["django"], way, ["--exclude-tag=sleeps", *labels.split()], output=output)
     except NoInterpreter as missing:
         pytest.skip(str(missing))
     verdict = compare(report, baseline)
