@@ -1,6 +1,6 @@
 """The memory of a process that takes a backup into an object store, and of one that restores it.
 
-``python -m benchmarks.backups [--mebibytes 200 2048] [--store s3 google azure]``
+``python -m benchmarks.backups [--mebibytes 200 2048] [--store s3 google azure] [--no-sidecar]``
 """
 
 from __future__ import annotations
@@ -19,6 +19,8 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
+from django_raftsqlite.node.api import NodeConfig
+from django_raftsqlite.node.registry import close_nodes, open_node
 from tests.support.object_stores import STORES, Settings
 
 from .rewrites import resident
@@ -28,27 +30,36 @@ Figures = tuple[float, float, float]
 
 
 def main() -> None:
-    """Both in processes of their own, which host the node; the store is another one."""
+    """Run each in a process of its own, beside those of the node and of the store."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--mebibytes", type=int, nargs="+", default=[200, 2048], help="sizes of the database")
     parser.add_argument("--store", nargs="+", choices=STORES, default=["s3"], help="azure needs `make storages`")
+    parser.add_argument("--no-sidecar", action="store_true", help="the commands host the node themselves")
     options = parser.parse_args()
     table = Table(title="Resident memory of the process, MB", title_justify="left")
     for header in ("store", "database", "", "before", "peak", "seconds"):
         table.add_column(header, justify="left" if header in {"store", ""} else "right")
     for store in options.store:
         for mebibytes in options.mebibytes:
-            for what, (before, peak, seconds) in measure(store, mebibytes).items():
+            for what, (before, peak, seconds) in measure(store, mebibytes, not options.no_sidecar).items():
                 table.add_row(store, f"{mebibytes} MB", what, f"{before:.0f}", f"{peak:.0f}", f"{seconds:.0f}")
     Console(width=100).print(table)
 
 
-def measure(store: str, mebibytes: int) -> dict[str, Figures]:
+def measure(store: str, mebibytes: int, sidecar: bool) -> dict[str, Figures]:
     """What a backup and its restore take."""
     with tempfile.TemporaryDirectory(prefix="backups-") as folder, STORES[store]() as make:
         file, settings = Path(folder) / "db.sqlite3", make("backups")
         fill(file, mebibytes)
-        return {"backup": in_a_process(backup, file, settings), "restore": in_a_process(restore, file, settings)}
+        with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as node:
+            if sidecar:
+                node.submit(_open_node, file).result()
+            before, began = node.submit(resident, "VmRSS").result(), time.monotonic()
+            found = {each.__name__: in_a_process(each, file, settings) for each in (backup, restore)}
+            if sidecar:
+                found["node"] = before, node.submit(resident, "VmHWM").result(), time.monotonic() - began
+                node.submit(close_nodes).result()
+        return found
 
 
 def fill(file: Path, mebibytes: int) -> None:
@@ -90,26 +101,28 @@ def restore(file: Path, settings: Settings) -> Figures:
     return _measured(put)
 
 
-def _open(file: Path, settings: Settings) -> tuple[Any, Any]:
-    """A group of one, and where its backups are."""
+def _open(file: Path, settings: Settings) -> tuple[NodeConfig, Any]:
+    """Return a group of one, and the place of its backups."""
+    from django.core.files.storage import storages
+
+    from django_raftsqlite.backups.places import StoragePlace
+
+    return _open_node(file), StoragePlace(storages.create_storage(settings), "raftsqlite/default", "the store")
+
+
+def _open_node(file: Path) -> NodeConfig:
+    """Host the node, or attach to it."""
     import django
     from django.conf import settings as project
-    from django.core.files.storage import storages
 
     project.configure(SECRET_KEY="x" * 50, USE_TZ=True)
     django.setup()
-    from django_raftsqlite.backups.places import StoragePlace
-    from django_raftsqlite.node.api import NodeConfig
-    from django_raftsqlite.node.registry import open_node
-
     config = NodeConfig(name=file, address="localhost", peers=("localhost",), timeout=600.0)
     open_node(config).status()
-    return config, StoragePlace(storages.create_storage(settings), "raftsqlite/default", "the store")
+    return config
 
 
 def _measured(function: Callable[[], object]) -> Figures:
-    from django_raftsqlite.node.registry import close_nodes
-
     before, began = resident("VmRSS"), time.monotonic()
     function()
     seconds = time.monotonic() - began

@@ -1,6 +1,6 @@
 """Object stores behind django-storages: files come back as they were written, with a small part of them in memory.
 
-By itself, django-storages downloads a whole file into memory, or into the folder for temporary files, before the
+On its own, django-storages downloads a whole file into memory, or into the folder for temporary files, before the
 first byte can be read, and keeps up to 100 MB of an upload in memory. It stores names that end in ``.gz`` with a
 Content-Encoding, so the clients of Google and Azure decompress such files. On Azure it lists everything below a
 folder, with full names.
@@ -15,10 +15,13 @@ from functools import partial
 from posixpath import join, normpath
 from typing import IO, Any
 
+from django.core.files.base import File
 from django.core.files.storage import Storage
 
 PIECE = 4 * 1024 * 1024
 """Bytes per request; Google requires a multiple of 256 KiB."""
+S3_PART = 5 * 1024 * 1024
+"""The smallest part of an upload that S3 accepts. boto3 enlarges it if a file would have too many."""
 TRIES = 3
 """How often a piece is requested. The clients repeat failed requests, but boto3 no answer that breaks off."""
 
@@ -43,6 +46,11 @@ class Store:
         file: IO[bytes] = self.storage.open(path, "rb")
         return file
 
+    def save(self, path: str, content: Any) -> str:
+        """Store an open file, and return the name it was given."""
+        saved: str = self.storage.save(path, File(content, path))
+        return saved
+
     def _key(self, path: str) -> str:
         """Return the file's full name in the store."""
         return normpath(join(self.storage.location, path)).lstrip("/")
@@ -55,7 +63,8 @@ class S3(Store):
         storage = copy(storage)
         storage.gzip = False
         storage.transfer_config = copy(storage.transfer_config)
-        storage.transfer_config.max_in_memory_upload_chunks = 2
+        storage.transfer_config.use_threads = False  # each thread would hold parts of its own
+        storage.transfer_config.multipart_threshold = storage.transfer_config.multipart_chunksize = S3_PART
         super().__init__(storage)
 
     def names(self, path: str, behind: str) -> list[str]:
@@ -120,6 +129,12 @@ class Azure(Store):
     def names(self, path: str, behind: str) -> list[str]:
         """See Store."""
         return [name for name in self._list(path) if name > behind and not name.endswith("/")]
+
+    def save(self, path: str, content: Any) -> str:
+        """See Store."""
+        # Up to 64 MiB would be read at once, and django-storages ignores client_options with a connection string.
+        self.storage.client._config.max_single_put_size = PIECE
+        return super().save(path, content)
 
     def _list(self, path: str) -> list[str]:
         folder = f"{self._key(path)}/"

@@ -10,9 +10,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO, Any, Protocol
+from typing import IO, Protocol
 
-from django.core.files.base import File
 from django.core.files.storage import InvalidStorageError, Storage, storages
 
 from .. import files
@@ -158,8 +157,7 @@ class StoragePlace:
         with _told_as(f"{path} in {self._label} cannot be written"):
             if self._storage.exists(path):
                 raise PlaceError(f"{path} exists already in {self._label}")
-            content: Any = _Told(source, told)
-            saved = self._storage.save(path, File(content, path))
+            saved = self._store.save(path, _Told(source, told))
             if saved != path:
                 self._storage.delete(saved)
                 raise PlaceError(f"{self._label} gave {path} another name, {saved}: somebody else wrote it")

@@ -202,7 +202,7 @@ def test_names_are_those_within_a_folder(make: Make) -> None:
 
 def test_a_large_file_is_never_in_memory(place: StoragePlace, tmp_path: Path) -> None:
     """Neither on its way there, nor back; nor does a copy of it go to the folder for temporary files."""
-    size = 24 * PIECE
+    size = 15 * PIECE  # below the 64 MiB that Azure's client would send in one piece
     path = tmp_path / "large"
     with path.open("wb") as file:
         file.truncate(size)
@@ -210,8 +210,9 @@ def test_a_large_file_is_never_in_memory(place: StoragePlace, tmp_path: Path) ->
     try:
         with path.open("rb") as file, override_settings(FILE_UPLOAD_TEMP_DIR=tmp_path / "nowhere"):
             place.write("a", file, lambda _: None)
+            assert tracemalloc.get_traced_memory()[1] < 5 * PIECE
             assert digest_of(place.open("a"))[1] == size
-        assert tracemalloc.get_traced_memory()[1] < size / 2
+        assert tracemalloc.get_traced_memory()[1] < 12 * PIECE
     finally:
         tracemalloc.stop()
 
