@@ -273,7 +273,7 @@ class Crew:
         """
         for line in lines:
             at = next((machine for note, machine in places.items() if note.replace("_", " ") in line.note), here)
-            self._do(line, at, 1 if "tells what it would do" in line.note else expected)
+            self._do(line, at, 1 if "exit status 1" in line.note else expected)
 
     def _do(self, line: Line, at: Machine, expected: int | None) -> None:
         program, *words = line.words
@@ -311,8 +311,10 @@ class Crew:
                 assert words == ["pull"]
                 assert "shop-web" not in at.running
                 at.starter = self.deployed
-            case "cp" | "rm":
+            case "cp":
                 subprocess.run([program, *words], check=True)
+            case "mkdir":
+                subprocess.run(["sh", "-c", " ".join(line.words)], cwd=at.folder, check=True)
             case _:
                 raise AssertionError(f"nobody here knows {shlex.join(line.words)}")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
@@ -34,8 +35,8 @@ from .runbook import (
 from .starter import Starter
 
 NEW_SECRET = "another secret for the tests, as long"
-ALL_MOVE = "RAFTSQLITE_SOAK_SECONDS" in os.environ
-"""Whether every member moves to a new address, not only one: ``make runbook``."""
+THOROUGH = "RAFTSQLITE_SOAK_SECONDS" in os.environ
+"""``make runbook``: every member moves to a new address, not only one, and the group keeps five members."""
 
 
 @pytest.fixture
@@ -145,7 +146,7 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
     new = crew.machine(address, join=founders[:1], **group)
     crew.do(book.take("A machine is dead"), first, on_the_new_machine=new)
 
-    for leaving in [each for each in machines if each is not second][: None if ALL_MOVE else 1]:
+    for leaving in [each for each in machines if each is not second][: None if THOROUGH else 1]:
         crew.begin("Move to a new address")
         crew.stands_for["10.0.0.1:7100"] = leaving.address
         crew.stands_for["10.0.1.1:7100"] = address = next(addresses)
@@ -155,6 +156,11 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
 
     members = [machine for machine in machines if machine.running]
     assert len(members) == 5
+    while not THOROUGH and len(members) > 3:
+        leaving = members.pop()
+        crew.stands_for["10.0.0.1:7100"] = leaving.address
+        crew.do(book.take("Move to a new address")[-3:], members[0], on_the_old_machine=leaving)
+
     crew.begin("Upgrade")
     crew.do(book.take("Upgrade", 0), members[0])
     used = protocol_of(members[0])["used"]
@@ -206,8 +212,8 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
     index = max(status["commit_index"] for machine in members if (status := machine.status()) is not None)
     wait_until(f"the log is archived up to {index}", lambda: archived(members, index), PATIENCE, every=0.2)
     with restoring(writes, saved):
-        crew.do(book.take("Restore", 1), members[3])
-    check_restored(writes, members[4], saved)
+        crew.do(book.take("Restore", 1), members[-2])
+    check_restored(writes, members[-1], saved)
 
     crew.do(book.take("A node is suspect"), members[0])  # how it becomes so, and heals, is test_divergence's matter
 
@@ -220,16 +226,17 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
     crew.do(book.take("Two histories"), members[0])  # test_histories'
 
     crew.begin("No quorum")
-    saved, other = members[3:]
-    for machine in members[:3]:
+    majority = len(members) // 2 + 1  # two of three, or three of five
+    for machine in members[:majority]:
         machine.kill()
     told = {}
-    for machine in (saved, other):
+    for machine in members[majority:]:
         crew.do(book.take("No quorum", 0), machine, expected=None)
         status = machine.status()
         assert status is not None
         told[machine] = status["last_index"], status["version"]
-    saved, other = sorted(told, key=lambda machine: told[machine], reverse=True)
+    saved = max(told, key=lambda machine: told[machine])
+    other = next(machine for machine in reversed(members) if machine is not saved)
     other.kill()
     crew.stands_for["10.0.0.6:7100"] = saved.address
     crew.stands_for["10.0.0.7:7100"] = other.address
@@ -271,6 +278,16 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
     crew.do(lines[1:], made[0])
     assert rows_in(made[1].file) == rows_in(newest)
     crew.end()
+
+    stop, put_aside, start, *load = book.take("A node is suspect", 1)  # "No member is sound"
+    for machine in made:
+        crew.do([stop], machine)
+    for machine in made:
+        shutil.copy(newest, machine.file)
+        crew.do([put_aside, start], machine)
+    crew.do(load, made[0])
+    made[0].manage("raft", "verify")
+    assert rows_in(made[2].file) == rows_in(newest)
 
     assert not book.left, "lines of the page that were not carried out"
     report(crew, writes)
