@@ -10,6 +10,7 @@ import shlex
 from collections.abc import Iterator
 from dataclasses import fields
 from fnmatch import fnmatchcase
+from functools import cache
 from pathlib import Path
 from types import ModuleType
 
@@ -20,12 +21,14 @@ from django_raftsqlite.configuration import archive, given
 from django_raftsqlite.configuration.values import DEFAULTS
 from django_raftsqlite.management.commands import raft, runcluster
 from django_raftsqlite.node.api import TLSFiles
+from django_raftsqlite.sqlite import pragmas
 
 ROOT = Path(__file__).parents[2]
 TESTS = ROOT / "tests"
 NAMED = re.compile(r"`(?:tests/)?([\w/]*test_[\w*]+(?:\.py)?)`")
 
 
+@cache
 def written() -> set[str]:
     """The names of all test functions."""
     found: set[str] = set()
@@ -242,6 +245,19 @@ def test_every_system_check_is_on_its_page_and_no_other() -> None:
         found |= set(re.findall(r"\b[EW]0\d\d\b", path.read_text()))
     page = (ROOT / "docs" / "checks.md").read_text()
     assert found == set(re.findall(r"^\| `raftsqlite\.([EW]\d{3})`", page, re.MULTILINE))
+
+
+def test_the_table_of_pragmas_is_that_of_the_code() -> None:
+    section = (ROOT / "docs" / "compatibility.md").read_text().partition("## PRAGMAs")[2].partition("\n## ")[0]
+    table = [set(re.findall(r"`(\w+)`", line)) for line in section.splitlines() if line.startswith("|")][2:]
+    fixed = {name for name in pragmas.NODE_OWNED if pragmas.rule(name, "1") is pragmas.Rule.IF_SO_ALREADY}
+    kinds = (pragmas.READS, pragmas.STATE, pragmas.REPLICATED, pragmas.HARMLESS, pragmas.IGNORED, fixed)
+    assert table == [set(kind) for kind in kinds]
+
+
+def test_the_readme_links_to_every_page() -> None:
+    linked = set(re.findall(r"\(docs/([\w-]+)\.md", (ROOT / "README.md").read_text()))
+    assert {path.stem for path in (ROOT / "docs").glob("*.md")} - linked == {"changelog", "index"}
 
 
 def said(page: str) -> Iterator[list[str]]:

@@ -1,4 +1,4 @@
-"""The examples of docs/keys.md, docs/batches.md and docs/cache.md do what the comments behind their lines say."""
+"""The examples of the documentation run, and do what the text and their comments say."""
 
 from __future__ import annotations
 
@@ -6,39 +6,50 @@ import ast
 import io
 import json
 import re
-import shlex
+import time
 from collections.abc import Iterator
+from copy import deepcopy
 from pathlib import Path
+from types import ModuleType, SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
+import yaml
 from django.contrib.auth.models import User
-from django.core.management import call_command
-from django.db import connections
-from django.test import override_settings
+from django.core.management import CommandError, call_command
+from django.db import connections, models, transaction
+from django.db.models import F
+from django.test import Client, override_settings
+from django.test.utils import isolate_apps
+from django.utils.module_loading import import_string
 from django.utils.timezone import now
 from ledger.models import Account, Event
+from shop.models import Order, Product
 
-from django_raftsqlite import batches, later
-from django_raftsqlite.configuration import TEST
-from django_raftsqlite.configuration.environment import environment_variable
+from django_raftsqlite import batches, later, node_status, retry
+from django_raftsqlite.configuration import TEST, configure, find_problems
+from django_raftsqlite.configuration.environment import environment_variable, merge
 from django_raftsqlite.keys import Namespace
-from django_raftsqlite.node.registry import close_node
-from django_raftsqlite.signals import later_failed
+from django_raftsqlite.management.commands import raft
+from django_raftsqlite.node.registry import close_node, open_node
+from django_raftsqlite.signals import backup_finished, later_failed
 from django_raftsqlite.validation import check_settings
-
-ROOT = Path(__file__).resolve().parents[3]
-
-
-def blocks(page: str, language: str) -> list[str]:
-    found = re.findall(r"^```(\w*)\n(.*?)^```$", (ROOT / "docs" / page).read_text(), re.M | re.S)
-    return [block for written_in, block in found if written_in == language]
+from tests.support.nodes import eventually, read, write
+from tests.support.pages import blocks, commands
 
 
 def run(page: str, names: dict[str, Any]) -> int:
-    """Run all Python of a page in one go; how many values it promises."""
+    """Run all Python of a page in one go, and return how many values it promises.
+
+    Entries of a dictionary (``"OPTIONS": {...}``) are collected in ``names["entries"]``.
+    """
     promised = 0
     for block in blocks(page, "python"):
+        if block.startswith('"'):
+            for entry in re.split(r'\n(?=")', block):
+                names.setdefault("entries", []).append(eval(f"{{{entry}\n}}", names))
+            continue
         lines = block.splitlines()
         for statement in ast.parse(block).body:
             if not isinstance(statement, ast.Expr):
@@ -65,11 +76,9 @@ def _clean(database: Any) -> Iterator[None]:
 @pytest.mark.usefixtures("_clean")
 def test_the_page_of_keys() -> None:
     assert run("keys.md", {}) == 7
-    (commands,) = blocks("keys.md", "")
     settings, out = Namespace("settings"), io.StringIO()
     settings.clear()
-    for line in commands.splitlines():
-        manage, *words = shlex.split(line)
+    for manage, *words in commands("keys.md"):
         assert manage == "manage.py"
         call_command(*words, stdout=out)
     assert out.getvalue().split() == ["fastlimit", "mode"]
@@ -113,3 +122,180 @@ def test_the_page_of_the_cache(tmp_path: Path) -> None:
     assert name == environment_variable("cache")
     options = json.loads(value.strip("'").replace("{...}", "{}"))["OPTIONS"]
     assert options["node"] in options["peers"]
+
+
+PEERS = ["10.0.0.1:7100", "10.0.0.2:7100", "10.0.0.3:7100"]
+TLS = {"certificate": "/node.pem", "key": "/node.key", "authority": "/authority.pem"}
+WITH_SETTINGS = [
+    "../README.md",
+    "deployment.md",
+    "members.md",
+    "moving.md",
+    "outgrowing.md",
+    "security.md",
+    "settings.md",
+]
+
+
+def below(folder: Path, value: Any) -> Any:
+    """Return settings with their files moved into a folder and created there, and with each ``...`` filled in."""
+    if value == {...}:
+        value = TLS
+    if isinstance(value, dict):
+        if value.get("peers") == [...]:
+            value = {**value, "peers": [value["node"], *PEERS[1:]]}
+        return {key: below(folder, each) for key, each in value.items()}
+    if isinstance(value, list):
+        return [below(folder, each) for each in value]
+    if str(value).startswith("/"):
+        file = folder / Path(value).name
+        file.write_text("" if file.suffix == ".sqlite3" else f"the content of {file.name}")
+        return str(file)
+    return "a secret that is long enough" if value == "..." else value
+
+
+@pytest.mark.parametrize("page", WITH_SETTINGS)
+def test_the_settings_of_a_page_are_accepted(page: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """They are only read: no node is opened at the page's addresses."""
+    monkeypatch.setenv("RAFT_SECRET", "a secret that is long enough")
+    names: dict[str, Any] = {"BASE_DIR": Path("/srv")}
+    run(page, names)
+    entries = [each if "OPTIONS" in each else {"OPTIONS": each} for each in names.get("entries", [])]
+    examples = [*names.get("DATABASES", {}).values(), *entries]
+    assert examples
+    variables = [words[0].partition("=")[2] for words in commands(page) if words[0].startswith("RAFTSQLITE_DEFAULT=")]
+    for example in examples:
+        settings = {"ENGINE": "django_raftsqlite", "NAME": "/db.sqlite3", **deepcopy(example)}
+        for variable in variables:
+            merge(settings, json.loads(variable))
+        assert find_problems("default", below(tmp_path, settings)) == []
+    for path in set(names.get("MIDDLEWARE", [])) - {...}:
+        import_string(path)
+
+
+@pytest.mark.parametrize("page", ["deployment.md", "security.md"])
+def test_the_certificates_of_a_page_are_made(page: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    lines = [words[1:] for words in commands(page) if words[1:3] == ["raft", "cert"]]
+    assert lines
+    for number, words in enumerate(lines):
+        if words[2] == "init":
+            (tmp_path / str(number)).mkdir()
+            monkeypatch.chdir(tmp_path / str(number))
+        call_command(*(word.removeprefix("~/") for word in words), stdout=io.StringIO())
+        name = "authority" if words[2] == "init" else words[3]
+        assert {path.suffix for path in Path().glob(f"*/{name}.*")} == {".key", ".pem"}
+
+
+def test_the_page_of_transactions(database: Any) -> None:
+    with isolate_apps("shop"):
+
+        class Item(models.Model):
+            left = models.IntegerField()
+            state = models.TextField()
+
+            class Meta:
+                app_label = "shop"
+
+    with database.schema_editor() as editor:
+        editor.create_model(Item)
+    try:
+        pk = Item.objects.create(left=10, state="new").pk
+        run(
+            "transactions.md",
+            {"Item": Item, "Job": Item, "pk": pk, "F": F, "transaction": transaction, "retry": retry},
+        )
+        assert Item.objects.values_list("left", "state").get() == (7, "taken")
+    finally:
+        with database.schema_editor() as editor:
+            editor.delete_model(Item)
+
+
+@pytest.mark.usefixtures("database")
+def test_the_page_of_reads() -> None:
+    names: dict[str, Any] = {"Product": Product, "Order": Order, "transaction": transaction}
+    names["shared_task"] = lambda task: SimpleNamespace(delay=Mock(wraps=task))
+    names["pk"] = Product.objects.create(price=1, stock=7).pk
+    with transaction.atomic():
+        names["order"] = Order.objects.create()
+        run("reads.md", names)
+    assert names["stock"] == 7
+    names["send_invoice"].delay.assert_called_once()
+    names["dashboard"](None)
+    for path in set(names["MIDDLEWARE"]) - {...}:
+        import_string(path)
+
+
+@pytest.mark.usefixtures("database")
+def test_the_page_of_monitoring() -> None:
+    urls: Any = ModuleType("urls")
+    run("metrics.md", vars(urls))
+    urls.urlpatterns.remove(...)
+    (job,) = yaml.safe_load(blocks("metrics.md", "yaml")[0])["scrape_configs"]
+    token = "a token that is long enough"
+    eventually(lambda: node_status()["ready"], "the node is ready")
+    with override_settings(ROOT_URLCONF=urls, ALLOWED_HOSTS=["testserver"], RAFTSQLITE_STATUS_TOKEN=token):
+        client = Client(headers={"Authorization": f"Bearer {token}", "Accept": "application/json"})
+        for path in ("/raft/readyz?leader", "/health/", job["metrics_path"]):
+            assert client.get(path).status_code == 200, path
+
+
+def test_the_hooks_for_celery(database: Any) -> None:
+    names: dict[str, Any] = {"retry": retry, "transaction": transaction, "connection": database}
+    names |= {"app": SimpleNamespace(task=lambda task: task), "worker_process_init": Mock()}
+    run("processes.md", names)
+    database.close()
+    names["worker_process_init"].connect.call_args.args[0](sender=None)
+    assert database.connection is not None
+    names["settle"](1)
+
+
+@pytest.mark.slow
+def test_the_page_of_backups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each restore undoes a DELETE. The storage is a folder here; test_object_stores.py has the page's."""
+    monkeypatch.setattr(backup_finished, "receivers", [])
+    names: dict[str, Any] = {}
+    run("backup.md", names)
+    import_string(names["STORAGES"]["backups"]["BACKEND"])
+    (settings,) = names["entries"]
+    settings["OPTIONS"]["archive"]["interval"] = 0.1
+    settings["OPTIONS"]["timeout"] = 60
+    settings["NAME"] = tmp_path / "db.sqlite3"
+    monkeypatch.setattr(raft, "configuration_of", lambda alias: configure(alias, settings))
+    monkeypatch.chdir(tmp_path)
+    Path("srv").mkdir()
+    here = {"/srv/backups": "srv"}
+    storage = {"BACKEND": "django.core.files.storage.FileSystemStorage", "OPTIONS": {"location": tmp_path / "kept"}}
+
+    def archived(index: int) -> None:
+        eventually(lambda: (node.status()["archive"]["index"] or 0) >= index, "the log is archived")
+
+    with override_settings(STORAGES={"backups": storage}):
+        node = open_node(configure("default", settings).node)
+        try:
+            write(node, "CREATE TABLE t (x)")
+            write(node, "INSERT INTO t VALUES (7)")
+            archived(node.status()["applied_index"])
+            for _, *words in commands("backup.md"):
+                if words[1] == "node":  # on a new machine
+                    close_node(settings["NAME"])
+                    settings["NAME"] = tmp_path / "new.sqlite3"
+                    node = open_node(configure("default", settings).node)
+                    continue
+                if words[1] == "restore" and settings["NAME"].stem == "db":
+                    write(node, "UPDATE t SET x = 7")
+                    here["81233"] = str(node.status()["applied_index"])
+                    here["2026-11-20T14:03:00Z"] = now().isoformat()
+                    time.sleep(0.002)  # the log counts milliseconds
+                    write(node, "DELETE FROM t")
+                    archived(node.status()["applied_index"])
+                    if words[-1].endswith(".sqlite3"):
+                        here[words[-1]] = str(next(Path("srv").glob("*.sqlite3")))
+                    words.append("--yes")
+                call_command(*(here.get(word, word) for word in words), stdout=io.StringIO())
+                assert read(node, "SELECT x FROM t") == [(7,)], words
+            names["mail_admins"] = Mock()
+            with pytest.raises(CommandError, match="exists already"):
+                call_command("raft", "backup", "before-the-migration.sqlite3", stdout=io.StringIO())
+            names["mail_admins"].assert_called_once()
+        finally:
+            close_node(settings["NAME"])
