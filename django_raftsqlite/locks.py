@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import inspect
 import threading
 import warnings
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from types import TracebackType
 from typing import Any, TypeVar, cast
@@ -20,6 +22,7 @@ from .sqlite.locks import LONGEST_LEASE, LONGEST_NAME
 from .status import node_of
 
 F = TypeVar("F", bound=Callable[..., Any])
+T = TypeVar("T")
 
 SHORTEST_LEASE = 2.0
 """Seconds. A shorter one could end between two entries of the log."""
@@ -66,7 +69,7 @@ class Held:
 
 
 class lock:
-    """Have a lock while a block or function runs, alone in the whole group; in order of arrival::
+    """Hold a group-wide lock while a block or function runs. Waiters get it in order of arrival::
 
         with lock("invoices", lease=30, wait=10) as held, held.atomic():
             ...
@@ -75,35 +78,34 @@ class lock:
         It is renewed by a thread as long as the process lives. If the process dies, or is cut off from the group,
         others can have it after about one and a half times as long.
     ``wait`` (seconds)
-        For how long others may have it, before LockTimeout is raised; 0: not at all.
+        How long to wait for the lock before LockTimeout is raised; 0 does not wait.
 
-    ``async with`` and decorated functions, also asynchronous ones, do the same. A lock cannot be taken twice: who has
-    it waits for himself. Raises ValueError for what cannot be, TransactionManagementError within a transaction that
+    ``async with`` and decorated functions, also asynchronous ones, do the same. A lock is not reentrant: its holder
+    would wait for itself. Raises ValueError for bad arguments, TransactionManagementError within a transaction that
     has written, LockTimeout, Unavailable, and NotSupportedError until the whole group runs a release that has locks.
     """
 
     def __init__(self, name: str, *, lease: float = 30.0, wait: float = 10.0, using: str | None = None) -> None:
         if not isinstance(name, str):
-            raise TypeError(f'lock({name!r}): the name is not text. As a decorator it is written @lock("name").')
+            raise TypeError(f'lock({name!r}): the name must be a string. As a decorator, write @lock("name").')
         if not 1 <= len(name) <= LONGEST_NAME:
-            raise ValueError(f"lock(): a name has 1 to {LONGEST_NAME} characters, not {len(name)}.")
+            raise ValueError(f"lock(): the name must have 1 to {LONGEST_NAME} characters, not {len(name)}.")
         if not name.isprintable():
-            raise ValueError(f"lock({name!r}): a name has characters that can be seen, and spaces.")
+            raise ValueError(f"lock({name!r}): the name must consist of printable characters.")
         if not SHORTEST_LEASE <= lease <= LONGEST_LEASE / 1000:
             longest = LONGEST_LEASE // 1000
-            raise ValueError(f"lock(lease={lease!r}): it lasts for {SHORTEST_LEASE:g} to {longest} seconds.")
+            raise ValueError(f"lock(lease={lease!r}): the lease must be {SHORTEST_LEASE:g} to {longest} seconds.")
         if not 0 <= wait <= threading.TIMEOUT_MAX:
-            raise ValueError(f"lock(wait={wait!r}): that is no time to wait, in seconds.")
+            raise ValueError(f"lock(wait={wait!r}): wait must be a finite number of seconds, 0 or more.")
         self.name = name
         self.lease = lease
         self.wait = wait
         self.using = DEFAULT_DB_ALIAS if using is None else using
         self._mutex = threading.Lock()
-        self._given_up = threading.Event()
         self._held: locks.Held | None = None
 
     def __enter__(self) -> Held:
-        return self._take(self._look_around())
+        return self._hold(self._take(self._look_around()))
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
@@ -114,21 +116,20 @@ class lock:
         self._give_back(claim, wait=claim is None or _in_test(connection))
 
     async def __aenter__(self) -> Held:
-        # To wait must not keep the thread busy that all synchronous code shares.
         claim = await sync_to_async(self._look_around)()
+        given_up = threading.Event()
+        taking = _in_own_thread(lambda: self._take(claim, given_up))
         try:
-            return await sync_to_async(self._take, thread_sensitive=False)(claim)
-        except BaseException:  # cancelled, while the thread goes on
-            with self._mutex:
-                self._given_up.set()
-            if self._held is not None:
-                threading.Thread(target=self._give_back, name="raftsqlite-lock", daemon=True).start()
+            return self._hold(await asyncio.wrap_future(taking))
+        except asyncio.CancelledError:  # the thread continues, and may still get the lock
+            given_up.set()
+            taking.add_done_callback(_abandon)
             raise
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        await sync_to_async(self._give_back, thread_sensitive=False)()
+        await asyncio.shield(asyncio.wrap_future(_in_own_thread(self._give_back)))
 
     def __call__(self, function: F) -> F:
         """Decorate; raises TypeError for a generator function, whose body would run after the lock was given back."""
@@ -157,35 +158,35 @@ class lock:
         return lock(self.name, lease=self.lease, wait=self.wait, using=self.using)
 
     def _look_around(self) -> bytes | None:
-        """Refuse to wait for who waits for this thread's transaction; its claim, where a test runs within it."""
+        """Refuse to deadlock with this thread's transaction. Returns that one's claim, if it is a TestCase's."""
         node_of(self.using)
         connection = connections[self.using]
         claim = _claim(connection)
         if claim is not None and not _in_test(connection):
             raise TransactionManagementError(
-                f"lock({self.name!r}) within a transaction that has written: who has the lock may wait for this "
+                f"lock({self.name!r}) within a transaction that has written: the holder may be waiting for this "
                 "transaction. Take the lock first: with lock(...) as held, held.atomic():"
             )
         if connection.connection is not None and connection.connection.has_read and not _in_test(connection):
             warnings.warn(
-                f"lock({self.name!r}) within a transaction that has read: that may be older than the lock. Take "
+                f"lock({self.name!r}) within a transaction that has read: its data may be older than the lock. Take "
                 "the lock first: with lock(...) as held, held.atomic():",
                 RuntimeWarning,
                 stacklevel=3,
             )
         return claim
 
-    def _take(self, claim: bytes | None) -> Held:
+    def _take(self, claim: bytes | None, given_up: threading.Event | None = None) -> locks.Held:
         with self._mutex:
             if self._held is not None:
-                raise RuntimeError(f"{self!r} is in use already: write lock(...) anew for each block.")
+                raise RuntimeError(f"{self!r} is already in use: call lock(...) again for each block.")
         node = node_of(self.using)
         with connections[self.using].wrap_database_errors:
-            held = locks.take(node, self.name, lease=self.lease, wait=self.wait, claim=claim, given_up=self._given_up)
+            return locks.take(node, self.name, lease=self.lease, wait=self.wait, claim=claim, given_up=given_up)
+
+    def _hold(self, held: locks.Held) -> Held:
         with self._mutex:
             self._held = held
-        if self._given_up.is_set():
-            self._give_back()
         return Held(held, self.using)
 
     def _give_back(self, claim: bytes | None = None, *, wait: bool = True) -> None:
@@ -193,6 +194,19 @@ class lock:
             held, self._held = self._held, None
         if held is not None:
             held.release(claim=claim, wait=wait)
+
+
+def _in_own_thread(work: Callable[[], T]) -> Future[T]:
+    """In a shared pool, the tasks that wait for a lock could occupy all threads, and its holder would get none."""
+    executor = ThreadPoolExecutor(1, "raftsqlite-lock")
+    future = executor.submit(work)
+    executor.shutdown(wait=False)
+    return future
+
+
+def _abandon(taking: Future[locks.Held]) -> None:
+    if not taking.cancelled() and taking.exception() is None:
+        taking.result().release(wait=False)
 
 
 def _claim(connection: Any) -> bytes | None:

@@ -84,9 +84,9 @@ def _unlock(config: NodeConfig, locks: Sequence[Mapping[str, Any]], name: str, *
         raise CommandError(f"nobody has the lock {name!r}", returncode=1)
     who = f"{found['holder']} has the lock {name!r} (token {found['token']})"
     if not yes:
-        raise CommandError(f"{who}. Nothing was done; write --yes to take it away", returncode=1)
+        raise CommandError(f"{who}. Nothing was changed; add --yes to release it", returncode=1)
     try:
         open_node(config).ask_lock(Wish(Act.RELEASE, name, bytes.fromhex(found["owner"])), timeout=config.timeout)
     except OperationalError as error:
         raise CommandError(str(error), returncode=1) from error
-    return f"{who.replace(' has ', ' had ', 1)}; now it is free for whoever is next"
+    return f"{who.replace(' has ', ' had ', 1)}; it has been released"

@@ -1,10 +1,11 @@
-"""Locks of a group of three: they outlive long writes and the leader; who stood still for too long cannot write.
+"""Locks in a group of three outlive long writes and the leader; a holder that was stopped too long cannot write.
 
-All times are a tenth of what they would be, or less: a lock of 0.3 s, and transactions and statements of up to 1.5 s.
+`make soak` uses real times: a lock of 3 s, and transactions and rebuilds of 20 s. Otherwise all are scaled down.
 """
 
 from __future__ import annotations
 
+import os
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -16,24 +17,26 @@ import pytest
 from django_raftsqlite import dbapi
 from django_raftsqlite.dbapi import locks
 from django_raftsqlite.dbapi.locks import Held, take
-from django_raftsqlite.exceptions import LockLost, LockTimeout, NotSupportedError, OperationalError
+from django_raftsqlite.exceptions import LockLost, NotSupportedError, OperationalError
 from django_raftsqlite.node.fences import environment
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.sqlite import locks as applied
 from django_raftsqlite.sqlite.entry import Fence
 from tests.support.nodes import Group, eventually, group, read, write
 
-LEASE = 0.3
-LONG = 1.5
+SOAK = "RAFTSQLITE_SOAK_SECONDS" in os.environ
+LEASE, LONG = (3.0, 20.0) if SOAK else (0.3, 0.9)
 
 
 @pytest.fixture(scope="module")
 def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Group]:
     with pytest.MonkeyPatch.context() as patches:
-        patches.setattr(applied, "LONGEST_STEP", 50)
-        patches.setattr(locks, "ASK_EVERY", 0.1)
-        patches.setattr(locks, "AGAIN", 0.01)
-        with group(tmp_path_factory.mktemp("locks"), 3, durable=False, lease_timeout=0.3) as nodes:
+        if not SOAK:
+            patches.setattr(applied, "LONGEST_STEP", 50)
+            patches.setattr(locks, "ASK_EVERY", 0.1)
+            patches.setattr(locks, "AGAIN", 0.01)
+        folder = tmp_path_factory.mktemp("locks")
+        with group(folder, 3, durable=False, lease_timeout=600.0, election_timeout=3.0) as nodes:
             nodes.quiet()
             yield nodes
 
@@ -83,7 +86,7 @@ def test_a_lock_outlives_a_long_transaction_which_keeps_its_place(three: Group) 
     with connect(three, leader) as connection:
         connection.execute("BEGIN")
         connection.execute("INSERT INTO t VALUES (1)")
-        waits = in_thread(lambda: take(three.nodes[leader], "a", lease=LEASE, wait=LONG + 1))
+        waits = in_thread(lambda: take(three.nodes[leader], "a", lease=LEASE, wait=LONG + 30))
         time.sleep(LONG)  # what is tested is that this time does no harm
         connection.execute("INSERT INTO t VALUES (2)")
         connection.execute("COMMIT")
@@ -96,19 +99,29 @@ def test_a_lock_outlives_a_long_transaction_which_keeps_its_place(three: Group) 
     other.release()
 
 
-def test_a_lock_outlives_a_statement_that_all_nodes_apply_for_long(three: Group) -> None:
+def test_a_lock_outlives_a_table_rebuild_that_all_nodes_apply_for_long(three: Group) -> None:
+    """Another node waits for it all the time. The rebuild is made more expensive until it takes long enough."""
     one, other = three.nodes[:2]
+    write(one, "INSERT INTO t VALUES (1)")
     held = take(one, "a", lease=LEASE, wait=0)
-    rows = "WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c WHERE n < {}) SELECT sum(n) FROM c"
-    began = time.monotonic()
-    three.nodes[2].readers.acquire().execute(rows.format(1_000_000)).fetchall()
-    number = int(1_000_000 * LONG / 2 / (time.monotonic() - began))
-    write(one, f"INSERT INTO t {rows.format(number)}", timeout=60)
-    assert time.monotonic() - began > LONG / 2
-    with pytest.raises(LockTimeout):
-        take(other, "a", lease=LEASE, wait=0)
+    waits = in_thread(lambda: take(other, "a", lease=LEASE, wait=1000))
+    slow = "WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c WHERE n < ?) SELECT sum(n) FROM c"
+    steps, took = 200_000, 0.0
+    with connect(three, 2) as connection:
+        while took < LONG:
+            connection.execute("BEGIN")
+            connection.execute("CREATE TABLE rebuilt(a)")
+            connection.execute(f"INSERT INTO rebuilt SELECT ({slow}) FROM t", (steps,))
+            connection.execute("DROP TABLE t")
+            connection.execute("ALTER TABLE rebuilt RENAME TO t")
+            began = time.monotonic()
+            connection.execute("COMMIT")
+            took = time.monotonic() - began
+            steps = int(steps * 1.3 * LONG / took)
+    print(f"a lock of {LEASE:g} s, and a rebuild that was applied for {took:.1f} s")
     held.check()
     held.release()
+    waits().release()
 
 
 def test_who_stood_still_for_longer_than_his_lease_cannot_commit(three: Group) -> None:
@@ -155,15 +168,14 @@ def error_of(call: Callable[[], object]) -> Exception | None:
 
 
 def test_locks_wait_for_no_write_lease_that_is_kept_for_nothing(three: Group) -> None:
+    """The request would time out long before ``lease_timeout``."""
     leader, follower = three.leader(), three.follower()
     write(three.nodes[follower], "INSERT INTO t VALUES (0)")  # the group knows that process from now on
     with connect(three, leader) as connection:
         connection.execute("BEGIN")
         connection.execute("INSERT INTO t VALUES (1)")
         connection.execute("COMMIT")
-    began = time.monotonic()
     take(three.nodes[follower], "a", lease=LEASE, wait=0).release()
-    assert time.monotonic() - began < 1.0, "a node that does not answer would lose it after 2 s"
 
 
 def test_there_are_no_locks_before_all_members_know_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,6 +11,7 @@ import textwrap
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from io import StringIO
 from pathlib import Path
 from types import SimpleNamespace
@@ -216,16 +217,44 @@ def test_a_task_that_is_cancelled_while_it_waits_leaves_no_lock() -> None:
         pass
 
 
+def test_a_failed_attempt_does_not_affect_another_use_of_the_same_object() -> None:
+    shared = lock("a", wait=0)
+
+    async def main() -> None:
+        async with lock("a"):
+            with pytest.raises(LockTimeout):
+                await shared.__aenter__()
+        async with shared as held:
+            with pytest.raises(RuntimeError, match="in use"):
+                await shared.__aenter__()
+            await asyncio.to_thread(held.check)
+
+    asyncio.run(main())
+
+
+def test_waiting_tasks_do_not_use_up_the_threads_that_the_holder_needs() -> None:
+    async def work() -> int:
+        async with lock("a", wait=20) as held:
+            await asyncio.to_thread(held.check)
+            return held.token
+
+    async def main() -> list[int]:
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+        return await asyncio.gather(*(work() for _ in range(3)))
+
+    assert len(set(asyncio.run(main()))) == 3
+
+
 @pytest.mark.parametrize(
     ("arguments", "what"),
     [
         ({"name": ""}, "1 to 200 characters"),
         ({"name": "n" * 201}, "1 to 200 characters"),
-        ({"name": "a\x1b[2J"}, "characters that can be seen"),
+        ({"name": "a\x1b[2J"}, "printable characters"),
         ({"name": "a", "lease": 1}, "2 to 86400 seconds"),
         ({"name": "a", "lease": float("nan")}, "2 to 86400 seconds"),
-        ({"name": "a", "wait": -1}, "no time to wait"),
-        ({"name": "a", "wait": float("nan")}, "no time to wait"),
+        ({"name": "a", "wait": -1}, "finite number of seconds"),
+        ({"name": "a", "wait": float("nan")}, "finite number of seconds"),
     ],
 )
 def test_what_cannot_be_is_refused_at_once(arguments: dict[str, Any], what: str) -> None:
@@ -307,10 +336,10 @@ def test_the_commands_of_the_documentation_list_locks_and_take_them_away(elsewhe
         (told,) = json.loads(shown(*listed, "--format", "json"))
         assert (told["name"], told["token"], len(told["waiting"])) == ("prices", held.token, 1)
         assert f"process {os.getpid()}" in shown(*listed) and str(held.token) in shown(*listed)
-        with pytest.raises(CommandError, match=f"token {held.token}.*write --yes"):
+        with pytest.raises(CommandError, match=f"token {held.token}.*add --yes"):
             shown(*unlocked[:-1])
         held.check()
-        assert "now it is free for whoever is next" in shown(*unlocked)
+        assert "it has been released" in shown(*unlocked)
         with pytest.raises(LockLost), held.atomic():
             Event.objects.create(text="taken away")
         waits.join()
