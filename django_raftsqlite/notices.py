@@ -21,11 +21,10 @@ from typing import Any, NamedTuple
 import apsw
 from asgiref.sync import sync_to_async
 from django.core.serializers.json import DjangoJSONEncoder
-from django.db import DEFAULT_DB_ALIAS, OperationalError, connections
+from django.db import DEFAULT_DB_ALIAS, connections
 
 from .configuration import configure
 from .dbapi.errors import from_reader
-from .exceptions import Error
 from .node.process import ProcessNode
 from .node.registry import open_node
 from .sqlite.tables import read_base
@@ -50,26 +49,27 @@ _TABLE = (
 
 
 def notify(channel: str, payload: Any = None, *, using: str = DEFAULT_DB_ALIAS) -> None:
-    """Tell all who listen to a channel; within ``atomic()`` with its COMMIT, or not at all.
+    """Send a notice to all listeners of a channel; within ``atomic()`` with its COMMIT, or not at all.
 
     ``payload`` is anything that Django's JSON encoder takes. Raises ValueError for one above 64 KiB, and what any
     other write raises.
     """
     text = json.dumps(payload, cls=DjangoJSONEncoder, ensure_ascii=False)
     if not 0 < len(channel) <= LONGEST_CHANNEL:
-        raise ValueError(f"notify(): a channel has 1 to {LONGEST_CHANNEL} characters, not {len(channel)}")
+        raise ValueError(f"notify(): a channel name must have 1 to {LONGEST_CHANNEL} characters, not {len(channel)}")
     if (size := len(text.encode(errors="surrogatepass"))) > LARGEST:
         raise ValueError(
-            f"notify({channel!r}): the payload has {size} bytes as JSON, and {LARGEST} are allowed: store it in a "
+            f"notify({channel!r}): the payload has {size} bytes as JSON, but the limit is {LARGEST}: store it in a "
             "table, and send its key"
         )
     newest = _newest(using).number
     with connections[using].cursor() as cursor:
         if newest == 0:
             cursor.execute(_TABLE)
-        cursor.execute("INSERT INTO raftsqlite_notices (channel, payload) VALUES (%s, %s)", [channel, text])
+        # The notice comes last: an error after it would make the caller send it twice.
         if newest > MOST_KEPT and random.random() < 0.01:
             cursor.execute("DELETE FROM raftsqlite_notices WHERE id <= %s", [newest - MOST_KEPT])
+        cursor.execute("INSERT INTO raftsqlite_notices (channel, payload) VALUES (%s, %s)", [channel, text])
 
 
 async def anotify(channel: str, payload: Any = None, *, using: str = DEFAULT_DB_ALIAS) -> None:
@@ -81,7 +81,7 @@ class Notice(NamedTuple):
     """What somebody has sent. ``place`` is where to continue: ``listen(..., after=place)``.
 
     ``missed``: notices between the one before and this one may be lost, and this one says nothing else: the listener
-    was away for more than 10,000 of them, or the database was restored. Read anew what you know from notices.
+    was away for more than 10,000 of them, or the database was restored. Reload your state from the tables.
     """
 
     channel: str
@@ -115,8 +115,10 @@ class Listener:
         while True:
             bell = _bell(self._using)
             rung = bell.rung
-            if (notice := self._next()) is not None:
-                return notice
+            if not self._read:
+                self._read, self._place = self._read_page()
+            if self._read:
+                return self._read.popleft()
             if not bell.wait(rung, deadline):
                 return None
 
@@ -129,39 +131,34 @@ class Listener:
         while True:
             bell = _bell(self._using)
             rung = bell.rung
-            if (notice := await asyncio.to_thread(self._next)) is not None:
-                yield notice
+            if not self._read:
+                self._read, self._place = await asyncio.to_thread(self._read_page)
+            if self._read:
+                yield self._read.popleft()
             else:
                 await bell.wait_async(rung)
 
-    def _next(self) -> Notice | None:
-        if not self._read:
-            self._read_page()
-        return self._read.popleft() if self._read else None
-
-    def _read_page(self) -> None:
-        newest = _newest(self._using)
+    def _read_page(self) -> tuple[deque[Notice], _Place]:
+        """The next notices, and the place after them. It changes nothing, so a cancelled task loses none."""
         last = self._place
-        if newest == last:
-            return
-        marks = ", ".join("?" * len(self._channels))
-        rows: Any = ()
-        oldest: Any = None
-        if newest.number:
-            with _reader(self._using) as connection:
-                rows = connection.execute(
-                    "SELECT id, channel, payload FROM raftsqlite_notices"
-                    f" WHERE id > ? AND id <= ? AND channel IN ({marks}) ORDER BY id LIMIT {PAGE}",
-                    (last.number, newest.number, *self._channels),
-                ).fetchall()
-                ((oldest,),) = connection.execute("SELECT min(id) FROM raftsqlite_notices").fetchall()
-        if newest.lineage != last.lineage or (oldest or 1) > last.number + 1:
-            self._place = newest
-            self._read.append(Notice(self._channels[0], None, str(newest), missed=True))
-            return
-        for number, channel, payload in rows:
-            self._read.append(Notice(channel, json.loads(payload), str(_Place(last.lineage, number))))
-        self._place = _Place(last.lineage, rows[-1][0]) if len(rows) == PAGE else newest
+        with _reader(self._using) as connection:
+            newest = _read_newest(connection)
+            restored = newest.lineage != last.lineage
+            if not restored and newest.number <= last.number:  # the place may be from a node that is ahead
+                return deque(), last
+            if restored or connection.execute("SELECT min(id) FROM raftsqlite_notices").get > last.number + 1:
+                return deque([Notice(self._channels[0], None, str(newest), missed=True)]), newest
+            marks = ", ".join("?" * len(self._channels))
+            rows: Any = connection.execute(
+                "SELECT id, channel, payload FROM raftsqlite_notices"
+                f" WHERE id > ? AND channel IN ({marks}) ORDER BY id LIMIT {PAGE}",
+                (last.number, *self._channels),
+            ).fetchall()
+        page = deque(
+            Notice(channel, json.loads(payload), str(_Place(last.lineage, number)))
+            for number, channel, payload in rows
+        )
+        return page, _Place(last.lineage, rows[-1][0]) if len(rows) == PAGE else newest
 
 
 class _Place(NamedTuple):
@@ -188,11 +185,12 @@ def _node(using: str) -> ProcessNode:
 
 @contextmanager
 def _reader(using: str) -> Iterator[apsw.Connection]:
-    """A connection beside those of the threads: what it reads is no part of a transaction."""
+    """One snapshot of this node's file, outside of the caller's transaction."""
     with connections[using].wrap_database_errors:
         pool = _node(using).readers
         connection = pool.acquire()
         try:
+            connection.execute("BEGIN")
             yield connection
         except apsw.Error as error:
             raise from_reader(error) from error
@@ -201,13 +199,17 @@ def _reader(using: str) -> Iterator[apsw.Connection]:
 
 
 def _newest(using: str) -> _Place:
-    """The newest notice on this node; number 0 before the first one."""
     with _reader(using) as connection:
-        lineage = read_base(connection).lineage
-        try:
-            rows: Any = connection.execute("SELECT max(id) FROM raftsqlite_notices").fetchall()
-        except apsw.SQLError:  # there is no such table
-            return _Place(lineage, 0)
+        return _read_newest(connection)
+
+
+def _read_newest(connection: apsw.Connection) -> _Place:
+    """The newest notice on this node; number 0 before the first one."""
+    lineage = read_base(connection).lineage
+    try:
+        rows: Any = connection.execute("SELECT max(id) FROM raftsqlite_notices").fetchall()
+    except apsw.SQLError:  # there is no such table
+        return _Place(lineage, 0)
     return _Place(lineage, rows[0][0] or 0)
 
 
@@ -273,11 +275,11 @@ class Bell:
                 if newest != seen:
                     seen = newest
                     self._ring()
+                time.sleep(PAUSE)
                 index = _node(self._using).wait_for_entry(index, timeout=PATIENCE)
-            except (Error, OperationalError) as error:
-                logger.warning("nobody can listen to the database %r at the moment: %s", self._using, error)
+            except Exception as error:  # without this thread, listeners would never wake up
+                logger.warning("cannot read notices from the database %r, retrying: %s", self._using, error)
                 time.sleep(1.0)
-            time.sleep(PAUSE)
             with self._changed:
                 if time.monotonic() - self._waited > 3 * PATIENCE:
                     self._running = False

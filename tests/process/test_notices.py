@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from functools import partial
 
 import pytest
 
-from .cluster import Cluster, ClusterNode, until_accepted
+from .cluster import Cluster, until_accepted
 
 NUMBER = 40
 
@@ -19,7 +18,6 @@ def test_listeners_hear_everything_in_order_while_the_leader_is_killed(cluster: 
     one, other = cluster.followers()
     one.call("send_notice", payload="first")
     cluster.converge()
-    print(f"notify() until listen() has it: median {1000 * latency(one, other):.1f} ms")
     workers = [one.worker, other.worker, one.attach()]
     for worker in workers:
         assert worker is not None
@@ -31,17 +29,3 @@ def test_listeners_hear_everything_in_order_while_the_leader_is_killed(cluster: 
         send = partial((one, other)[number % 2].call, "send_notice", payload=number)
         until_accepted("a notice is sent", send, "Unavailable")
     assert [each.result(30) for each in heard] == [list(range(NUMBER))] * len(workers)
-
-
-def latency(one: ClusterNode, other: ClusterNode) -> float:
-    """Seconds, the median, from one node to a listener on another one that waits."""
-    assert other.worker is not None
-    other.call("listen_to_notices", session="listener")
-    took = []
-    for number in range(15):
-        heard = other.worker.send("hear_notices", "listener", number=1)
-        began = time.monotonic()
-        one.call("send_notice", payload=number)
-        assert heard.result(30) == [number]
-        took.append(time.monotonic() - began)
-    return sorted(took)[len(took) // 2]

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import re
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from django.db import connection, transaction
+from django.db import OperationalError, connection, transaction
 
 from django_raftsqlite import notices
 from django_raftsqlite.notices import Notice, anotify, listen, notify
@@ -52,14 +53,14 @@ def test_who_listens_gets_what_is_sent_from_then_on() -> None:
     assert payloads(mine) == []
 
 
-def test_a_notice_goes_with_its_transaction_or_not_at_all(elsewhere: Callable[[Callable[[], Any]], Any]) -> None:
+def test_a_notice_goes_with_its_transaction_or_not_at_all() -> None:
     orders = listen("orders")
     with transaction.atomic():
         notify("orders", 1)
-        elsewhere(lambda: None)
         assert payloads(orders) == []
     with pytest.raises(ZeroDivisionError), transaction.atomic():
-        notify("orders", 2 / 0)
+        notify("orders", 2)
+        raise ZeroDivisionError
     with transaction.atomic():
         notify("orders", 3)
         transaction.set_rollback(True)
@@ -104,6 +105,56 @@ def test_a_listener_continues_at_a_place() -> None:
     assert payloads(listen("orders", after=first.place)) == [1, 2]
     with pytest.raises(ValueError, match="this is not the place of a notice"):
         listen("orders", after="yesterday")
+
+
+def test_a_listener_that_moves_to_a_lagging_node_hears_nothing_twice() -> None:
+    orders = listen("orders")
+    notify("orders", 1)
+    first = orders.wait(0)
+    assert first is not None
+    moved = listen("orders", after=first.place.replace(".1", ".2"))
+    assert payloads(moved) == []
+    notify("orders", 2)
+    notify("orders", 3)
+    assert payloads(moved) == [3]
+
+
+def test_a_task_that_is_cancelled_while_it_reads_loses_no_notice(monkeypatch: pytest.MonkeyPatch) -> None:
+    orders = listen("orders")
+    notify("orders", 1)
+    reading, cancelled, read_page = threading.Event(), threading.Event(), orders._read_page
+
+    def slowly() -> Any:
+        reading.set()
+        assert cancelled.wait(30)
+        return read_page()
+
+    async def main() -> None:
+        task = asyncio.ensure_future(anext(aiter(orders)))
+        assert await asyncio.to_thread(reading.wait, 30)
+        task.cancel()
+        cancelled.set()
+
+    monkeypatch.setattr(orders, "_read_page", slowly)
+    asyncio.run(main())
+    assert payloads(orders) == [1]
+
+
+def test_a_notice_is_not_sent_if_notify_fails_to_delete_old_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The caller would send it again."""
+
+    def refuse(execute: Any, sql: str, *rest: Any) -> Any:
+        if sql.startswith("DELETE"):
+            raise OperationalError("no leader")
+        return execute(sql, *rest)
+
+    notify("orders", 1)
+    orders = listen("orders")
+    monkeypatch.setattr(notices, "MOST_KEPT", 0)
+    monkeypatch.setattr(notices.random, "random", lambda: 0.0)
+    with connection.execute_wrapper(refuse), pytest.raises(OperationalError):
+        notify("orders", 2)
+    assert payloads(orders) == []
 
 
 def test_more_than_a_page_comes_in_order() -> None:
