@@ -126,14 +126,17 @@ class Held:
         if wait and self.lost is None:
             _leave(self._node, self._wish, FAREWELL, claim)
 
+    def _until_due(self) -> float:
+        return max(self.renewed + self.lease / RENEWALS - clock(), 0.0)
+
     def _keep(self) -> None:
-        pause = self.lease / RENEWALS
+        pause = self._until_due()
         while not self._over.wait(pause):
             pause = AGAIN
             try:
                 try:
                     self._renew()
-                    pause = max(self.renewed + self.lease / RENEWALS - clock(), 0.0)
+                    pause = self._until_due()
                 except (LeaseTimeout, CommitOutcomeUnknown, Unavailable):
                     self.check()
             except LockLost as error:
@@ -179,7 +182,7 @@ def take(
             if token:
                 return Held(node, wish, token, sent, tell)
             if not line.wait():
-                raise LockTimeout(f"the lock {name!r} is not free: {holder} has it, or is to have it next")
+                raise LockTimeout(f"the lock {name!r} is not free: {holder} has it, or is next in line")
     except BaseException as error:
         if wish.act is Act.TAKE or not isinstance(error, LockTimeout):
             _leave(node, wish, FAREWELL, claim)
@@ -189,7 +192,7 @@ def take(
 class _Line:
     """A place in the line, watched in this node's own file: that costs the group nothing.
 
-    Whoever is next asks when it is his turn. Behind one who may have died, he asks again and again.
+    A waiter asks the group when its turn has come, and repeatedly if the one ahead of it may have died.
     """
 
     def __init__(self, node: Node, wish: Wish, deadline: float, given_up: threading.Event) -> None:

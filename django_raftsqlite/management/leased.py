@@ -2,7 +2,7 @@
 
 ``manage.py raft only`` starts it, and writes the time of each renewal of its lock to the pipe. If none comes, since
 it was killed, or stands still, or has lost the group, the command is ended in time, with all that it has started: by
-SIGTERM first, then by SIGKILL.
+SIGTERM first, then by SIGKILL. This process then ends by SIGALRM, which no exit status can be mistaken for.
 
 Run as a file, so that it costs no imports of this package.
 """
@@ -25,6 +25,8 @@ STOP_AT, KILL_AT = 0.6, 0.9
 
 FORWARDED = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 LOOK_EVERY = 0.02
+LONGEST_SLEEP = 0.2
+"""Seconds. The timeout of select() does not count the time for which the machine is suspended."""
 _PR_SET_CHILD_SUBREAPER = 36
 _RENEWED = struct.Struct("d")
 
@@ -44,8 +46,10 @@ class Command:
         self._process: subprocess.Popen[bytes] | None = None
         self._came: int | None = None
 
-    def run(self, command: list[str]) -> int:
-        """Run it to its end; its exit status, or 128 and the signal that ended it, as a shell tells it."""
+    def run(self, command: list[str]) -> int | None:
+        """Run it; its exit status as a shell reports it, or None if the lock was not renewed in time."""
+        if self._left() <= 0:
+            return None
         wake, written = os.pipe()
         for descriptor in (wake, written):
             os.set_blocking(descriptor, False)
@@ -61,16 +65,19 @@ class Command:
         if self._came is not None:
             process.send_signal(self._came)
         while process.poll() is None:
-            left = self._renewed + STOP_AT * self._lease - clock()
-            ready, _, _ = select.select([self._pipe, wake], [], [], max(left, 0.0))
+            _reap(process)
+            left = self._left()
+            ready, _, _ = select.select([self._pipe, wake], [], [], min(max(left, 0.0), LONGEST_SLEEP))
             if wake in ready:
                 os.read(wake, 4096)
             if (self._pipe in ready and not self._read()) or (not ready and left <= 0):
                 break
         status = process.poll()
         self._end_all(process)
-        status = process.returncode if status is None else status
-        return 128 - status if status < 0 else status
+        return 128 - status if status is not None and status < 0 else status
+
+    def _left(self) -> float:
+        return self._renewed + STOP_AT * self._lease - clock()
 
     def _on_signal(self, number: int, _frame: FrameType | None) -> None:
         if number == signal.SIGCHLD:
@@ -99,23 +106,24 @@ class Command:
                 elif pid not in asked:
                     asked.add(pid)
                     _send(pid, signal.SIGTERM)
-                    _send(pid, signal.SIGCONT)  # who is stopped hears nothing else
+                    _send(pid, signal.SIGCONT)  # a stopped process handles no signal
             time.sleep(LOOK_EVERY)
             _reap(process)
 
 
 def _send(pid: int, number: int) -> None:
-    with suppress(ProcessLookupError):
+    with suppress(ProcessLookupError, PermissionError):  # another user's process must not keep the rest alive
         os.kill(pid, number)
 
 
 def _reap(process: subprocess.Popen[bytes]) -> None:
-    process.poll()
-    try:
-        while os.waitpid(-1, os.WNOHANG)[0]:
-            pass
-    except ChildProcessError:
-        pass
+    """Collect the children that have ended. The command's exit status is left to ``process``."""
+    with suppress(ChildProcessError):
+        while ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT):
+            if ended.si_pid == process.pid and process.returncode is None:
+                process.poll()
+            else:
+                os.waitpid(ended.si_pid, 0)
 
 
 def _others() -> list[int]:
@@ -139,12 +147,17 @@ def _others() -> list[int]:
     return sorted(family - {own})
 
 
-def main(arguments: list[str]) -> int:
+def main(arguments: list[str]) -> int | None:
     """See the top."""
     pipe, lease, renewed, *command = arguments
-    # Whose parent has ended becomes this one's child, and so is found.
+    # Orphans become children of this process, so that it can find them.
     ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
-    return Command(int(pipe), float(lease), float(renewed)).run(command)
+    status = Command(int(pipe), float(lease), float(renewed)).run(command)
+    if status is None:
+        signal.signal(signal.SIGALRM, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGALRM])
+        signal.raise_signal(signal.SIGALRM)
+    return status
 
 
 if __name__ == "__main__":

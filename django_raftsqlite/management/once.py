@@ -36,7 +36,7 @@ CREATE TABLE {TABLE}(
 _UNITS = {"minute": 60.0, "hour": 3600.0, "day": 86400.0, "week": 604800.0}
 ATTEMPTS = 3
 GIVE_UP = 60.0
-"""Seconds for which a run is tried to be written down."""
+"""Seconds to keep trying to record a run."""
 
 
 class Run(NamedTuple):
@@ -94,6 +94,8 @@ def _period(text: str) -> float:
 def run(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) -> int:
     """Run it, if it is due; its exit status. Raises CommandError."""
     name, alias, tell = options["name"], options["database"], command.stderr.write
+    if options["attempts"] < 1:
+        raise CommandError("--attempts must be at least 1")
     runner = make_runner(command, config, options)
     began = time.monotonic()
     lock = runner.wait(options["every"])
@@ -108,16 +110,16 @@ def run(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) ->
             elapsed = before.elapsed(log_time - int(waited * 1000), time.time() - waited)
             died = before.ended is None and before.attempt < options["attempts"]
             if elapsed < options["every"] / 2 and not died:
-                tell(f"{name}: nothing to do, {_told(before)}")
+                tell(f"{name}: nothing to do: {_told(before)}")
                 return 0
             attempt = before.attempt + 1 if elapsed < options["every"] / 2 else 1
             if elapsed > 1.75 * options["every"]:
-                tell(f"{name}: a run was missed, {_told(before)}")
+                tell(f"{name}: a run was missed: {_told(before)}")
         this = Run(secrets.token_hex(8), attempt, socket.gethostname(), log_time, time.time(), None, None)
         _note(held, alias, name, this)
         status = runner.run(lock, options["command"])
         if status is None:
-            raise CommandError(f"{name}: another machine may run it again", returncode=1)
+            raise CommandError(f"{name}: the lock was lost, so another machine may run it again", returncode=1)
         _note(held, alias, name, this._replace(ended=time.time(), status=status))
         return status
     except LockLost as error:
@@ -127,8 +129,8 @@ def run(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) ->
 
 
 def _told(run: Run) -> str:
-    how = "has not ended" if run.ended is None else f"ended with exit status {run.status}"
-    return f"since the last one began {seconds(max(time.time() - run.started, 0.0))} ago on {run.machine} and {how}"
+    how = "did not finish" if run.ended is None else f"ended with exit status {run.status}"
+    return f"the last run started {seconds(max(time.time() - run.started, 0.0))} ago on {run.machine} and {how}"
 
 
 def _look(alias: str, name: str) -> tuple[Run | None, int]:
@@ -162,7 +164,7 @@ def _note(held: Held, alias: str, name: str, run: Run) -> None:
             write()
         except (CommitOutcomeUnknown, LeaseTimeout, TransactionConflict, Unavailable) as error:
             if time.monotonic() > give_up:
-                raise CommandError(f"{name}: the run could not be written down: {error}", returncode=1) from error
+                raise CommandError(f"{name}: the run could not be recorded: {error}", returncode=1) from error
             time.sleep(PAUSE)
         else:
             return

@@ -18,7 +18,7 @@ from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
 
-from django_raftsqlite.dbapi.locks import Held, clock, take
+from django_raftsqlite.dbapi.locks import RENEWALS, Held, clock, take
 from django_raftsqlite.exceptions import Error, LockTimeout, NotSupportedError
 from django_raftsqlite.locks import SHORTEST_LEASE
 from django_raftsqlite.node.api import Node, NodeConfig
@@ -26,7 +26,7 @@ from django_raftsqlite.node.fences import environment
 from django_raftsqlite.node.registry import open_node
 from django_raftsqlite.sqlite.locks import LONGEST_LEASE, LONGEST_NAME
 
-from .leased import FORWARDED, STOP_AT
+from .leased import FORWARDED, LOOK_EVERY
 
 GUARD = Path(__file__).with_name("leased.py")
 LEASE = 30.0
@@ -62,12 +62,17 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 
 def make_runner(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) -> Runner:
-    """What runs the command. Raises CommandError for what cannot be."""
+    """What runs the command. Raises CommandError for bad arguments."""
     if not 1 <= len(options["name"]) <= LONGEST_NAME or not options["name"].isprintable():
-        raise CommandError(f"a lock's name has 1 to {LONGEST_NAME} characters that can be seen")
-    if not SHORTEST_LEASE <= options["lease"] <= LONGEST_LEASE / 1000:
-        raise CommandError(f"--lease is {SHORTEST_LEASE:g} to {LONGEST_LEASE // 1000} seconds")
+        raise CommandError(f"NAME must have 1 to {LONGEST_NAME} characters, all of them printable")
+    check_lease(options["lease"])
     return Runner(open_node(config), options["name"], options["lease"], command.stderr.write)
+
+
+def check_lease(lease: float) -> None:
+    """Raises CommandError for a ``--lease`` that is out of range."""
+    if not SHORTEST_LEASE <= lease <= LONGEST_LEASE / 1000:
+        raise CommandError(f"--lease must be {SHORTEST_LEASE:g} to {LONGEST_LEASE // 1000} seconds")
 
 
 def run(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) -> int:
@@ -119,9 +124,11 @@ class Runner:
                 except (LockTimeout, NotSupportedError) as error:
                     raise CommandError(str(error), returncode=1) from error
                 except Error as error:
+                    if time.monotonic() >= deadline:
+                        raise CommandError(f"{self._name}: gave up waiting for the group: {error}") from error
                     if str(error) != trouble:
                         trouble = str(error)
-                        self._tell(f"{self._name}: waiting, since the group does not answer: {error}")
+                        self._tell(f"{self._name}: waiting for the group to respond: {error}")
                     time.sleep(PAUSE)
         except _Stopped:
             pass
@@ -135,13 +142,17 @@ class Runner:
         When this returns, the command and all that it has started have ended.
         """
         token = held.fence.token
+        # A lease counts from when it was asked for, which may have been before a long transaction.
+        deadline = clock() + held.lease
+        while held.lost is None and held.renewed + held.lease / RENEWALS < clock() < deadline and not self._stopped:
+            time.sleep(LOOK_EVERY)
         read, write = os.pipe()
         try:
             with self._mutex:
                 self._pipe = write
             arguments = [sys.executable, str(GUARD), str(read), str(self._lease), repr(held.renewed), *command]
             named = environment(self._node.config.name, held.fence)
-            self._tell(f"{self._name}: begins here (token {token})")
+            self._tell(f"{self._name}: starting here (token {token})")
             guard = self._guard = subprocess.Popen(  # noqa: S603 - the user's own command
                 arguments,
                 pass_fds=[read],
@@ -157,11 +168,12 @@ class Runner:
             for descriptor in (read, write):
                 os.close(descriptor)
         self._guard = None
-        if status < 0:  # somebody killed the guard
+        overdue = status == -signal.SIGALRM
+        if status < 0:  # somebody may have killed the guard
             with suppress(ProcessLookupError):
                 os.killpg(guard.pid, signal.SIGKILL)
-        lost = held.lost is not None or clock() >= held.renewed + STOP_AT * held.lease
-        how = "was ended, since the lock was not renewed in time" if lost else f"ended with exit status {status}"
+        lost = overdue or held.lost is not None
+        how = "stopped because the lock was not renewed in time" if lost else f"ended with exit status {status}"
         self._tell(f"{self._name}: {how} (token {token})")
         return None if lost else 128 - status if status < 0 else status
 
@@ -173,6 +185,7 @@ class Runner:
 
     def _on_signal(self, number: int, _frame: FrameType | None) -> None:
         if self._guard is not None:
+            self._stopped |= number in {signal.SIGTERM, signal.SIGINT}
             self._guard.send_signal(number)
         elif number not in {signal.SIGUSR1, signal.SIGUSR2}:
             self._stopped = True

@@ -12,18 +12,21 @@ from collections.abc import Callable, Mapping, Sequence
 from traceback import format_exception
 from typing import TYPE_CHECKING, Any
 
+from django.apps import apps
 from django.core.management.base import CommandError
 from django.db import OperationalError, close_old_connections, connections
+from django.db.transaction import TransactionManagementError
 from django.utils import timezone
 
 from ..errors import LockLost
 from ..locks import Held, lock
 from ..retrying import retry
 from ..status import node_of
+from .only import check_lease
 from .service import StopSignals
 
 if TYPE_CHECKING:
-    from django_tasks_db.models import DBTaskResult
+    from django_tasks_db.models import DBTaskResult, DBTaskResultQuerySet
 
 logger = logging.getLogger("django_raftsqlite.worker")
 
@@ -59,17 +62,20 @@ def add_verb(verbs: Any) -> ArgumentParser:
 
 def run(options: Mapping[str, Any]) -> None:
     """Run tasks until a signal comes. Raises CommandError."""
-    try:
-        from django_tasks_db import DatabaseBackend  # noqa: PLC0415 - an extra, for this command alone
-        from django_tasks_db.compat import task_backends  # noqa: PLC0415
-    except (ImportError, ValueError) as error:
+    check_lease(options["lease"])
+    if options["max_tasks"] is not None and options["max_tasks"] < 1:
+        raise CommandError("--max-tasks must be at least 1")
+    if not apps.is_installed("django_tasks_db"):
         raise CommandError(
-            "raft worker runs the tasks of django-tasks-db: pip install django-tasks-db, and add it to INSTALLED_APPS"
-            f" and TASKS, as in docs/jobs.md ({error})"
-        ) from error
+            'raft worker needs django-tasks-db: run `pip install django-tasks-db`, add "django_tasks_db" to '
+            "INSTALLED_APPS, and set TASKS as in docs/jobs.md"
+        )
+    from django_tasks_db import DatabaseBackend  # noqa: PLC0415 - an extra, for this command alone
+    from django_tasks_db.compat import task_backends  # noqa: PLC0415
+
     backend = options["backend"]
     if backend not in task_backends.settings or not isinstance(task_backends[backend], DatabaseBackend):
-        raise CommandError(f'TASKS["{backend}"]["BACKEND"] is not "django_tasks_db.DatabaseBackend"')
+        raise CommandError(f'TASKS["{backend}"]["BACKEND"] must be "django_tasks_db.DatabaseBackend"')
     Worker(
         options["database"],
         backend,
@@ -117,13 +123,13 @@ class Worker:
             name = PREFIX + uuid.uuid4().hex
             try:
                 with lock(name, lease=self._lease, using=self._using) as held, wrap_errors:
-                    logger.info("%s waits for tasks", name)
+                    logger.info("%s is waiting for tasks", name)
                     self._work(name, held)
                 return
             except LockLost as error:
-                logger.warning("%s begins anew: others may have taken up its tasks (%s)", name, error)
+                logger.warning("%s is restarting: another worker may have taken over its task (%s)", name, error)
             except OperationalError as error:
-                logger.warning("no task can be taken at the moment: %s", error)
+                logger.warning("cannot claim tasks, retrying: %s", error)
                 self._stopped(LOOK)
 
     def _work(self, name: str, held: Held) -> None:
@@ -140,16 +146,18 @@ class Worker:
                     self._left -= 1
                     if self._left <= 0:
                         return
-            elif self._batch:
+            elif self._batch and not self._ready().exists():  # a long transaction makes a claim skip all tasks
                 return
             else:
                 node.wait_for_entry(index, timeout=LOOK)
                 self._stopped(random.uniform(*PAUSE))
 
-    def _claim(self, name: str, held: Held) -> DBTaskResult[Any, Any] | None:
+    def _ready(self) -> DBTaskResultQuerySet:
         ready = self._tasks.ready()
-        if self._queues:
-            ready = ready.filter(queue_name__in=self._queues)
+        return ready.filter(queue_name__in=self._queues) if self._queues else ready
+
+    def _claim(self, name: str, held: Held) -> DBTaskResult[Any, Any] | None:
+        ready = self._ready()
         task = None
         for attempt in retry(using=self._using):
             with attempt, held.atomic():
@@ -171,38 +179,58 @@ class Worker:
                 with held.atomic():
                     again = self._mine(task).update(status="READY", started_at=None)
                 if again:
-                    logger.warning("task %s runs again: %s was lost", task.pk, owner)
+                    logger.warning("task %s will run again: %s was lost", task.pk, owner)
 
     def _mine(self, task: DBTaskResult[Any, Any]) -> Any:
         """The task's row, as long as nobody else has taken it up."""
         return self._tasks.filter(pk=task.pk, status="RUNNING", worker_ids=task.worker_ids)
 
     def _execute(self, stored: DBTaskResult[Any, Any], held: Held) -> None:
-        from django_tasks_db.compat import TaskContext, normalize_json, task_finished, task_started  # noqa: PLC0415
-
-        ended: dict[str, Any] = {"exception_class_path": "", "traceback": "", "return_value": None}
+        """Whatever a task does must fail only that task: it would otherwise end every worker that takes it up."""
         try:
-            task, result = stored.task, stored.task_result
-            task_started.send(sender=type(task.get_backend()), task_result=result)
-            context: list[Any] = [TaskContext(task_result=result)] if task.takes_context else []
-            value = task.call(*context, *result.args, **result.kwargs)
-            ended |= {"status": "SUCCESSFUL", "return_value": normalize_json(value)}
-        except BaseException as error:  # sys.exit() ends the task, not the worker, nor all that take the task up
-            kind = type(error)
-            ended |= {
-                "status": "FAILED",
-                "exception_class_path": f"{kind.__module__}.{kind.__qualname__}",
-                "traceback": "".join(format_exception(error)),
-            }
+            value = self._call(stored)
+        except BaseException as error:  # sys.exit(), too
+            # Within the handler, where receivers of task_finished look for the exception.
+            self._finish(stored, held, _failure(error))
+            return
+        try:
+            self._finish(stored, held, {"status": "SUCCESSFUL", "return_value": value})
+        except OperationalError:
+            raise
+        except Exception as error:  # the database refuses the value
+            self._finish(stored, held, _failure(error))
+
+    def _call(self, stored: DBTaskResult[Any, Any]) -> Any:
+        from django_tasks_db.compat import TaskContext, normalize_json, task_started  # noqa: PLC0415
+
+        task, result = stored.task, stored.task_result
+        task_started.send(sender=type(task.get_backend()), task_result=result)
+        context: list[Any] = [TaskContext(task_result=result)] if task.takes_context else []
+        connection = connections[self._using]
+        try:
+            return normalize_json(task.call(*context, *result.args, **result.kwargs))
+        finally:
+            if not connection.get_autocommit():
+                connection.close()
+                connection.connect()
+                raise TransactionManagementError("The task left a transaction open, which has been rolled back.")
+
+    def _finish(self, stored: DBTaskResult[Any, Any], held: Held, outcome: dict[str, Any]) -> None:
+        from django_tasks_db.compat import task_finished  # noqa: PLC0415
+
+        ended = {"exception_class_path": "", "traceback": "", "return_value": None, "finished_at": timezone.now()}
+        ended |= outcome
         if not self._store(stored, ended, held):
-            logger.warning("task %s has run, and runs again: this worker was taken for lost", stored.pk)
+            logger.warning(
+                "task %s finished, but its result was discarded: it no longer belongs to this worker", stored.pk
+            )
             return
         for field, value in ended.items():
             setattr(stored, field, value)
         try:
             task_finished.send(sender=type(stored.task.get_backend()), task_result=stored.task_result)
         except Exception:
-            logger.exception("after task %s", stored.pk)
+            logger.exception("could not send task_finished for task %s", stored.pk)
 
     def _store(self, stored: DBTaskResult[Any, Any], ended: dict[str, Any], held: Held) -> bool:
         """Store how it ended, for as long as it takes; False where the task is somebody else's by now."""
@@ -210,13 +238,22 @@ class Worker:
         while True:
             try:
                 with held.atomic():
-                    changed = self._mine(stored).update(**ended, finished_at=timezone.now())
+                    changed = self._mine(stored).update(**ended)
             except LockLost:
                 raise
             except OperationalError as error:
-                logger.warning("how task %s ended is not stored yet: %s", stored.pk, error)
+                logger.warning("cannot store the result of task %s, retrying: %s", stored.pk, error)
                 tried = True
                 if self._stopped(LOOK):
                     raise
             else:
                 return bool(changed) or (tried and self._tasks.filter(pk=stored.pk, status=ended["status"]).exists())
+
+
+def _failure(error: BaseException) -> dict[str, Any]:
+    kind = type(error)
+    return {
+        "status": "FAILED",
+        "exception_class_path": f"{kind.__module__}.{kind.__qualname__}",
+        "traceback": "".join(format_exception(error)).encode(errors="backslashreplace").decode(),
+    }

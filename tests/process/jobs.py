@@ -58,3 +58,20 @@ def note_twice(number: int, place: str, seconds: float) -> None:
     note.call(number, place)
     time.sleep(seconds)
     note.call(-number, place)
+
+
+@task()
+def return_nan() -> float:
+    """Python writes it as JSON, but the column's constraint refuses it."""
+    return float("nan")
+
+
+@task()
+def raise_surrogate() -> None:
+    """Like an error about a file whose name is not UTF-8."""
+    raise ValueError("\udcff")
+
+
+@task()
+def leave_transaction_open() -> None:
+    transaction.atomic().__enter__()

@@ -26,6 +26,7 @@ TASKS_UNDER_FAULTS = int(os.environ.get("RAFTSQLITE_TASKS", "10000" if SOAK else
 DEADLINE = 900.0 if SOAK else 60.0
 WORKERS = 2  # of each node
 LEASE = 3
+STATUSES = "SELECT status, count(*) FROM django_tasks_database_dbtaskresult GROUP BY status"
 
 
 class Processes:
@@ -97,13 +98,14 @@ def test_each_task_runs_once_and_every_worker_goes_on(cluster: Cluster, processe
 
 
 def test_a_task_whose_worker_was_killed_runs_again(cluster: Cluster, processes: Processes, tmp_path: Path) -> None:
-    """`raft worker` takes up what was left; what has ended is marked, and does not run again, nor does sys.exit()."""
+    """Finished tasks do not, and a task that misbehaves fails without taking its worker down."""
     place = tmp_path / "done"
     worker = "django", "raft", "worker", "--lease=2"
     first = processes.start(cluster[0], *worker)
     code = (
-        "from tests.process.jobs import enqueue, leave, note_twice; "
-        f"leave.enqueue(); enqueue(5, {str(place)!r}); note_twice.enqueue(9, {str(place)!r}, 3600)"
+        "from tests.process.jobs import *; "
+        "leave.enqueue(); return_nan.enqueue(); raise_surrogate.enqueue(); leave_transaction_open.enqueue(); "
+        f"enqueue(5, {str(place)!r}); note_twice.enqueue(9, {str(place)!r}, 3600)"
     )
     processes.run(cluster[1], "django", "shell", "--command", code)
     wait_until("the last task has begun", lambda: 9 in numbers(place), DEADLINE)
@@ -111,15 +113,9 @@ def test_a_task_whose_worker_was_killed_runs_again(cluster: Cluster, processes: 
     first.end(signal.SIGKILL)
     wait_until("it has begun again", lambda: numbers(place).count(9) == 2, DEADLINE)
     second.end(signal.SIGKILL)
-    processes.run(cluster[1], "django", "shell", "--command", MARKED)
+    assert dict(cluster[2].call("sql", query=STATUSES)) == {"FAILED": 4, "RUNNING": 1, "SUCCESSFUL": 5}
     assert sorted(numbers(place)) == [0, 1, 2, 3, 4, 9, 9]
-
-
-MARKED = (
-    "from django_tasks_db.models import DBTaskResult; "
-    "found = sorted(DBTaskResult.objects.values_list('status', flat=True)); "
-    "assert found == ['FAILED', 'RUNNING', *5 * ['SUCCESSFUL']], found"
-)
+    assert "SystemExit: done" in first.lines, "the log has the traceback"
 
 
 class Crew:
@@ -193,9 +189,8 @@ def test_whoever_is_killed_each_task_runs_and_is_marked(
         crew.kill(rng.choice(["worker", "worker", "host", "leader"]))
     assert client.wait() == 0, client.lines
 
-    statuses = f"SELECT status, count(*) FROM {TABLE} GROUP BY status"
-    wait_until("all have ended", lambda: len(cluster[0].call("sql", query=statuses)) == 1, DEADLINE, every=0.2)
-    ((status, count),) = cluster[0].call("sql", query=statuses)
+    wait_until("all have ended", lambda: len(cluster[0].call("sql", query=STATUSES)) == 1, DEADLINE, every=0.2)
+    ((status, count),) = cluster[0].call("sql", query=STATUSES)
     acknowledged, ran = set(numbers(told)), Counter(numbers(place))
     print(f"{len(acknowledged)} acknowledged, {count} {status}, {ran.total() - len(ran)} ran again, ", end="")
     print(f"in {time.monotonic() - began:.0f} s; killed: {dict(crew.killed)}")
@@ -214,6 +209,3 @@ def test_whoever_is_killed_each_task_runs_and_is_marked(
     assert not [line for line in crew.lines if "rolled back" in line or "Traceback" in line], crew.lines
     cluster.converge()
     check_files(cluster.nodes)
-
-
-TABLE = "django_tasks_database_dbtaskresult"

@@ -1,104 +1,114 @@
-"""`raft only` on three machines: the command runs on one of them, whatever becomes of that one."""
+"""`raft only` on three machines: the command runs on one of them, whatever happens to that one."""
 
 from __future__ import annotations
 
+import json
+import os
 import signal
-import subprocess
 import sys
-from collections.abc import Iterable
-from itertools import pairwise
+import time
+from contextlib import ExitStack, closing
+from itertools import pairwise, permutations
 from pathlib import Path
+from typing import NamedTuple
 
-from django_raftsqlite.node.api import NodeConfig
-from tests.support.nodes import Group, group
+import pytest
 
-from .cluster import TESTPROJECT, node_environment, wait_until
+from tests.support.printing import Printing
 
-LEASE = "2"
+from .cluster import TESTPROJECT, ClusterNode, node_environment, wait_until
+from .conftest import NewCluster
+from .proxy import Network
+
+DEADLINE = 90.0
 
 BEAT = """
-import os, signal, sys, time
-signal.signal(signal.SIGTERM, lambda *_: sys.exit(5))
+import json, os, sys, time
 began = time.monotonic()
-file = os.open(sys.argv[1] + os.environ["RAFT_TOKEN"], os.O_CREAT | os.O_WRONLY)
+token, fence = int(os.environ["RAFT_TOKEN"]), os.environ["RAFT_FENCE"]
+path = f"{sys.argv[1]}/{token}"
 while True:
-    os.pwrite(file, f"{began:20.6f} {time.monotonic():20.6f}".encode(), 0)
+    with open(path, "w") as file:
+        json.dump([token, int(sys.argv[2]), fence, began, time.monotonic()], file)
+    os.replace(path, path + ".run")
     time.sleep(0.01)
 """
-"""Writes down for which time it runs, and with which token."""
+"""Keeps a file up to date with its :class:`Run`."""
+
+WRITE = "from django.db import connection; connection.cursor().execute('CREATE TABLE late(a)')"
 
 
-class Beats:
-    """The runs of a command, by their tokens."""
-
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        folder.mkdir()
-
-    @property
-    def command(self) -> list[str]:
-        return [sys.executable, "-c", BEAT, f"{self.folder}/"]
-
-    def runs(self) -> list[tuple[float, float]]:
-        """From when to when each of them ran, in the order of the tokens."""
-        found = sorted(self.folder.iterdir(), key=lambda file: int(file.name))
-        parts = [file.read_text().split() for file in found]
-        return [(float(each[0]), float(each[1])) for each in parts if each]
-
-    def wait(self, number: int) -> int:
-        """Wait for this run; its token."""
-        wait_until(f"run {number}", lambda: len(self.runs()) >= number)
-        return max(int(file.name) for file in self.folder.iterdir())
+class Run(NamedTuple):
+    token: int
+    machine: int
+    fence: str
+    began: float
+    ended: float
 
 
-def supervisor(config: NodeConfig, *arguments: str) -> subprocess.Popen[str]:
-    """`raft only` beside the node with this configuration, which a process of its machine hosts: this one."""
-    options = {"node": config.address, "peers": config.peers, "secret": config.secret, "host": False}
-    return subprocess.Popen(
-        [sys.executable, "manage.py", "raft", "only", *arguments],
-        cwd=TESTPROJECT,
-        env=node_environment({"NAME": str(config.name), "OPTIONS": options}),
-        stderr=subprocess.PIPE,
-        text=True,
+def runs(folder: Path) -> list[Run]:
+    return sorted(Run(*json.loads(file.read_text())) for file in folder.glob("*.run"))
+
+
+def running(folder: Path, after: int = 0) -> Run:
+    """Wait for a run that is alive now, and whose token is above ``after``."""
+    now = time.monotonic()
+    return wait_until(
+        f"a run after token {after}",
+        lambda: [run for run in runs(folder) if run.token > after and run.ended > now],
+        DEADLINE,
+    )[-1]
+
+
+def manage(node: ClusterNode, *arguments: str, **environment: str) -> closing[Printing]:
+    """A command on a node's machine, which never hosts the node."""
+    settings = {**node.settings, "OPTIONS": {**node.settings["OPTIONS"], "host": False}}
+    command = [sys.executable, "manage.py", *arguments]
+    return closing(
+        Printing(command, folder=TESTPROJECT, environment=node_environment(settings, environment), deadline=DEADLINE)
     )
 
 
-def test_the_command_moves_when_its_machine_is_lost_and_never_runs_twice(tmp_path: Path) -> None:
-    beats = Beats(tmp_path / "beats")
-    with group(tmp_path, 3, durable=False) as nodes:
-        nodes.quiet()
-        left = {
-            config.address: supervisor(config, "beat", "--lease", LEASE, "--", *beats.command)
-            for config in nodes.configs
-        }
-        every = list(left.values())
-        try:
-            for number, how in enumerate((signal.SIGKILL, signal.SIGSTOP), 1):
-                token = beats.wait(number)
-                left.pop(holder(nodes, token, left)).send_signal(how)
-            beats.wait(3)
-            leader = nodes.leader()
-            nodes.nodes[leader].close()
-            nodes.restart(leader)
-            (last,) = left.values()
-            newest = beats.runs()[-1][1]
-            wait_until("it runs with the next leader", lambda: beats.runs()[-1][1] > newest + 0.5)
-            last.send_signal(signal.SIGTERM)
-            assert last.wait(20) == 5, "the command's exit status"
-        finally:
-            for process in every:
-                process.send_signal(signal.SIGCONT)
-                process.kill()
-                process.communicate()
-    runs = beats.runs()
-    gaps = [began - end for (_, end), (began, _) in pairwise(runs)]
-    print("\n".join(f"{began - runs[0][0]:8.3f} s to {end - runs[0][0]:8.3f} s" for began, end in runs))
+@pytest.mark.timeout(400)
+def test_the_command_moves_when_its_machine_is_lost_and_never_runs_twice(
+    network: Network, new_cluster: NewCluster, tmp_path: Path
+) -> None:
+    """A partition, a killed leader, a killed supervisor, and a frozen one whose command can no longer write."""
+    cluster = new_cluster(timeout=30)
+    network.install(cluster)
+    cluster.start(migrate=False)
+    only = "raft", "only", "beat", "--lease=2", "--", sys.executable, "-S", "-c", BEAT, str(tmp_path)
+    with ExitStack() as stack:
+        supervisors = [stack.enter_context(manage(node, *only, str(node.index))) for node in cluster]
+        stack.callback(lambda: print(*(line for each in supervisors for line in each.lines), sep="\n"))
+
+        run = running(tmp_path)
+        links = [link for link in permutations(cluster.peers, 2) if cluster[run.machine].address in link]
+        for link in links:
+            network.hold(*link)
+        running(tmp_path, after=run.token)
+        for link in links:
+            network.release(*link)
+
+        leader = cluster.wait_leader()
+        leader.kill()
+        leader.start()
+        cluster.wait_leader()
+
+        run = running(tmp_path)
+        supervisors[run.machine].end(signal.SIGKILL)
+
+        run = running(tmp_path, after=run.token)
+        os.kill(supervisors[run.machine].pid, signal.SIGSTOP)
+        running(tmp_path, after=run.token)
+        with manage(cluster[run.machine], "shell", "--command", WRITE, RAFT_FENCE=run.fence) as late:
+            late.wait_for(rf"LockLost.*'beat' was lost \(token {run.token}\)")
+        assert cluster[run.machine].call("sql", query="SELECT 1 FROM sqlite_schema WHERE name = 'late'") == []
+
+    every = runs(tmp_path)
+    first = every[0].began
+    for run in every:
+        print(f"token {run.token:3} on machine {run.machine}: {run.began - first:7.3f} to {run.ended - first:7.3f} s")
+    gaps = [later.began - earlier.ended for earlier, later in pairwise(every)]
     print(f"the longest gap: {max(gaps):.1f} s")
     assert min(gaps) > 0
-
-
-def holder(nodes: Group, token: int, addresses: Iterable[str]) -> str:
-    """On which machine the command runs with this token."""
-    (lock,) = nodes.nodes[0].status()["locks"]
-    assert lock["token"] == token
-    return next(address for address in addresses if address in lock["holder"])

@@ -34,9 +34,9 @@ time.sleep(60)
 class Guard:
     """A guard, whose supervisor is the test."""
 
-    def __init__(self, *command: str) -> None:
+    def __init__(self, *command: str, ago: float = 0) -> None:
         read, self.pipe = os.pipe()
-        arguments = [sys.executable, leased.__file__, str(read), str(LEASE), repr(clock()), *command]
+        arguments = [sys.executable, leased.__file__, str(read), str(LEASE), repr(clock() - ago), *command]
         self.process = subprocess.Popen(
             arguments,
             pass_fds=[read],
@@ -66,8 +66,8 @@ Start = Callable[..., Guard]
 def start() -> Iterator[Start]:
     guards: list[Guard] = []
 
-    def make(*command: str) -> Guard:
-        guards.append(Guard(*command))
+    def make(*command: str, ago: float = 0) -> Guard:
+        guards.append(Guard(*command, ago=ago))
         return guards[-1]
 
     yield make
@@ -122,7 +122,7 @@ def test_nothing_is_left_of_a_command_whose_lock_is_not_renewed(start: Start) ->
     guard = start(sys.executable, "-c", STUBBORN)
     wait_for(4)
     renewed = guard.renew(ago=26)
-    assert guard.process.wait(30) == 128 + signal.SIGKILL
+    assert guard.process.wait(30) == -signal.SIGALRM
     assert clock() - renewed < LEASE
     assert sleepers() == 0
 
@@ -136,10 +136,21 @@ def test_a_command_goes_on_while_its_lock_is_renewed_and_ends_with_its_superviso
         guard.process.wait(1)
     os.close(guard.pipe)  # as when the supervisor is killed
     guard.pipe = os.open(os.devnull, os.O_WRONLY)
-    assert guard.process.wait(30) == 128 + signal.SIGTERM
+    assert guard.process.wait(30) == -signal.SIGALRM
 
 
 def test_what_a_command_leaves_behind_ends_with_it(start: Start) -> None:
     guard = start("sh", "-c", f"sleep {SLEEP} & setsid sleep {SLEEP} & exit 5")
     assert guard.process.wait(30) == 5
     assert sleepers() == 0
+
+
+def test_a_command_does_not_start_when_its_lease_has_run_out(start: Start) -> None:
+    guard = start("/nowhere/at/all", ago=LEASE)
+    assert guard.process.communicate() == ("", ""), "an attempt to start it would be reported"
+    assert guard.process.returncode == -signal.SIGALRM
+
+
+def test_orphans_of_a_running_command_do_not_remain_as_zombies(start: Start) -> None:
+    guard = start("sh", "-c", "pid=$(sh -c 'sleep 0.05 & echo $!'); while [ -e /proc/$pid ]; do sleep 0.01; done")
+    assert guard.process.wait(30) == 0

@@ -4,16 +4,22 @@ from __future__ import annotations
 
 import os
 import signal
+import threading
 from collections.abc import Callable, Iterator
 from io import StringIO
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from django.core.management import CommandError, call_command
 from django.db import connection
 
+from django_raftsqlite.exceptions import OperationalError
+from django_raftsqlite.management import once, only
 from django_raftsqlite.management.leased import FORWARDED
 from django_raftsqlite.management.once import TABLE
+from django_raftsqlite.status import node_of
+from tests.support.nodes import eventually
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -63,15 +69,20 @@ def test_a_command_has_its_token_and_its_exit_status_is_handed_on(run: Run, tmp_
     status, said = run("only", "beat", "--", "sh", "-c", f'echo "$RAFT_TOKEN $RAFT_FENCE" > {told}; exit 7')
     token, fence = told.read_text().split(maxsplit=1)
     assert status == 7
-    assert f"beat: begins here (token {token})" in said and "ended with exit status 7" in said
+    assert f"beat: starting here (token {token})" in said and "ended with exit status 7" in said
     assert f'"beat", {token}]' in fence and os.path.realpath(connection.settings_dict["NAME"]) in fence
+
+
+def test_sigterm_is_passed_on_to_the_command(run: Run) -> None:
+    script = f"trap 'exit 5' TERM; kill -TERM {os.getpid()}; sleep 60 & wait"
+    assert run("only", "beat", "--", "sh", "-c", script)[0] == 5
 
 
 def test_a_command_runs_once_in_a_period(nightly: Callable[..., tuple[int, str]]) -> None:
     assert nightly(4)[0] == 1
     count, said = nightly()
     assert count == 1, "it failed, but it had its run"
-    assert "nothing to do, since the last one began" in said and "ended with exit status 4" in said
+    assert "nothing to do: the last run started" in said and "ended with exit status 4" in said
     change("log_time = log_time - 50000000, started = started - 50000")
     assert nightly()[0] == 2
 
@@ -98,16 +109,65 @@ def test_the_period_passes_also_while_there_is_no_group_and_whatever_a_clock_say
 def test_a_run_that_was_missed_is_told(nightly: Callable[..., tuple[int, str]]) -> None:
     nightly()
     change("started = started - 200000")
-    assert "a run was missed, since the last one began 2 days ago" in nightly()[1]
+    assert "a run was missed: the last run started 2 days ago" in nightly()[1]
+
+
+@pytest.mark.usefixtures("run")
+@pytest.mark.parametrize("terminated", [False, True])
+def test_a_command_that_its_guard_stopped_is_unfinished_even_if_the_lock_survives(
+    tmp_path: Path, terminated: bool
+) -> None:
+    """So it starts again, unless SIGTERM came in the meantime."""
+    ready = tmp_path / "ready"
+    runner = only.Runner(node_of("default"), "late", 300, print)
+    held = runner.wait()
+    assert held is not None
+
+    def miss_renewals() -> None:
+        eventually(ready.exists, "the command runs")
+        if terminated:
+            runner._on_signal(signal.SIGTERM, None)
+        runner._pass_on(held.renewed - 300)
+
+    threading.Thread(target=miss_renewals).start()
+    status = runner.run(held, ["sh", "-c", f"trap '' TERM; touch {ready}; sleep 60"])
+    held.release()
+    assert status is None
+    if again := runner.wait():
+        again.release()
+    assert (again is None) == terminated
+
+
+def test_a_lock_that_was_granted_late_is_renewed_before_the_command_starts(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The request waited behind a long transaction, and a lease counts from when its request was sent."""
+    monkeypatch.setattr(
+        "django_raftsqlite.dbapi.locks.Held",
+        lambda node, wish, token, sent, tell: only.Held(node, wish, token, sent - 60, tell),
+    )
+    assert run("only", "slow", "--", "sh", "-c", "exit 7")[0] == 7
+
+
+def test_once_gives_up_when_the_group_is_down_for_a_whole_period(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise cron would pile up processes."""
+    monkeypatch.setitem(once._UNITS, "minute", 0.0)
+    monkeypatch.setattr(only, "take", Mock(side_effect=[OperationalError("no leader")]))
+    with pytest.raises(CommandError, match="no leader"):
+        run("once", "a", "--every", "minute", "--", "true")
 
 
 @pytest.mark.parametrize(
     ("arguments", "what"),
     [
         (("only", "", "--", "true"), "1 to 200 characters"),
-        (("only", "a", "--lease", "1", "--", "true"), "--lease is 2 to 86400 seconds"),
+        (("only", "a", "--lease", "1", "--", "true"), "--lease must be 2 to 86400 seconds"),
         (("once", "a", "--every", "0days", "--", "true"), "'0days' is not minute, hour, day, week"),
         (("once", "a", "--every", "fortnight", "--", "true"), "'fortnight' is not minute, hour, day, week"),
+        (("once", "a", "--every", "day", "--attempts", "0", "--", "true"), "--attempts must be at least 1"),
+        (("worker", "--lease", "1"), "--lease must be 2 to 86400 seconds"),
+        (("worker", "--max-tasks", "0"), "--max-tasks must be at least 1"),
+        (("worker",), "INSTALLED_APPS"),
         (("only", "a"), "required: COMMAND"),
     ],
 )
