@@ -206,6 +206,7 @@ def test_a_large_file_is_never_in_memory(place: StoragePlace, tmp_path: Path) ->
     path = tmp_path / "large"
     with path.open("wb") as file:
         file.truncate(size)
+    place.names()  # loads the client, which does not count
     tracemalloc.start()
     try:
         with path.open("rb") as file, override_settings(FILE_UPLOAD_TEMP_DIR=tmp_path / "nowhere"):
