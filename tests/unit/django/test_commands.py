@@ -172,6 +172,19 @@ def test_status_wait_returns_when_the_node_has_caught_up_or_says_what_is_missing
     assert error.value.returncode == 1
 
 
+@pytest.mark.parametrize("removed", [True, False])
+def test_systemd_restarts_a_node_that_failed_unless_it_was_removed(
+    monkeypatch: pytest.MonkeyPatch, removed: bool
+) -> None:
+    node = Mock(status=lambda: {"role": "failed", "reason": "why", "removed": removed})
+    monkeypatch.setattr(raft, "open_node", lambda _config: node)
+    monkeypatch.setattr(raft, "StopSignals", lambda *_signals: Mock(within=lambda _seconds: False))
+    with pytest.raises(CommandError, match="stopped itself: why") as error:
+        shown("node")
+    assert error.value.returncode == (3 if removed else 1)
+    assert "\nRestartPreventExitStatus=3\n" in (TESTPROJECT.parent / "deploy/systemd/shop-node.service").read_text()
+
+
 def test_snapshot_tells_what_the_host_did_or_why_not(monkeypatch: pytest.MonkeyPatch) -> None:
     class Node(FakeNode):
         refused: str | None = None
