@@ -10,12 +10,12 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO, Any, Protocol
+from typing import IO, Protocol
 
-from django.core.files.base import File
 from django.core.files.storage import InvalidStorageError, Storage, storages
 
 from .. import files
+from ..node.api import ArchiveStore
 from .object_stores import store_of
 
 BLOCK = 1024 * 1024
@@ -26,26 +26,11 @@ class PlaceError(Exception):
     """A place did not do what it was asked to. The text says where and why."""
 
 
-class Place(Protocol):
-    """Files by name, which may be in folders: ``folder/name``. Thread-safe. All of it raises PlaceError."""
+class Place(ArchiveStore, Protocol):
+    """A store that is thread-safe, lists names in order, never overwrites a file, and raises only PlaceError.
 
-    def names(self, folder: str = "", behind: str = "") -> list[str]:
-        """Return the sorted names of a folder's files that sort behind ``behind``; none without that folder."""
-
-    def folders(self, folder: str = "") -> list[str]:
-        """Return the sorted names of the folders in a folder; none if the folder does not exist."""
-
-    def open(self, name: str) -> io.BufferedIOBase:
-        """A file to be read, which the caller closes."""
-
-    def write(self, name: str, source: IO[bytes], told: Callable[[int], object]) -> None:
-        """Keep what ``source`` holds under exactly this name, which must be free; ``told`` hears of bytes."""
-
-    def delete(self, name: str) -> None:
-        """Remove a file, if it exists."""
-
-    def __str__(self) -> str:
-        """For messages."""
+    A name may include folders: ``folder/name``. ``write`` calls ``told`` with the size of each piece it has written.
+    """
 
 
 @contextmanager
@@ -100,10 +85,10 @@ class Folder:
                 raise PlaceError(f"{path} exists already")
             path.parent.mkdir(parents=True, exist_ok=True)
             self._tidy(path.parent)
-            descriptor = os.open(made, os.O_CREAT | os.O_TRUNC | os.O_WRONLY | os.O_CLOEXEC, self._mode)
+            made.unlink(missing_ok=True)
+            descriptor = files.create(made, self._mode)
             try:
                 with os.fdopen(descriptor, "wb") as file:
-                    os.fchmod(descriptor, self._mode)
                     for block in iter(lambda: source.read(BLOCK), b""):
                         file.write(block)
                         told(len(block))
@@ -172,15 +157,14 @@ class StoragePlace:
         with _told_as(f"{path} in {self._label} cannot be written"):
             if self._storage.exists(path):
                 raise PlaceError(f"{path} exists already in {self._label}")
-            content: Any = _Told(source, told)
-            saved = self._storage.save(path, File(content, path))
+            saved = self._store.save(path, _Told(source, told))
             if saved != path:
                 self._storage.delete(saved)
                 raise PlaceError(f"{self._label} gave {path} another name, {saved}: somebody else wrote it")
             self._sync(saved)
 
     def _sync(self, name: str) -> None:
-        """A storage on a file system of this machine has the file in memory so far."""
+        """Flush the file to disk, if the storage is on a file system of this machine."""
         with suppress(NotImplementedError):
             path = Path(self._storage.path(name))
             files.sync(path)
@@ -243,7 +227,7 @@ class _Told(io.BufferedIOBase):
 
 
 def storage_place(storage: str, alias: str) -> StoragePlace:
-    """The place of a database's backups and archive in ``STORAGES[storage]``. Raises PlaceError."""
+    """Return the place of a database's backups and archive in ``STORAGES[storage]``. Raises PlaceError."""
     try:
         return StoragePlace(storages[storage], f"raftsqlite/{alias}", f'STORAGES["{storage}"]')
     except InvalidStorageError as error:
@@ -262,7 +246,7 @@ class OpenStorage:
 
 
 def digest_of(file: io.BufferedIOBase, told: Callable[[int], object] = lambda _: None) -> tuple[str, int]:
-    """SHA-256 (hexadecimal) and size of what is left of a file."""
+    """Return the SHA-256 (hexadecimal) and the size of the rest of a file."""
     digest, size = hashlib.sha256(), 0
     for block in iter(lambda: file.read(BLOCK), b""):
         digest.update(block)
@@ -274,7 +258,7 @@ def digest_of(file: io.BufferedIOBase, told: Callable[[int], object] = lambda _:
 def check_kept(
     place: Place, name: str, sha256: str, size: int, told: Callable[[int], object] = lambda _: None
 ) -> None:
-    """Read a file again and compare it. Raises PlaceError where it is another."""
+    """Read a file back and compare it. Raises PlaceError if it differs."""
     with _told_as(f"{name} cannot be read from {place}"), place.open(name) as file:
         found = digest_of(file, told)
     if found != (sha256, size):

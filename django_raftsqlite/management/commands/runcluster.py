@@ -33,6 +33,7 @@ from django_raftsqlite.management.supervisor import Report, Supervisor
 from django_raftsqlite.management.text import table
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.registry import attach_node
+from django_raftsqlite.status import aliases as our_aliases
 
 COLOURS = ("cyan", "green", "yellow", "magenta", "blue", "red")
 PROBE_TIMEOUT = 1.0
@@ -62,9 +63,7 @@ class Command(BaseCommand):
 
     def handle(self, *_args: Any, **options: Any) -> int | None:  # type: ignore[override]
         self._colour = not options["no_color"] and (options["force_color"] or supports_color())
-        aliases = [
-            alias for alias, settings in connections.settings.items() if settings["ENGINE"] == "django_raftsqlite"
-        ]
+        aliases = our_aliases()
         if not aliases:
             raise CommandError('no database in DATABASES has the ENGINE "django_raftsqlite"')
         try:
@@ -213,7 +212,7 @@ def _configs(node: PlannedNode) -> dict[str, NodeConfig]:
 
 
 def _manage() -> list[str]:
-    """How this command was started, up to its own name: ``manage.py`` or ``-m django``."""
+    """Return how this command was started, up to its own name: ``manage.py`` or ``-m django``."""
     arguments = [str(argument) for argument in get_child_arguments()[1:]]
     own = arguments.index("runcluster")
     return [argument for argument in arguments[:own] if not argument.startswith(("-W", "-X"))]
