@@ -132,6 +132,7 @@ class Runner:
         if self._connection.in_transaction:
             self._connection.execute("ROLLBACK")
         self._pragmas.transaction_ended()
+        self._rowids.forget()
         if self._changed_schema:
             self._reload_schema()
 

@@ -94,3 +94,12 @@ def test_a_database_with_a_search_index_applies_each_entry_alone(make_replica: C
     replica = make_replica("CREATE VIRTUAL TABLE ft USING fts5(x)")
     with pytest.raises(NotInGroup), replica.machine.group():
         step(replica.machine, encoded(replica.next("INSERT INTO ft VALUES ('word')")))
+
+
+def test_a_largest_rowid_that_was_undone_with_its_group_is_forgotten(make_replica: Callable[..., Replica]) -> None:
+    replica = make_replica("CREATE TABLE t(id INTEGER PRIMARY KEY)")
+    log = [encoded(replica.next(("INSERT INTO t VALUES (?)", [rowid]))) for rowid in (None, 2**63 - 1, 7)]
+    with pytest.raises(OSError, match="full"), replica.machine.group():
+        first = [step(replica.machine, data) for data in log]
+        raise OSError("full")
+    assert [step(replica.machine, data) for data in log] == first
