@@ -15,7 +15,21 @@ from collections.abc import Iterator
 
 OWN_THREADS = "raftsqlite"
 """What the names of the threads of this package begin with."""
-NAMES = ("admin", "backups", "batches", "middleware", "node", "raft", "sqlite", "statements")
+NAMES = (
+    "admin",
+    "backups",
+    "batches",
+    "cache",
+    "http",
+    "locks",
+    "middleware",
+    "node",
+    "notices",
+    "raft",
+    "sqlite",
+    "statements",
+    "worker",
+)
 """Every logger of the package, below its own."""
 AMID = "django_raftsqlite.statements"
 """The logger whose lines are written amid somebody's transaction, to which a handler must add nothing."""
