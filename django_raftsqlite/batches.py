@@ -11,6 +11,7 @@ import logging
 import time
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
+from copy import copy
 from dataclasses import dataclass
 from typing import Any
 
@@ -81,7 +82,7 @@ def execute(
             usage.committed()
     answers = [_as_django(connection, each) if isinstance(each, Exception) else each for each in answers]
     if atomic and isinstance(answers[-1], Exception):
-        answers[-1].add_note(f"Nothing of the batch was kept. This was its statement {len(answers)}.")
+        answers[-1].add_note(f"Nothing of the batch was kept. The error is in statement {len(answers)}.")
         raise answers[-1]
     return answers
 
@@ -121,7 +122,8 @@ def flush(*, using: str = DEFAULT_DB_ALIAS, timeout: float | None = None) -> boo
 def _asked(connection: Any, statements: Sequence[Statement]) -> list[tuple[str, Any]]:
     if isinstance(statements, str):
         raise TypeError("a batch is a list of statements: write [sql], or [(sql, parameters), ...]")
-    asked = [(each, None) if isinstance(each, str) else (each[0], each[1]) for each in statements]
+    # Copied, because the caller may change its list or dict before the statement is sent.
+    asked = [(each, None) if isinstance(each, str) else (each[0], copy(each[1])) for each in statements]
     with connection.wrap_database_errors:
         batches.check(asked)
     return asked
@@ -129,7 +131,7 @@ def _asked(connection: Any, statements: Sequence[Statement]) -> list[tuple[str, 
 
 def _sender(connection: Any) -> batches.Sender:
     if not isinstance(connection, DatabaseWrapper):
-        raise ValueError(f"database {connection.alias!r} is not of this backend, and takes no batches")
+        raise ValueError(f"database {connection.alias!r} does not use this backend, so it cannot run batches")
     if not inspect.ismethod(connection.connect):
         connection.connect()  # says that this test must not use the database
     config = configure(connection.alias, connection.settings_dict).node
@@ -190,8 +192,7 @@ class _Sent:
                 continue
             error = _as_django(connections[self.using], answer)
             if node is not None and isinstance(answer, OUTAGES):
-                node.note("dropped")
-                _dropped.add(error)
+                count_dropped(node, error)
             elif self.failed is None:
                 text = self.asked[0][0][:SHOWN]
                 logger.error("a write that nobody waited for failed with %s: %s", code_of(error), text)
@@ -199,7 +200,7 @@ class _Sent:
                 try:
                     self.failed(error)
                 except Exception:
-                    logger.exception("what is told of writes that failed has failed itself")
+                    logger.exception("the failed= callback of a batch raised an exception")
 
 
 def _run_in_test(connection: Any, asked: list[tuple[str, Any]], atomic: bool) -> list[Answer]:
@@ -230,6 +231,12 @@ def _as_django(connection: Any, error: Exception) -> Exception:
 def code_of(error: Exception) -> str:
     """SQLite's name for what was wrong, or that of the exception; no values are in it."""
     return str(getattr(error.__cause__, "sqlite_errorname", None) or type(error).__name__)
+
+
+def count_dropped(node: Node, why: Exception) -> None:
+    """Record in the metrics and the log that the group did not take a write which nobody waited for."""
+    node.note("dropped")
+    _dropped.add(why)
 
 
 class _Dropped:

@@ -40,7 +40,7 @@ def update(queryset: QuerySet[Any] | Manager[Any], **values: Any) -> None:
     """As ``queryset.update(**values)``, without its answer."""
     rows: Any = queryset.all()
     if rows.query.is_sliced or rows.query.combinator or rows.query.distinct_fields:
-        raise TypeError("later.update() takes no slice, no union() and no distinct() of some fields")
+        raise TypeError("later.update() does not support slices, union() or distinct(*fields)")
     rows._for_write = True
     query = rows.query.chain(UpdateQuery)
     query.add_update_values(values)
@@ -59,11 +59,12 @@ def update(queryset: QuerySet[Any] | Manager[Any], **values: Any) -> None:
 def insert(instance: Model, *, using: str | None = None) -> None:
     """Insert an object as a new row, without learning its key. Signals of ``save()`` are not sent."""
     model = type(instance)
-    meta = model._meta
+    meta = (model._meta.concrete_model or model)._meta
     if meta.parents:
         raise TypeError(
-            f"later.insert() cannot write a {meta.object_name}, whose fields are in several tables: save() it"
+            f"later.insert() cannot write a {meta.object_name}, whose fields are in several tables: use save()"
         )
+    instance._prepare_related_fields_for_save(operation_name="later.insert")  # type: ignore[attr-defined]
     keyed = instance.pk is not None
     fields = [f for f in meta.local_concrete_fields if not f.generated and (keyed or f is not meta.auto_field)]
     alias = using or router.db_for_write(model, instance=instance) or DEFAULT_DB_ALIAS

@@ -7,8 +7,9 @@ import os
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
+from contextlib import contextmanager, suppress
 from multiprocessing.util import Finalize
 from typing import Any, NamedTuple
 
@@ -22,6 +23,7 @@ from ..exceptions import (
     Unavailable,
 )
 from ..node.api import LeaseLost, Node
+from ..node.registry import open_node
 from ..sqlite.entry import Column, Result, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.text import CONTROL, traits
@@ -73,7 +75,7 @@ def check(statements: Sequence[Asked]) -> None:
         raise ProgrammingError("there are no statements in the batch")
     for sql, _ in statements:
         if (verb := traits(sql).verb) in _REFUSED:
-            raise ProgrammingError(f"{verb} cannot be in a batch, which is a transaction by itself if it is atomic")
+            raise ProgrammingError(f"{verb} is not allowed in a batch: an atomic batch is already a transaction")
 
 
 class Sender:
@@ -116,7 +118,7 @@ class Sender:
                 patient and self._changed.wait_for(lambda: self._has_room(batch), seconds)
             ):
                 raise Unavailable(
-                    f"the write was not sent: {len(self._waiting)} batches of this process wait already", "too slow"
+                    f"the write was not sent: {len(self._waiting)} batches are already waiting", "too slow"
                 )
             if self._closed:
                 raise Unavailable("the write was not sent: this process is about to end", "failed")
@@ -140,9 +142,7 @@ class Sender:
             return answers.result(seconds + GRACE)
         except TimeoutError:
             if answers.cancel():
-                raise Unavailable(
-                    "the write was not sent: earlier ones of this process took too long", "too slow"
-                ) from None
+                raise _too_late() from None
             raise CommitOutcomeUnknown("no answer in time: the write may or may not have been committed") from None
 
     def flush(self, timeout: float | None = None) -> bool:
@@ -225,8 +225,7 @@ class Sender:
         rest = deque(batches)
         while rest:
             if time.monotonic() >= rest[0].deadline:
-                late = Unavailable("the write was not sent: earlier ones of this process took too long", "too slow")
-                rest.popleft().answers.set_exception(late)
+                rest.popleft().answers.set_exception(_too_late())
                 continue
             together: list[tuple[Batch, list[Statement]]] = []
             schema = connection.schema()
@@ -288,9 +287,16 @@ class Sender:
             batch.answers.set_result(answers)
 
 
+def _too_late() -> Unavailable:
+    return Unavailable("the write was not sent: this process's earlier writes took too long", "too slow")
+
+
 def _run_each(connection: Connection, batch: Batch) -> list[Answer]:
     answers: list[Answer] = []
     for asked in batch.statements:
+        if answers and (isinstance(answers[-1], _OUTAGES) or time.monotonic() >= batch.deadline):
+            answers.append(_too_late())
+            continue
         try:
             connection.timeout = max(batch.deadline - time.monotonic(), SHORTEST)
             answers.append(run(connection, asked))
@@ -341,6 +347,27 @@ def run_together(connection: Connection, work: Callable[[], object], deadline: f
             raise
         else:
             return
+
+
+@contextmanager
+def ended_after(connection: Connection, seconds: float, by: str) -> Iterator[threading.Event]:
+    """End the open transaction, even within a statement, if the block takes longer; the event is set then."""
+    transaction = connection._executor.transaction
+    assert transaction is not None
+    done, late = threading.Event(), threading.Event()
+
+    def watch() -> None:
+        while not done.wait(SHORTEST if late.is_set() else seconds):
+            late.set()
+            with suppress(Error):  # the node may not know it yet
+                host = open_node(connection.node.config).backend()
+                host.end_transaction(transaction._id, by, timeout=connection.timeout)
+
+    threading.Thread(target=watch, name="raftsqlite-time-limit", daemon=True).start()
+    try:
+        yield late
+    finally:
+        done.set()
 
 
 def run(connection: Connection, asked: Asked) -> Result:

@@ -8,6 +8,7 @@ import threading
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from django.db.backends.sqlite3._functions import register as django_functions
@@ -135,7 +136,7 @@ def test_what_comes_while_a_request_is_under_way_goes_together_in_the_next(
 
 @pytest.mark.parametrize("verb", ["BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT s", "RELEASE s", "ATTACH 'x' AS y"])
 def test_a_batch_has_no_transactions_of_its_own(batches: Sender, verb: str) -> None:
-    with pytest.raises(ProgrammingError, match=f"^{verb.split(maxsplit=1)[0]} cannot be in a batch"):
+    with pytest.raises(ProgrammingError, match=f"^{verb.split(maxsplit=1)[0]} is not allowed in a batch"):
         batches.execute([(verb, ())])
 
 
@@ -174,7 +175,7 @@ def test_too_much_is_refused_at_once_or_waits_for_room(
 
     monkeypatch.setattr(node, "submit_groups", held)
     sent = []
-    with pytest.raises(Unavailable, match="batches of this process wait already"):
+    with pytest.raises(Unavailable, match="batches are already waiting"):
         for _ in range(MOST_WAITING + 1100):
             sent.append(batches.send([("INSERT INTO t(b) VALUES (1)", ())], patient=False))
     go.set()
@@ -253,3 +254,11 @@ def test_a_batch_answers_as_sqlite_does(batches: Sender, db: dbapi.Connection, s
             for table in ("t", "child"):
                 rows = f"SELECT * FROM {table} ORDER BY rowid"
                 assert db.execute(rows).fetchall() == plain.execute(rows).fetchall(), (seed, texts)
+
+
+def test_after_an_outage_the_rest_of_a_batch_is_not_tried(batches: Sender, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each would wait for the group again, and all later batches of the process behind them."""
+    run = Mock(side_effect=[Result(), CommitOutcomeUnknown("no answer"), Result()])
+    monkeypatch.setattr("django_raftsqlite.dbapi.batches.run", run)
+    answers = batches.execute([("INSERT INTO t(a) SELECT 1", ())] * 3, atomic=False)
+    assert [type(answer) for answer in answers] == [Result, CommitOutcomeUnknown, Unavailable]

@@ -67,7 +67,7 @@ def test_each_statement_has_an_answer() -> None:
 def test_of_an_atomic_batch_that_fails_nothing_is_kept_and_the_error_is_djangos() -> None:
     with pytest.raises(IntegrityError, match="balance_is_never_negative") as caught:
         batches.execute([(INSERT, ["b", 1]), BAD, (INSERT, ["c", 1])])
-    assert caught.value.__notes__ == ["Nothing of the batch was kept. This was its statement 2."]
+    assert caught.value.__notes__ == ["Nothing of the batch was kept. The error is in statement 2."]
     assert names() == []
 
 
@@ -184,7 +184,7 @@ def test_a_queue_that_is_full_keeps_nobody_waiting(monkeypatch: pytest.MonkeyPat
 
 
 def test_what_no_batch_can_have_is_refused_at_once() -> None:
-    with pytest.raises(ProgrammingError, match="BEGIN cannot be in a batch"):
+    with pytest.raises(ProgrammingError, match="BEGIN is not allowed in a batch"):
         batches.send(["BEGIN"])
 
 
@@ -217,3 +217,13 @@ def test_a_test_that_must_not_use_the_database_cannot() -> None:
     run_as_test(SimpleTestCase, body)
     assert node_of("default") is not None
     assert names() == []
+
+
+def test_parameters_may_be_reused_once_they_are_handed_over() -> None:
+    row: list[Any] = ["", 0]
+    with transaction.atomic():
+        for name in "ab":
+            row[0] = name
+            batches.send([(INSERT, row)])
+    assert batches.flush()
+    assert names() == ["a", "b"]

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from django.db import models, transaction
 from django.db.models import F
+from django.test.utils import isolate_apps
 from ledger.models import Account, Event
 from shop.models import Order, Product
 
@@ -65,9 +66,9 @@ def test_rows_may_be_chosen_by_those_of_other_tables() -> None:
 
 
 def test_what_one_statement_cannot_do_is_refused_at_once() -> None:
-    with pytest.raises(TypeError, match="no slice"):
+    with pytest.raises(TypeError, match="slices"):
         later.update(Account.objects.all()[:1], balance=0)
-    with pytest.raises(TypeError, match="no slice, no union"):
+    with pytest.raises(TypeError, match="union"):
         later.update(Account.objects.all().union(Account.objects.all()), balance=0)
 
     class Special(Account):
@@ -129,3 +130,22 @@ def test_asynchronous_code_may_call_it() -> None:
     asyncio.run(view())
     later.flush()
     assert Event.objects.get().text == "b"
+
+
+def test_an_object_of_a_proxy_model_is_inserted() -> None:
+    with isolate_apps("ledger"):
+
+        class Visit(Event):
+            class Meta:
+                app_label = "ledger"
+                proxy = True
+
+        later.insert(Visit(text="one"))
+    assert later.flush()
+    assert Event.objects.get().text == "one"
+
+
+def test_an_object_that_refers_to_an_unsaved_one_is_refused_as_by_save() -> None:
+    line = Order.lines.field.model(order=Order(customer="a"))
+    with pytest.raises(ValueError, match="unsaved related object 'order'"):
+        later.insert(line)
