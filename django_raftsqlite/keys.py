@@ -99,10 +99,10 @@ class Namespace:
 
     def __init__(self, name: str, *, using: str = DEFAULT_DB_ALIAS) -> None:
         if not isinstance(name, str):
-            raise TypeError(f"the name of a namespace is a str, not {name!r:.100}")
+            raise TypeError(f"the name of a namespace must be a str, not {name!r:.100}")
         if not name or "/" in name or not name.isprintable() or len(name.encode()) > LONGEST_NAMESPACE:
             raise ValueError(
-                f"a namespace has a name of up to {LONGEST_NAMESPACE} bytes, without slashes and line breaks, not"
+                f"a namespace needs a name of up to {LONGEST_NAMESPACE} bytes without slashes or line breaks, not"
                 f" {name!r:.200}"
             )
         self.name = name
@@ -129,7 +129,7 @@ class Namespace:
     def keys(self, prefix: str = "", *, after: str = "", limit: int = AT_ONCE) -> list[str]:
         """The first ``limit`` keys with that prefix, in order; the next page comes ``after`` the last of them."""
         if limit < 1:
-            raise ValueError(f"keys(limit={limit}): at least one is needed")
+            raise ValueError(f"keys(limit={limit}): the limit must be at least 1")
         conditions = ["namespace = %(namespace)s", "key >= %(prefix)s", "key > %(after)s", _ALIVE]
         end = _end(prefix)
         if end is not None:
@@ -172,7 +172,7 @@ class Namespace:
         values = {**row, "ttl": _milliseconds(ttl), "version": _new_version()}
         _, rows = self._write(_INCREASE, values)
         if not rows:
-            raise DataError(f"the value of {key!r} in {self} is no integer, or the sum would be beyond 64 bits")
+            raise DataError(f"the value of {key!r} in {self} is not an integer, or the sum would exceed 64 bits")
         return int(rows[0][0])
 
     def delete(self, key: str, *, version: int | None = None) -> bool:
@@ -270,9 +270,9 @@ def _parts(items: Iterable[T]) -> Iterator[list[T]]:
 
 def _name(key: str) -> str:
     if not isinstance(key, str):
-        raise TypeError(f"a key is a str, not {key!r:.100}")
+        raise TypeError(f"a key must be a str, not {key!r:.100}")
     if len(key.encode()) > LONGEST_KEY:
-        raise DataError(f"a key has {LONGEST_KEY} bytes at most, not {len(key.encode())}: {key[:50]!r}...")
+        raise DataError(f"a key can have at most {LONGEST_KEY} bytes, not {len(key.encode())}: {key[:50]!r}...")
     return str(key)
 
 
@@ -290,12 +290,12 @@ def _row(key: str, value: Any, suffix: str = "") -> dict[str, Any]:
             kept = json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
         except (TypeError, ValueError) as error:
             raise type(error)(
-                f"the value of {key!r:.100} cannot be kept: {error}. It may be None, text, bytes, a number, True, "
+                f"the value of {key!r:.100} cannot be stored: {error}. It may be None, text, bytes, a number, True, "
                 "False, or lists and dicts of them"
             ) from error
     size = len(kept.encode() if isinstance(kept, str) else kept) if isinstance(kept, str | bytes) else 0
     if size > LARGEST_VALUE:
-        raise DataError(f"the value of {key!r:.100} has {size} bytes, and a key may have {LARGEST_VALUE}")
+        raise DataError(f"the value of {key!r:.100} has {size} bytes, but the limit is {LARGEST_VALUE}")
     return {f"key{suffix}": _name(key), f"is_json{suffix}": is_json, f"value{suffix}": kept}
 
 
@@ -304,7 +304,7 @@ def _milliseconds(ttl: float | timedelta | None) -> int | None:
         return None
     seconds = ttl.total_seconds() if isinstance(ttl, timedelta) else ttl
     if not 0 < seconds <= LONGEST_TTL:
-        raise ValueError(f"ttl={ttl!r}: a key lives for more than 0 seconds, and for {LONGEST_TTL} at most")
+        raise ValueError(f"ttl={ttl!r}: it must be more than 0 and at most {LONGEST_TTL} seconds")
     return max(int(seconds * 1000), 1)
 
 

@@ -22,15 +22,15 @@ def add_keys(verbs: Any) -> list[ArgumentParser]:
     get = deeds.add_parser("get", help="print the value of a key; exit status 1 if there is none")
     put = deeds.add_parser("set", help="write the value of a key")
     delete = deeds.add_parser("delete", help="remove a key; exit status 1 if there is none")
-    listing = deeds.add_parser("list", help="print the keys of a namespace, one a line")
+    listing = deeds.add_parser("list", help="print the keys of a namespace, one per line")
     for deed in (get, put, delete, listing):
         deed.add_argument("namespace", metavar="NAMESPACE", help="the name of the namespace")
     for deed in (get, put, delete):
         deed.add_argument("key", metavar="KEY", help="the key")
     listing.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help="only keys that begin with it")
-    put.add_argument("value", metavar="VALUE", nargs="?", help="text; without it, all of standard input")
-    put.add_argument("--json", action="store_true", help="the value is JSON: 5, true, [1, 2] or {...}, and not text")
-    put.add_argument("--ttl", type=float, metavar="SECONDS", help="for how long the key lives; default: for ever")
+    put.add_argument("value", metavar="VALUE", nargs="?", help="the value, as text; default: standard input")
+    put.add_argument("--json", action="store_true", help="parse the value as JSON: 5, true, [1, 2] or {...}")
+    put.add_argument("--ttl", type=float, metavar="SECONDS", help="how long the key lives; default: forever")
     return [get, put, delete, listing]
 
 
@@ -61,16 +61,14 @@ def _set(namespace: Namespace, options: Mapping[str, Any], _out: OutputWrapper) 
     if value is None:
         value = sys.stdin.buffer.read(LARGEST_VALUE + 1)
         if len(value) > LARGEST_VALUE:
-            raise CommandError(f"standard input has more than the {LARGEST_VALUE} bytes of a value", returncode=2)
+            raise CommandError(f"standard input exceeds the limit of {LARGEST_VALUE} bytes", returncode=2)
         with suppress(UnicodeDecodeError):  # then it is kept as bytes
             value = value.decode()
     if options["json"]:
         try:
             value = json.loads(value)
         except ValueError as error:
-            raise CommandError(
-                f"with --json, the value is to be JSON, which this is not: {error}", returncode=2
-            ) from error
+            raise CommandError(f"--json: the value is not valid JSON: {error}", returncode=2) from error
     namespace.set(options["key"], value, ttl=options["ttl"])
 
 

@@ -47,7 +47,12 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 @pytest.fixture(autouse=True)
 def _no_table() -> Iterator[None]:
     """Each test begins without the table, as a new project does."""
+    _drop()  # other files write keys, too
     yield
+    _drop()
+
+
+def _drop() -> None:
     batches.flush()
     batches.execute(["DROP TABLE IF EXISTS raftsqlite_keys"])
 
@@ -90,8 +95,8 @@ def test_a_value_comes_back_as_what_it_was(value: Any) -> None:
 @pytest.mark.parametrize(
     ("value", "message"),
     [
-        (datetime(2026, 1, 1), "value of 'a' cannot be kept: .*datetime is not JSON"),
-        ([float("nan")], "value of 'a' cannot be kept"),
+        (datetime(2026, 1, 1), "value of 'a' cannot be stored: .*datetime is not JSON"),
+        ([float("nan")], "value of 'a' cannot be stored"),
         ({1, 2}, "set is not JSON"),
         ("\ud800", "surrogates"),
     ],
@@ -104,14 +109,14 @@ def test_what_could_not_come_back_is_refused(value: Any, message: str) -> None:
 
 def test_sizes_are_limited_and_the_error_says_how() -> None:
     space.set("k" * 1000, "v" * LARGEST_VALUE)
-    with pytest.raises(DataError, match="'a' has 1048577 bytes, and a key may have 1048576"):
+    with pytest.raises(DataError, match="'a' has 1048577 bytes, but the limit is 1048576"):
         space.set("a", b"v" * (LARGEST_VALUE + 1))
-    with pytest.raises(DataError, match="1000 bytes at most, not 1002"):
+    with pytest.raises(DataError, match="at most 1000 bytes, not 1002"):
         space.get("é" * 501)
-    with pytest.raises(TypeError, match="a key is a str, not 5"):
+    with pytest.raises(TypeError, match="a key must be a str, not 5"):
         space.get(5)  # type: ignore[arg-type]
     for name in ("", "a/b", "n" * 101, "line\n"):
-        with pytest.raises(ValueError, match="a namespace has a name"):
+        with pytest.raises(ValueError, match="a namespace needs a name"):
             Namespace(name)
 
 
@@ -158,7 +163,7 @@ def test_a_counter_begins_at_0() -> None:
 def test_what_is_no_integer_is_not_added_to() -> None:
     for value in ("5", 1.5, None, True, 2**63 - 1):
         space.set("a", value)
-        with pytest.raises(DataError, match="no integer, or the sum"):
+        with pytest.raises(DataError, match="not an integer, or the sum"):
             space.incr("a")
         assert space.get("a") == value
     with pytest.raises(TypeError, match="takes an integer"):
@@ -224,7 +229,7 @@ def test_a_write_that_is_done_does_not_fail_because_of_what_comes_after_it(monke
 
 @pytest.mark.parametrize("ttl", [0, -1, float("nan"), 1e12, timedelta(0)])
 def test_a_time_to_live_that_is_none_is_refused(ttl: Any) -> None:
-    with pytest.raises(ValueError, match="a key lives for more than 0 seconds"):
+    with pytest.raises(ValueError, match="must be more than 0"):
         space.set("a", 1, ttl=ttl)
 
 
