@@ -20,6 +20,7 @@ from django.db import DataError, Error, connections
 from .. import exceptions
 from ..consistency import user_session
 from ..sqlite.entry import Result
+from ..wording import listed
 from .lock import Lock
 from .share import Change, Key, Share, share_of
 from .statements import (
@@ -52,10 +53,17 @@ _LONGEST = 2**53
 SESSIONS = "django.contrib.sessions."
 """What the keys of Django's own session engines begin with."""
 
+_OPTIONS = ("wait", "MAX_BYTES", "MAX_ENTRIES", "CULL_FREQUENCY")
+
 P = ParamSpec("P")
 T = TypeVar("T")
 
 _portable = re.compile(r"[^\x00-\x20\x7f]{1,250}").fullmatch
+
+
+def alias_of(location: object) -> str:
+    """The database that a cache's LOCATION stands for."""
+    return str(location or "cache")
 
 
 @cache
@@ -86,16 +94,21 @@ class GroupCache(BaseCache):
     def __init__(self, location: str, params: dict[str, Any]) -> None:
         super().__init__(params)
         options = params.get("OPTIONS", {})
-        self._alias = str(location)
+        for name in options:
+            if name not in _OPTIONS:
+                raise ImproperlyConfigured(f"CACHES: GroupCache has no option {name!r}, only {listed(_OPTIONS)}.")
+        self._alias = alias_of(location)
         self._space = self.key_prefix
         self._limited = "MAX_ENTRIES" in options or "max_entries" in params
         self._max_bytes = options.get("MAX_BYTES", MAX_BYTES)
         self._wait = options.get("wait")
-        if self._wait not in (None, True, False):
-            raise ImproperlyConfigured(f'CACHES: OPTIONS["wait"] of a GroupCache is {self._wait!r}: write True.')
+        if not isinstance(self._wait, bool | None):
+            raise ImproperlyConfigured(
+                f'CACHES: OPTIONS["wait"] of a GroupCache is {self._wait!r}: use True or False.'
+            )
         if type(self._max_bytes) is not int or self._max_bytes < LARGEST:
             raise ImproperlyConfigured(
-                f'CACHES: OPTIONS["MAX_BYTES"] of a GroupCache is {self._max_bytes!r}: write a number of bytes, at '
+                f'CACHES: OPTIONS["MAX_BYTES"] of a GroupCache is {self._max_bytes!r}: use a number of bytes, at '
                 f"least {LARGEST}."
             )
         self._sessions = session_keys(settings.SESSION_ENGINE)
@@ -363,7 +376,7 @@ class GroupCache(BaseCache):
         size = self._size(name, stored)
         session = self._is_session(key)
         if size > LARGEST:
-            text = f"the cache takes values of up to {LARGEST} bytes, and that of {key!r} has {size}"
+            text = f"the value of {key!r} has {size} bytes, but the cache takes at most {LARGEST}"
             if session:
                 raise DataError(text)
             logger.warning("%s: it is not kept", text)

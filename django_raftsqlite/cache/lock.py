@@ -109,7 +109,7 @@ class Lock:
         try:
             if not self.release():
                 logger.warning(
-                    "cache.lock(%r) ended after %s s, before its holder was done", self._key, self._timeout
+                    "cache.lock(%r) expired after %s s, before its holder was done", self._key, self._timeout
                 )
         except Error as problem:
             logger.warning("cache.lock(%r) stays taken for up to %s s: %s", self._key, self._timeout, problem)

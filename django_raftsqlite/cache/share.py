@@ -216,7 +216,9 @@ class Share:
                 self._settling.wait_for(lambda change=change: self._changes.get(key) is not change, LONGEST)  # type: ignore[misc]
             if key not in self._owed:
                 return
-        raise Unavailable("the write was not sent: the group did not take an earlier one to the same key", "too slow")
+        raise Unavailable(
+            "the write was not sent: the group has not accepted an earlier write to this key", "too slow"
+        )
 
     def _prepare(self) -> bool:
         """Whether the group takes writes. The first one makes the table."""
@@ -288,11 +290,19 @@ _shares: dict[str, Share] = {}
 
 def share_of(alias: str) -> Share:
     """This process's share of the cache in a database. Raises ImproperlyConfigured."""
+    return _current(alias) or _open(alias)
+
+
+def _current(alias: str) -> Share | None:
     share = _shares.get(alias)
     # A test runner puts another database in the place of this one.
-    if share is not None and share.name is _name_of(alias) and not share.store.closed:
-        return share
+    return share if share is not None and share.name is _name_of(alias) and not share.store.closed else None
+
+
+def _open(alias: str) -> Share:
     with _mutex:
+        if (share := _current(alias)) is not None:  # another thread was first, and may have sent something
+            return share
         wrapper = wrapper_of(alias)
         store: Store
         if _in_tests() and not wrapper.settings_dict.get(TEST):
@@ -308,8 +318,9 @@ def wrapper_of(alias: str) -> Any:
     found: Any = connections[alias] if alias in connections.settings else None
     if found is None or found.Database is not dbapi:
         raise ImproperlyConfigured(
-            f'CACHES: the "LOCATION" of a GroupCache is {alias!r}, which is no database of django_raftsqlite. Write '
-            f"the alias of one that only the cache uses; DATABASES has {listed(connections.settings)}."
+            f"CACHES: this GroupCache needs the django_raftsqlite database {alias!r}. Add "
+            f'DATABASES["{alias}"] = {{"ENGINE": "django_raftsqlite", "NAME": BASE_DIR / "cache.sqlite3"}}, or set '
+            f'"LOCATION" to another alias; DATABASES has {listed(connections.settings)}.'
         )
     return found
 

@@ -8,11 +8,14 @@ from contextlib import suppress
 from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
-from django.db import DEFAULT_DB_ALIAS
+from django.db import DEFAULT_DB_ALIAS, connections
 from django.utils.module_loading import import_string
 
 from ..cache import GroupCache
+from ..cache.backend import alias_of
 from ..cache.share import wrapper_of
+from ..configuration import configure
+from ..middleware import SessionConsistencyMiddleware
 
 IN_THE_CACHE = ("django.contrib.sessions.backends.cache", "django.contrib.sessions.backends.cached_db")
 
@@ -20,14 +23,11 @@ IN_THE_CACHE = ("django.contrib.sessions.backends.cache", "django.contrib.sessio
 def of_caches() -> Iterator[checks.CheckMessage]:
     """What is wrong with each cache that is a GroupCache; no node is opened."""
     for alias, given in settings.CACHES.items():
-        backend = None
-        with suppress(ImportError):  # which Django says itself
-            backend = import_string(given.get("BACKEND", ""))
-        if not (isinstance(backend, type) and issubclass(backend, GroupCache)):
+        if not _is_a(given.get("BACKEND", ""), GroupCache):
             continue
-        location = given.get("LOCATION", "")
+        location = alias_of(given.get("LOCATION"))
         try:
-            backend(location, given)
+            import_string(given["BACKEND"])(location, given)
             wrapper_of(location)
         except ImproperlyConfigured as error:
             text = str(error).removeprefix("CACHES: ")
@@ -35,16 +35,38 @@ def of_caches() -> Iterator[checks.CheckMessage]:
             continue
         if location == DEFAULT_DB_ALIAS:
             yield checks.Warning(
-                f'CACHES["{alias}"]["LOCATION"] is {location!r}, the database of the site, whose transactions '
-                "are run again more often if the cache is written to meanwhile.",
-                hint='Give the cache a database, and so a group, of its own: see the page "Cache".',
+                f'CACHES["{alias}"]["LOCATION"] is {location!r}, the main database: writes to the cache '
+                "will make the site's transactions start over more often.",
+                hint='Give the cache its own database: see the page "Cache".',
                 id="raftsqlite.W017",
             )
         sessions = alias == settings.SESSION_CACHE_ALIAS and settings.SESSION_ENGINE in IN_THE_CACHE
         if sessions and given.get("OPTIONS", {}).get("wait") is False:
             yield checks.Error(
-                f'CACHES["{alias}"]["OPTIONS"]["wait"] is False, and sessions are in this cache: who logs in is '
-                "logged out again if the next request reaches another node.",
-                hint='Leave "wait" out: then the writes of sessions are waited for, and no others.',
+                f'CACHES["{alias}"]["OPTIONS"]["wait"] is False, but this cache holds sessions: users will be '
+                "logged out when their next request reaches another node.",
+                hint='Remove "wait": by default, only writes of sessions are waited for.',
                 id="raftsqlite.E014",
             )
+        elif sessions and IN_THE_CACHE[0] == settings.SESSION_ENGINE and _may_miss_sessions(location):
+            yield checks.Error(
+                f'CACHES["{alias}"] holds sessions on several nodes, but MIDDLEWARE lacks '
+                "SessionConsistencyMiddleware: users will be logged out when they reach a node that lags.",
+                hint='Add "django_raftsqlite.middleware.SessionConsistencyMiddleware" above SessionMiddleware.',
+                id="raftsqlite.E014",
+            )
+
+
+def _is_a(path: str, kind: type) -> bool:
+    with suppress(ImportError):  # which Django says itself
+        found = import_string(path)
+        return isinstance(found, type) and issubclass(found, kind)
+    return False
+
+
+def _may_miss_sessions(alias: str) -> bool:
+    """Whether a request can reach a node that does not have its session yet, and will not wait for it."""
+    with suppress(ImproperlyConfigured):  # which the checks of DATABASES report
+        alone = configure(alias, connections.settings[alias]).node.closed
+        return not alone and not any(_is_a(path, SessionConsistencyMiddleware) for path in settings.MIDDLEWARE)
+    return False

@@ -7,21 +7,22 @@ from pathlib import Path
 import pytest
 
 from .environment import NoInterpreter
-from .suite import FOLLOWER, run_django
+from .suite import FOLLOWER, ONE_NODE, Way, run_django
 from .verdict import Baseline
 
 
 @pytest.mark.slice
 @pytest.mark.timeout(600)
-def test_the_cache_is_one_as_django_wants_it(tmp_path: Path) -> None:
-    """On a follower, with writes that are waited for and with others."""
+@pytest.mark.parametrize("way", [ONE_NODE, FOLLOWER], ids=["one node", "follower"])
+def test_the_cache_is_one_as_django_wants_it(tmp_path: Path, way: Way) -> None:
+    """With writes that are waited for and with others."""
     output = tmp_path / "output"
     # Django's own label has the models of its `cache` installed.
     labels = ["cache.tests.CacheHandlerTest", "raftsuite.cache_tests"]
     try:
-        report = run_django(Baseline.read("5.2").about["django"], FOLLOWER, labels, output=output)
+        report = run_django(Baseline.read("5.2").about["django"], way, labels, output=output)
     except NoInterpreter as missing:
         pytest.skip(str(missing))
     assert (report["failures"], report["errors"]) == ([], []), output.read_text()[-5000:]
     assert report["ran"] > 100
-    assert report["compared"]
+    assert report["compared"] or way is ONE_NODE

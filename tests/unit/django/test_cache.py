@@ -9,6 +9,7 @@ import threading
 import time
 import warnings
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -348,7 +349,7 @@ def test_what_is_too_large_is_refused_and_its_old_value_goes(
 ) -> None:
     cache.set("a", "small")
     cache.set("a", "x" * backend.LARGEST)
-    assert "takes values of up to 1048576 bytes, and that of 'a' has" in caplog.text
+    assert "but the cache takes at most 1048576" in caplog.text
     assert cache.get("a") is None
     assert not cache.add("a", "x" * backend.LARGEST)
     assert cache.set_many({"a": "x" * backend.LARGEST, "b": 1}) == ["a"]
@@ -414,7 +415,7 @@ def test_a_lock_is_one_holders_until_it_is_released_or_its_time_is_over(
         time.sleep(0.002)
         other = cache.lock("job")
         assert other.acquire()
-    assert "ended after 0.001 s, before its holder was done" in caplog.text
+    assert "expired after 0.001 s, before its holder was done" in caplog.text
     assert not cache.lock("job").acquire(blocking=False)
     assert other.release()
     assert not other.release()
@@ -552,7 +553,8 @@ def test_a_test_without_this_database_has_a_cache_of_its_own(cache: GroupCache, 
 @pytest.mark.parametrize(
     ("location", "options", "told"),
     [
-        ("nowhere", {}, "'nowhere', which is no database of django_raftsqlite"),
+        ("nowhere", {}, "needs the django_raftsqlite database 'nowhere'"),
+        ("cache", {"WAIT": True}, "has no option 'WAIT'"),
         ("cache", {"wait": "yes"}, "OPTIONS\\[\"wait\"\\] of a GroupCache is 'yes'"),
         ("cache", {"MAX_BYTES": "64M"}, "OPTIONS\\[\"MAX_BYTES\"\\] of a GroupCache is '64M'"),
     ],
@@ -560,3 +562,21 @@ def test_a_test_without_this_database_has_a_cache_of_its_own(cache: GroupCache, 
 def test_a_wrong_setting_is_named(node: ProcessNode, location: str, options: dict[str, Any], told: str) -> None:
     with pytest.raises(ImproperlyConfigured, match=told):
         GroupCache(location, {"OPTIONS": options}).get("a")
+
+
+def test_without_a_location_it_is_in_the_database_called_cache(cache: GroupCache) -> None:
+    GroupCache("", {"KEY_PREFIX": cache.key_prefix}).set("a", 1)
+    assert cache.get("a") == 1
+
+
+def test_threads_that_begin_together_share_what_was_sent(node: ProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    first = share.share_of("cache")
+
+    @contextmanager
+    def behind_another_thread() -> Iterator[None]:
+        share._shares["cache"] = first
+        yield
+
+    monkeypatch.setattr(share, "_shares", {})
+    monkeypatch.setattr(share, "_mutex", behind_another_thread())
+    assert share.share_of("cache") is first

@@ -19,6 +19,7 @@ from django.test import Client, override_settings
 from django.urls import path
 
 from django_raftsqlite import exceptions
+from django_raftsqlite.checks.caches import of_caches
 from django_raftsqlite.configuration import TEST, configure
 from django_raftsqlite.node.registry import close_node, open_node
 from django_raftsqlite.validation import check_settings
@@ -131,6 +132,7 @@ def _pages(database: Any) -> Iterator[None]:
 def test_who_logs_in_on_one_machine_is_known_on_the_next(site: Site) -> None:
     client = Client()
     for number in range(LOGINS):
+        client.cookies.clear()  # a new session, which no node can have from before
         site.send_to(number)
         client.get("/enter/")
         site.send_to(number + 1)
@@ -184,6 +186,8 @@ def test_a_group_without_a_leader_delays_no_page(tmp_path: Path) -> None:
     ("cache", "ids"),
     [
         (CACHE, []),
+        ({"BACKEND": CACHE["BACKEND"]}, []),
+        ({**CACHE, "LOCATION": ["a", "b"]}, ["raftsqlite.E013"]),
         ({**CACHE, "OPTIONS": {"wait": False}}, ["raftsqlite.E014"]),
         ({**CACHE, "LOCATION": "nowhere"}, ["raftsqlite.E013"]),
         ({**CACHE, "OPTIONS": {"wait": "no"}}, ["raftsqlite.E013"]),
@@ -197,3 +201,16 @@ def test_settings_that_log_users_out_or_name_no_group_are_found(
     monkeypatch.setitem(connections.settings, "cache", connections.settings["default"])
     with override_settings(CACHES={"default": cache}, SESSION_ENGINE="django.contrib.sessions.backends.cache"):
         assert [message.id for message in check_settings() if "CACHES" in str(message.msg)] == ids
+
+
+@pytest.mark.parametrize(("size", "ids"), [(1, []), (3, ["raftsqlite.E014"])])
+def test_sessions_on_several_machines_need_the_middleware(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, size: int, ids: list[str]
+) -> None:
+    peers = [f"127.0.0.1:{port}" for port in free_ports(size)]
+    options = {"node": peers[0], "peers": peers, "secret": "s" * 16} if size > 1 else {}
+    database = {**connections.settings["default"], "NAME": str(tmp_path / "db"), "OPTIONS": options, TEST: False}
+    monkeypatch.setitem(connections.settings, "cache", database)
+    assert [message.id for message in of_caches()] == []
+    with override_settings(MIDDLEWARE=["django.contrib.sessions.middleware.SessionMiddleware"]):
+        assert [message.id for message in of_caches()] == ids
