@@ -7,12 +7,13 @@ A request goes through these files::
     pages, users   refuse requests of foreign web pages; who asks, and what they may do
     parsing        parameters, statements and their values
     statements     which SQL a client may run
+    sessions       how new a read must be; session tokens
     reading        runs a SELECT here, on a connection that is closed afterwards
     running        runs the statements of a request, the writes through the group
     repeated       remembers the answer to a request with an Idempotency-Key
     answers        results as JSON, in the types and words that clients know; errors that tell nothing of others
     nodes          the state of the node and of its group
-    keys           one key of a namespace
+    keys           the keys of a namespace
     copies         the database as a file, and a file in the place of the database
 
 ``limits`` has the sizes above which a request is refused.

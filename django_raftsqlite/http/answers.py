@@ -35,7 +35,7 @@ _SAID: dict[type[Exception], str] = {
     Unavailable: "not written: the group cannot be reached",
     LeaseTimeout: "database is locked",
     TransactionConflict: "not written: another transaction came first",
-    CommitOutcomeUnknown: "it is not known whether this was written: look before you send it again",
+    CommitOutcomeUnknown: "it is not known whether this was written: check before you send it again",
     HostLost: "the node has just stopped",
 }
 _INTERNAL = "the node has an internal error"
@@ -122,10 +122,15 @@ def _table(table: Table, options: Options) -> dict[str, Any]:
     if values:  # the type of an expression is that of its first value
         types = [kind or _type_of(value) for kind, value in zip(declared, values[0], strict=True)]
     if options.associative:
-        told: dict[str, Any] = {"types": dict(sorted(zip(names, types, strict=True)))} if names else {}
-        return told | {"rows": [dict(sorted(zip(names, row, strict=True))) for row in values]}
+        told: dict[str, Any] = {"types": _by_name(names, types)} if names else {}
+        return told | {"rows": [_by_name(names, row) for row in values]}
     result: dict[str, Any] = {"columns": list(names), "types": types} if names else {}
     return result | ({"values": values} if values else {})
+
+
+def _by_name(names: Sequence[str], values: Sequence[object]) -> dict[str, object]:
+    """Sorted by name. Of columns with the same name, the last one wins."""
+    return dict(sorted(dict(zip(names, values, strict=True)).items()))
 
 
 def _type_of(value: object) -> str:

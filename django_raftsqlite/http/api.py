@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import threading
 import time
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -30,9 +32,10 @@ from .nodes import VERSION, members_of, readiness, status_of
 from .pages import why_foreign
 from .parsing import BadRequest, Options, parse_options, parse_statements
 from .repeated import AnsweredBefore, OtherRequest, repeatable
-from .running import Numbers, Runner, StaleRead, units_of
+from .running import Numbers, Runner, units_of
+from .sessions import StaleRead, catch_up, hand_out, seen_by
 from .statements import Guard
-from .users import TooManyChecks, Users
+from .users import TooManyChecks, Users, UsersFault
 
 logger = logging.getLogger("django_raftsqlite.http")
 
@@ -98,10 +101,13 @@ class Api:
         except (BadRequest, SuspiciousOperation) as error:
             response = _plain(400, f"{error}\n")
         except TooLarge:
-            response = _plain(413, f"a request has at most {MOST_BODY // MIB} MiB: send it in several\n")
+            response = _plain(413, f"a request is limited to {MOST_BODY // MIB} MiB: split it up\n")
         except TooManyChecks:
             response = _plain(503, "too many passwords are being checked\n")
             response["Retry-After"] = "5"
+        except UsersFault:
+            response = _plain(503, "the users file cannot be read: see the server's log\n")
+            response["Retry-After"] = "1"
         except Unavailable as error:
             nobody = error.reason in {"no leader", "no quorum"}
             response = _plain(503, "leader not found\n" if nobody else f"{explain(error)}\n")
@@ -138,8 +144,11 @@ class Api:
             response["Allow"] = ", ".join(route.methods)
             return response
         query = request.GET.dict()
-        asking = Asking(request, open_node(self._config), user, path, query, parse_options(query))
-        return route.answer(self, asking)
+        options = replace(parse_options(query), seen=seen_by(request, self._alias))
+        answer = route.answer(self, Asking(request, open_node(self._config), user, path, query, options))
+        if path.startswith(("/db/", KEYS)) and answer.status_code < 300:
+            hand_out(answer, self._alias, self._config, options.seen)
+        return answer
 
     # ---- statements
 
@@ -161,7 +170,7 @@ class Api:
             body, kind = asking.body(), asking.http.headers.get("Content-Type", "")
         units = units_of(parse_statements(body, kind))
         try:
-            return self._tell(asking, self._runner(asking, body).read(units))
+            return _tell(asking, self._runner(asking, body).read(units))
         except StaleRead:
             return _json({"results": [], "error": "stale read"})
 
@@ -171,7 +180,7 @@ class Api:
         runner, key = self._runner(asking, body), asking.http.headers.get("Idempotency-Key")
         if key is None:
             try:
-                return self._tell(asking, runner.run(units, tables=tables))
+                return _tell(asking, runner.run(units, tables=tables))
             except StaleRead:
                 return _json({"results": [], "error": "stale read"})
         said = (str(asking.http.method).encode(), asking.http.get_full_path().encode(), body)
@@ -179,23 +188,23 @@ class Api:
         told: list[bytes] = []
 
         def keep(connection: Any, answers: list[Told]) -> None:
-            told[:] = [self._told(asking, answers)]
+            told[:] = [encode(_answer_of(asking, answers))]
             once.keep(connection, told[0])
 
         try:
             answers = runner.transact(units, once.look, keep)
         except AnsweredBefore as before:
-            response = HttpResponse(before.answer, content_type=JSON)
+            response = _indexed(asking, json.loads(before.answer))
             response["Idempotency-Replayed"] = "true"
             return response
         except OtherRequest:
-            return _plain(422, "another request had this Idempotency-Key\n")
+            return _plain(422, "this Idempotency-Key was already used for a different request\n")
         except CommitOutcomeUnknown as error:
-            response = _plain(503, f"{logged('send it again, with the same key', error)}\n")
+            response = _plain(503, f"{logged('outcome unknown: send it again with the same key', error)}\n")
             response["Retry-After"] = "1"
             return response
         failed = any(isinstance(each.found, Exception) for each in answers)
-        return self._tell(asking, answers) if failed else HttpResponse(told[0], content_type=JSON)
+        return _tell(asking, answers) if failed else _indexed(asking, json.loads(told[0]))
 
     def _queue(self, asking: Asking) -> HttpResponse:
         body = asking.body()
@@ -206,7 +215,7 @@ class Api:
                 raise
             asked = []
         if "Idempotency-Key" in asking.http.headers:
-            raise BadRequest("an Idempotency-Key and ?queue exclude each other")
+            raise BadRequest("an Idempotency-Key cannot be combined with ?queue")
         try:
             self._runner(asking, body).queue(units_of(asked))
         except TimeoutError:
@@ -223,22 +232,6 @@ class Api:
                 self._guard = Guard(asking.node)
             return Runner(asking.node, self._guard, self._numbers, asking.options, len(body))
 
-    def _tell(self, asking: Asking, told: list[Told]) -> HttpResponse:
-        return HttpResponse(self._told(asking, told), content_type=JSON)
-
-    def _told(self, asking: Asking, told: list[Told]) -> bytes:
-        options = asking.options
-        answer: dict[str, Any] = {"results": results_of(told, options)}
-        if options.timings:
-            answer["time"] = max(time.monotonic() - asking.began, 1e-9)
-        if options.raft_index:
-            reader = asking.node.readers.acquire()
-            try:
-                answer["raft_index"] = load_state(reader).applied_index
-            finally:
-                asking.node.readers.release(reader)
-        return encode(answer, pretty=options.pretty)
-
     # ---- files
 
     def backup(self, asking: Asking) -> HttpResponseBase:
@@ -248,14 +241,14 @@ class Api:
         try:
             file = copy_of(self._config, asking.query)
         except (OSError, NoSpace, OperationalError, apsw.Error) as error:
-            return _plain(500, f"{logged('there is no copy', error)}\n")
+            return _plain(500, f"{logged('the backup failed', error)}\n")
         kind = "application/sql" if asking.query.get("fmt", "").lower() == "sql" else "application/octet-stream"
         return FileResponse(file, content_type=kind)
 
     def load(self, asking: Asking) -> HttpResponse:
         """Replace the whole content by a SQLite file, or run a dump."""
         if self._backups is None:
-            return _plain(403, "loading is off: start the server with --allow-load FOLDER, for backups of before\n")
+            return _plain(403, "loading is off: start the server with --allow-load BACKUP_FOLDER\n")
         begun = asking.http.read(len(MAGIC))
         if begun != MAGIC:
             return self._load_text(asking, begun + asking.body())
@@ -269,19 +262,19 @@ class Api:
 
     def _load_text(self, asking: Asking, body: bytes) -> HttpResponse:
         try:
-            units = units_of(statements_of_dump(body.decode()))
+            units = units_of(statements_of_dump(body.decode("utf-8-sig")))
         except UnicodeDecodeError:
             raise BadRequest("the body is neither a SQLite file nor text in UTF-8") from None
         if not units:
             raise BadRequest("no statements")
         # In a dump, rows may come before those that they refer to.
         told = self._runner(asking, body).transact(units, _defer)
-        return self._tell(asking, told[-1:])
+        return _tell(asking, told[-1:])
 
     # ---- keys
 
     def keys(self, asking: Asking) -> HttpResponse:
-        """One key of a namespace, for which there are permissions of their own."""
+        """The keys of a namespace, which have their own permissions."""
         method, path = str(asking.http.method), asking.path.removeprefix(KEYS)
         needed = "keys-read" if method == "GET" else "keys-write"
         users, namespace = self._users, path.partition("/")[0]
@@ -289,9 +282,14 @@ class Api:
             users.may(asking.user, [each]) for each in (needed, f"{needed}:{namespace}")
         ):
             return _plain(401, "")
-        return answer_key(
-            self._alias, path, method=method, asked=asking.http.headers, body=asking.body(), options=asking.options
-        )
+        try:
+            if method == "GET":
+                catch_up(asking.node, asking.options, self._config.timeout)
+            return answer_key(self._alias, path, asking.http, asking.body(), asking.options.ttl)
+        except StaleRead:
+            return _plain(503, "stale read\n")
+        except CommitOutcomeUnknown as error:  # here, clients go by the status alone
+            return _plain(504, f"{explain(error)}\n")
 
     # ---- the node
 
@@ -325,6 +323,29 @@ class Api:
         return _json(told, asking.options)
 
 
+def _tell(asking: Asking, told: list[Told]) -> HttpResponse:
+    return _indexed(asking, _answer_of(asking, told))
+
+
+def _answer_of(asking: Asking, told: list[Told]) -> dict[str, Any]:
+    answer: dict[str, Any] = {"results": results_of(told, asking.options)}
+    if asking.options.timings:
+        answer["time"] = max(time.monotonic() - asking.began, 1e-9)
+    return answer
+
+
+def _indexed(asking: Asking, answer: dict[str, Any]) -> HttpResponse:
+    """The response to statements that are committed: only then does the log index include them."""
+    if asking.options.raft_index:
+        with suppress(*OUTAGES):  # status 503 would say that nothing was written
+            reader = asking.node.readers.acquire()
+            try:
+                answer["raft_index"] = load_state(reader).applied_index
+            finally:
+                asking.node.readers.release(reader)
+    return _json(answer, asking.options)
+
+
 def _defer(connection: Any) -> None:
     connection.execute("PRAGMA defer_foreign_keys = ON")
 
@@ -348,7 +369,7 @@ class Route(NamedTuple):
 
 KEYS = "/keys/"
 ROUTES = (
-    Route(KEYS, ("GET", "PUT", "DELETE"), (), Api.keys),
+    Route(KEYS, ("GET", "PUT", "POST", "DELETE"), (), Api.keys),
     Route("/db/execute", ("POST",), ("execute",), Api.execute),
     Route("/db/query", ("GET", "POST"), ("query",), Api.query),
     Route("/db/request", ("POST",), ("query", "execute"), Api.request),

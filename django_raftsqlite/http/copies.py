@@ -26,9 +26,11 @@ from ..sqlite.tables import PREFIX
 from ..sqlite.text import quoted, statements, traits
 from .limits import MIB, MOST_LOADED, Refused
 from .parsing import Asked
-from .statements import ANSWERS
+from .statements import ANSWERS, OURS
 
 MAGIC = b"SQLite format 3\x00"
+_LITERAL = "iif(typeof({0}) = 'text' AND instr({0}, char(0)), 'CAST(X''' || hex({0}) || ''' AS TEXT)', quote({0}))"
+"""A column's value as SQL. quote() alone would cut a text off at its first null character."""
 
 
 def copy_of(config: NodeConfig, query: Mapping[str, str]) -> IO[bytes]:
@@ -78,7 +80,7 @@ def _dump(connection: Connection, names: set[str]) -> Iterator[str]:
     shadows = {name for (name,) in kept}
     tables = "SELECT name, sql FROM sqlite_schema WHERE type = 'table' AND sql NOT NULL ORDER BY name"
     for name, sql in connection.execute(tables).fetchall():
-        if name in shadows or (names and name not in names):
+        if name in shadows or str(name).startswith(OURS) or (names and name not in names):
             continue
         if name == "sqlite_sequence":
             yield 'DELETE FROM "sqlite_sequence";\n'
@@ -90,13 +92,14 @@ def _dump(connection: Connection, names: set[str]) -> Iterator[str]:
             yield f"{sql};\n"
         table = quoted(str(name))
         columns = connection.execute("SELECT name FROM pragma_table_info(?)", (name,)).fetchall()
-        values = " || ',' || ".join(f"quote({quoted(str(column))})" for (column,) in columns)
-        for (row,) in connection.execute(f"SELECT {values} FROM {table}"):
-            yield f"INSERT INTO {table} VALUES({row});\n"
-    others = "SELECT sql FROM sqlite_schema WHERE type IN ('index', 'trigger', 'view') AND sql NOT NULL"
+        values = ", ".join(_LITERAL.format(quoted(str(column))) for (column,) in columns)
+        for row in connection.execute(f"SELECT {values} FROM {table}"):
+            yield f"INSERT INTO {table} VALUES({','.join(map(str, row))});\n"
+    others = "SELECT tbl_name, sql FROM sqlite_schema WHERE type IN ('index', 'trigger', 'view') AND sql NOT NULL"
     if not names:
-        for (sql,) in connection.execute(others):
-            yield f"{sql};\n"
+        for name, sql in connection.execute(others):
+            if not str(name).startswith(OURS):
+                yield f"{sql};\n"
     yield "COMMIT;\n"
 
 
@@ -119,8 +122,8 @@ def load_file(alias: str, config: NodeConfig, begun: bytes, rest: HttpRequest, b
         with from_file(config, path) as ready:
             if _has_migrations(config.name) and not _has_migrations(ready.path):
                 raise Refused(
-                    "nothing was replaced: the database is a Django project's, and the file has no table"
-                    " django_migrations. `manage.py raft load` takes it all the same"
+                    "nothing was replaced: the database belongs to a Django project, but the file has no table"
+                    " django_migrations. To load it anyway, use `manage.py raft load`"
                 )
             take_backup(alias, config, Folder(backups, config.mode))
             ready.restore()
@@ -141,7 +144,7 @@ def statements_of_dump(text: str) -> list[Asked]:
     """
     found = [
         sql
-        for sql in statements(text.replace("\r\n", "\n"))
+        for sql in statements(text)
         if traits(sql).verb not in {"BEGIN", "COMMIT", "END"} and not _FOREIGN_KEYS.match(sql)
     ]
     if _FOREIGN_KEYS.match(text):

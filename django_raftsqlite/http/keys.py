@@ -4,52 +4,68 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from contextlib import nullcontext
 from typing import Any
 
 from django.db import DataError, Error
-from django.http import HttpResponse
+from django.http import HttpRequest, HttpResponse, JsonResponse
 
 from ..consistency import reads
 from ..keys import Entry, Namespace
-from .parsing import BadRequest, Options
+from .parsing import BadRequest
 
 JSON = "application/json"
 BYTES = "application/octet-stream"
 
 
-def answer_key(
-    alias: str, path: str, *, method: str, asked: Mapping[str, str], body: bytes, options: Options
-) -> HttpResponse:
-    """Read, write or remove a key. ``asked`` has the headers `Content-Type`, `If-Match` and `If-None-Match`.
+def answer_key(alias: str, path: str, request: HttpRequest, body: bytes, ttl: float | None) -> HttpResponse:
+    """Read, write, increment or remove a key, or list keys. Reads are local: the caller has caught up.
 
     Raises BadRequest, and the driver's errors.
     """
     name, _, key = path.partition("/")
-    if not key:
-        raise BadRequest("write /keys/NAMESPACE/KEY")
-    version = _version(asked)
+    if not name or (not key and request.method != "GET"):
+        raise BadRequest("the path must be /keys/NAMESPACE/KEY")
     try:
         namespace = Namespace(name, using=alias)
-        if method == "GET":
-            with reads("leader", using=alias) if options.level == "leader" else nullcontext():
-                entry = namespace.entry(key)
-            return HttpResponse(status=404) if entry is None else _shown(entry)
-        if method == "DELETE":
-            done: int | bool | None = namespace.delete(key, version=version)
-        else:
-            value = _value(body, asked.get("Content-Type", ""))
-            done = namespace.set(key, value, ttl=options.ttl, version=version)
+        if request.method == "GET":
+            with reads("local", using=alias):
+                return _read(namespace, key, request.GET.dict())
+        if request.method == "POST":
+            return JsonResponse(namespace.incr(key, _step(request), ttl=ttl), safe=False)
+        return _write(namespace, key, request, body, ttl)
     except (DataError, TypeError, ValueError) as error:
         raise BadRequest(str(error)) from error
     except Error as error:
         raise (error.__cause__ or error) from None
+
+
+def _read(namespace: Namespace, key: str, query: Mapping[str, str]) -> HttpResponse:
+    if not key:
+        return JsonResponse(namespace.keys(query.get("prefix", ""), after=query.get("after", "")), safe=False)
+    entry = namespace.entry(key)
+    return HttpResponse(status=404) if entry is None else _shown(entry)
+
+
+def _write(namespace: Namespace, key: str, request: HttpRequest, body: bytes, ttl: float | None) -> HttpResponse:
+    version = _version(request.headers)
+    if request.method == "DELETE":
+        done: int | bool | None = namespace.delete(key, version=version)
+    else:
+        done = namespace.set(key, _value(body, request.headers.get("Content-Type", "")), ttl=ttl, version=version)
     if not done:
         return HttpResponse(status=404 if version is None else 412)
-    response = HttpResponse(status=204)
-    if method == "PUT":
-        response["ETag"] = f'"{done}"'
-    return response
+    return HttpResponse(status=204, headers={"ETag": f'"{done}"'} if request.method == "PUT" else {})
+
+
+def _step(request: HttpRequest) -> int:
+    """What a counter is to be increased by."""
+    for header in ("Idempotency-Key", "If-Match", "If-None-Match"):
+        if header in request.headers:
+            raise BadRequest(f"{header} does not work with POST on a key: use PUT with If-Match")
+    try:
+        return int(request.GET.dict()["incr"] or 1)
+    except (KeyError, ValueError):
+        raise BadRequest("use PUT to set a key, or POST with ?incr or ?incr=INTEGER to add to it") from None
 
 
 def _version(asked: Mapping[str, str]) -> int | None:
@@ -61,7 +77,7 @@ def _version(asked: Mapping[str, str]) -> int | None:
         return None
     digits = tag.strip().strip('"')
     if not (digits.isascii() and digits.isdigit() and 0 < int(digits) < 2**63):
-        raise BadRequest("If-Match: write the ETag that the key had")
+        raise BadRequest("If-Match must be an ETag of this key")
     return int(digits)
 
 
@@ -72,7 +88,7 @@ def _value(body: bytes, kind: str) -> Any:
         try:
             return json.loads(body)
         except (ValueError, RecursionError) as error:
-            raise BadRequest(f"the body is no JSON: {error}") from error
+            raise BadRequest(f"the body is not valid JSON: {error}") from error
     try:
         return body if kind == BYTES else body.decode()
     except UnicodeDecodeError:

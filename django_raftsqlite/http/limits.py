@@ -19,7 +19,7 @@ MOST_ANSWER = 64 * MIB
 MOST_KEPT = MIB
 """Bytes of an answer that is remembered for an Idempotency-Key."""
 LONGEST_READ = 30.0
-"""Seconds that the SELECTs of one request may take."""
+"""Seconds that consecutive SELECTs, or a transaction that contains one, may take."""
 LONGEST_WAIT = 60.0
 """Seconds that a client may have a write wait for the group."""
 SLOWEST = MIB // 2
@@ -31,6 +31,8 @@ THREADS = 8
 """Requests at work at the same time."""
 MOST_CONNECTIONS = 1000
 """Open connections of clients; more of them wait."""
+SPARE_FILES = 256
+"""Open files that clients must leave to the node."""
 SILENCE = 120
 """Seconds without a byte after which a connection is closed."""
 
@@ -39,18 +41,33 @@ class Refused(Exception):
     """A statement was not run, or its result not given; the text is for the client."""
 
 
+def overdue(seconds: float) -> Refused:
+    """The error for a statement that has used up its time."""
+    return Refused(f"the statement was interrupted after {seconds:g} s")
+
+
+def time_limit(asked: float | None) -> float:
+    """Seconds for running statements: a client may ask for less, but not for more."""
+    return min(asked or LONGEST_READ, LONGEST_READ)
+
+
 class Room:
     """What is left for the rows of one request."""
 
     def __init__(self) -> None:
-        self._rows = MOST_ROWS
+        self.rows = MOST_ROWS
         self._bytes = MOST_ANSWER
 
     def take(self, row: tuple[object, ...]) -> None:
         """Make room for one more row. Raises Refused."""
-        self._rows -= 1
-        self._bytes -= sum([len(value) if isinstance(value, str | bytes) else 8 for value in row])
-        if self._rows < 0:
-            raise Refused(f"the answer has more than {MOST_ROWS} rows: ask for fewer, with LIMIT")
-        if self._bytes < 0:
-            raise Refused(f"the answer is larger than {MOST_ANSWER // MIB} MiB: ask for fewer rows, with LIMIT")
+        size = sum([len(value) if isinstance(value, str | bytes) else 8 for value in row])
+        self.need(1, size)
+        self.rows -= 1
+        self._bytes -= size
+
+    def need(self, rows: int, size: float) -> None:
+        """Raise Refused unless there is room for so many rows and bytes."""
+        if rows > self.rows:
+            raise Refused(f"the answer has more than {MOST_ROWS} rows: use LIMIT to ask for fewer")
+        if size > self._bytes:
+            raise Refused(f"the answer is larger than {MOST_ANSWER // MIB} MiB: use LIMIT to ask for fewer rows")

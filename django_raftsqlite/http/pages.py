@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from ipaddress import ip_address
-from urllib.parse import urlsplit
 
 from django.conf import settings
 from django.http import HttpRequest
@@ -18,12 +17,12 @@ def why_foreign(request: HttpRequest) -> str | None:
     """
     host = request.META.get("HTTP_HOST")
     if host is not None and not _is_ours(host):
-        return f"the host {host[:100]!r} is not in ALLOWED_HOSTS, where it has to stand by its name"
+        return f"the host {host[:100]!r} is not in ALLOWED_HOSTS: add it there ('*' does not count)"
     if request.headers.get("Sec-Fetch-Site", "none") not in {"none", "same-origin"}:
-        return "it comes from a page of another site"
+        return "the request comes from a web page on another site"
     origin = request.headers.get("Origin")
-    if origin is not None and (host is None or urlsplit(origin).netloc.lower() != host.lower()):
-        return "it comes from a page of another site"
+    if origin is not None and (host is None or origin.partition("://")[2].lower() != host.lower()):
+        return "the request comes from a web page on another site"
     return None
 
 

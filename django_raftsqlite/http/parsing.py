@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple
 
+from ..dbapi.freshness import Seen
 from ..sqlite.entry import SQLiteValue
 from .limits import MOST_LISTS, MOST_STATEMENTS
 
@@ -33,7 +34,7 @@ class Options:
 
     ``level``: how new a read must be, "auto" being "local" on a learner, else "leader". ``freshness`` is how old a
     local read may be; None: whatever it is. ``longest`` is the time for its statements that the client gives, ``ttl``
-    that for which a key lives.
+    that for which a key lives. ``seen`` comes from the client's session token.
     """
 
     level: Literal["local", "leader", "auto"] = "leader"
@@ -50,6 +51,7 @@ class Options:
     timeout: float | None = None
     longest: float | None = None
     ttl: float | None = None
+    seen: Seen | None = None
 
 
 def parse_options(query: Mapping[str, str]) -> Options:
@@ -73,8 +75,18 @@ def parse_options(query: Mapping[str, str]) -> Options:
         raft_index="raft_index" in query,
         timeout=_duration(query, "timeout"),
         longest=_duration(query, "db_timeout"),
-        ttl=float(query["ttl"]) if query.get("ttl", "").isdecimal() else _duration(query, "ttl"),
+        ttl=_ttl(query),
     )
+
+
+def _ttl(query: Mapping[str, str]) -> float | None:
+    """Seconds, or a duration. Zero stays zero, which is refused later: it must not mean "forever"."""
+    if "ttl" not in query:
+        return None
+    try:
+        return float(query["ttl"])
+    except ValueError:
+        return _duration(query, "ttl") or 0.0
 
 
 def _duration(query: Mapping[str, str], name: str) -> float | None:
@@ -97,7 +109,7 @@ def parse_statements(body: bytes, content_type: str) -> list[Asked]:
     """
     if content_type.partition(";")[0].strip().lower() == "text/plain":
         try:
-            return [_checked(Asked(body.decode()))]
+            return [_checked(Asked(body.decode("utf-8-sig")))]
         except UnicodeDecodeError:
             raise BadRequest("the body is not UTF-8") from None
     if body.count(b"[") + body.count(b"{") > MOST_LISTS:
@@ -117,12 +129,12 @@ def parse_statements(body: bytes, content_type: str) -> list[Asked]:
 
 def _checked(asked: Asked) -> Asked:
     if "\0" in asked.sql or _HALF.search(asked.sql):
-        raise BadRequest("a statement has a null character, or half of a surrogate pair: use parameters for data")
+        raise BadRequest("a statement contains a null character or half of a surrogate pair: use parameters for data")
     return asked
 
 
 def _refuse_constant(name: str) -> None:
-    raise ValueError(f"{name} is no JSON")
+    raise ValueError(f"{name} is not JSON")
 
 
 def _statement(found: Any) -> Asked:
@@ -136,7 +148,7 @@ def _statement(found: Any) -> Asked:
     named: dict[str, SQLiteValue] = {}
     for value in values:
         if not isinstance(value, dict):
-            raise BadRequest("a statement has placed values, or named ones")
+            raise BadRequest("a statement cannot mix positional and named values")
         named |= {name: _value(each) for name, each in value.items()}
     return Asked(sql, named)
 
@@ -155,7 +167,9 @@ def _value(value: Any) -> SQLiteValue:
             try:
                 return bytes(value)
             except (TypeError, ValueError):
-                raise BadRequest("unsupported type: a list is a BLOB, of numbers from 0 to 255") from None
+                raise BadRequest(
+                    "unsupported type: a list stands for a BLOB and must hold numbers from 0 to 255"
+                ) from None
         case dict():
             raise BadRequest("unsupported type: an object within an object")
     number: float | None = value

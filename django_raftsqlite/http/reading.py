@@ -14,12 +14,11 @@ from ..dbapi.errors import from_reader
 from ..node.api import Node
 from ..sqlite.connections import Connection, Snapshot
 from ..sqlite.entry import Row
-from ..sqlite.tables import PREFIX
 from ..sqlite.text import quoted, renamed
 from .answers import Table
-from .limits import LONGEST_READ, MOST_ANSWER, Refused, Room
+from .limits import MOST_ANSWER, Refused, Room, overdue, time_limit
 from .parsing import Asked
-from .statements import ANSWERS, LISTED, Rules, check_text
+from .statements import LISTED, OURS, Rules, check_text
 
 STEPS = 10_000
 """Steps of SQLite's between two looks at the clock."""
@@ -27,9 +26,8 @@ STEPS = 10_000
 
 _LISTS = re.compile("sqlite_(master|schema)", re.IGNORECASE)
 _LISTED = dict.fromkeys(("sqlite_master", "sqlite_schema"), quoted(LISTED))
-_VIEW = (
-    f"CREATE TEMP VIEW IF NOT EXISTS {quoted(LISTED)} AS SELECT * FROM main.sqlite_schema"
-    f" WHERE tbl_name NOT LIKE '{PREFIX.replace('_', '^_')}%' ESCAPE '^' AND tbl_name <> '{ANSWERS}'"
+_VIEW = f"CREATE TEMP VIEW IF NOT EXISTS {quoted(LISTED)} AS SELECT * FROM main.sqlite_schema WHERE " + " AND ".join(
+    f"tbl_name NOT GLOB '{prefix}*'" for prefix in OURS
 )
 """Programs do something with each table that they find, so they do not find the package's own."""
 
@@ -89,7 +87,7 @@ class Reader:
             if isinstance(error, apsw.ReadOnlyError):
                 raise Refused("attempt to change database via query operation") from error
             if isinstance(error, apsw.InterruptError) and self._is_late():
-                raise Refused(f"the statement was ended after {self._seconds:g} s") from error
+                raise overdue(self._seconds) from error
             raised = from_reader(error)
             raise raised from (None if raised is error else error)
         finally:
@@ -108,6 +106,6 @@ def reader_of(node: Node, room: Room, longest: float | None, *, qualify: bool = 
     connection = node.readers.fresh()
     connection.snapshot = Snapshot(time.monotonic(), "an HTTP request")
     try:
-        yield Reader(connection, room, min(longest or LONGEST_READ, LONGEST_READ), qualify=qualify)
+        yield Reader(connection, room, time_limit(longest), qualify=qualify)
     finally:
         node.readers.release(connection, reuse=False)

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from ..dbapi.batches import sender
 from ..dbapi.connection import Connection
 from ..node.api import Node
-from ..sqlite.tables import load_state
+from ..node.registry import open_node
 from .limits import LONGEST_KEY, MIB, MOST_KEPT, Refused
 from .parsing import BadRequest
 from .running import Ended
@@ -42,12 +42,11 @@ class OtherRequest(Ended):
 
 @dataclass(frozen=True, slots=True)
 class Repeatable:
-    """A request with a key. ``asked`` is a digest of all that it says; ``now`` is log time, in milliseconds."""
+    """A request with a key. ``asked`` is a digest of all that it says."""
 
     user: str
     key: str
     asked: bytes
-    now: int
 
     def look(self, connection: Connection) -> None:
         """Raise AnsweredBefore or OtherRequest if the key is known."""
@@ -59,13 +58,13 @@ class Repeatable:
         """Remember the answer, and forget those that are old. Raises Refused."""
         if len(answer) > MOST_KEPT:
             raise Refused(
-                f"nothing was written: with an Idempotency-Key, an answer has at most {MOST_KEPT // MIB} MiB"
+                f"nothing was written: with an Idempotency-Key, the answer is limited to {MOST_KEPT // MIB} MiB"
             )
+        # Not the newest entry's time: in a quiet group, that may be more than a day ago.
+        now = open_node(connection.node.config).log_time(writes=True)
         # Before a restore, log time was another one.
-        connection.execute(f"DELETE FROM {ANSWERS} WHERE time < ? OR time > ?", (self.now - DAY, self.now + DAY))
-        connection.execute(
-            f"INSERT INTO {ANSWERS} VALUES (?, ?, ?, ?, ?)", (*self._name, self.asked, answer, self.now)
-        )
+        connection.execute(f"DELETE FROM {ANSWERS} WHERE time < ? OR time > ?", (now - DAY, now + DAY))
+        connection.execute(f"INSERT INTO {ANSWERS} VALUES (?, ?, ?, ?, ?)", (*self._name, self.asked, answer, now))
 
     @property
     def _name(self) -> tuple[str, str]:
@@ -75,11 +74,10 @@ class Repeatable:
 def repeatable(node: Node, user: str, key: str, *said: bytes) -> Repeatable:
     """Make the table if there is none yet. Raises BadRequest, and what a write raises."""
     if not 0 < len(key) <= LONGEST_KEY:
-        raise BadRequest(f"an Idempotency-Key has 1 to {LONGEST_KEY} characters")
+        raise BadRequest(f"an Idempotency-Key must have 1 to {LONGEST_KEY} characters")
     reader = node.readers.acquire()
     try:
         there = reader.execute("SELECT 1 FROM sqlite_schema WHERE name = ?", (f"{ANSWERS}_time",)).fetchall()
-        now = load_state(reader).time
     finally:
         node.readers.release(reader)
     if not there:
@@ -89,4 +87,4 @@ def repeatable(node: Node, user: str, key: str, *said: bytes) -> Repeatable:
     digest = hashlib.sha256()
     for part in said:
         digest.update(len(part).to_bytes(8, "big") + part)
-    return Repeatable(user, key, digest.digest(), now)
+    return Repeatable(user, key, digest.digest())

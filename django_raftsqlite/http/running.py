@@ -4,27 +4,28 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from concurrent.futures import Future
+from contextlib import contextmanager, nullcontext, suppress
+from copy import copy
 from itertools import groupby
 from typing import Any, NamedTuple
 
-from ..dbapi.batches import SHORTEST, Sender, run, run_together, sender
+from ..batches import count_dropped
+from ..dbapi.batches import Answer, Sender, ended_after, run, run_together, sender
 from ..dbapi.connection import Connection
-from ..exceptions import Unavailable
+from ..exceptions import CommitOutcomeUnknown
+from ..node.api import Ended as EndedByNode
 from ..node.api import Node
 from ..sqlite.entry import Result
-from ..sqlite.text import is_blank, statements, tokens, traits
-from .answers import OUTAGES, Table, Told, Written
-from .limits import LONGEST_WAIT, MOST_ROWS, SLOWEST, Refused, Room
+from ..sqlite.text import is_blank, statements, tokens, traits, without_comments
+from .answers import OUTAGES, Table, Told, Written, logged
+from .limits import LONGEST_WAIT, SLOWEST, Refused, Room, overdue, time_limit
 from .parsing import Asked, Options
 from .reading import reader_of
+from .sessions import catch_up
 from .statements import Checked, Guard, cleaned
 
 _READS = frozenset({"SELECT", "VALUES", "EXPLAIN", "PRAGMA"})
-
-
-class StaleRead(Exception):
-    """This node's state is older than the client allows."""
 
 
 class Ended(Exception):
@@ -37,6 +38,18 @@ class Unit(NamedTuple):
     parts: tuple[str, ...]
     values: Any
     reads: bool
+
+    @property
+    def unbounded(self) -> bool:
+        """Whether it may run, or return rows, without end. The limits can only be enforced in a transaction."""
+        return self.reads or any(map(_is_unbounded, self.parts))
+
+
+def _is_unbounded(sql: str) -> bool:
+    found = traits(sql)
+    words = {"SELECT"} if found.insert else {"SELECT", "RETURNING"}
+    upper = sql.upper()
+    return any(word in upper for word in words) and any(token.text.upper() in words for token in tokens(sql))
 
 
 def units_of(asked: Sequence[Asked]) -> list[Unit]:
@@ -70,8 +83,22 @@ class Numbers:
         rowid, changes = self._last
         if traits(sql).dml:
             changes = max(result.rowcount, 0)
-        self._last = Written(rowid if result.lastrowid is None else result.lastrowid, changes)
-        return self._last
+        written = self._last = Written(rowid if result.lastrowid is None else result.lastrowid, changes)
+        return written  # _last may be another thread's by now
+
+
+def _outage_among(answers: Sequence[Answer]) -> Exception | None:
+    return next((answer for answer in answers if isinstance(answer, OUTAGES)), None)
+
+
+@contextmanager
+def _limited(connection: Connection, seconds: float) -> Iterator[None]:
+    """Give the open transaction so much time. Raises Refused."""
+    with ended_after(connection, seconds, "the time limit of the HTTP API") as late, suppress(EndedByNode):
+        yield
+        if not late.is_set():
+            return
+    raise overdue(seconds) if late.is_set() else Refused("not written: an operator ended the transaction")
 
 
 class Runner:
@@ -88,11 +115,12 @@ class Runner:
         self._room = Room()
         self._fresh = False
         self._timeout = min(options.timeout or node.config.timeout + size / SLOWEST, LONGEST_WAIT)
-        self._deadline = time.monotonic() + self._timeout
 
     def read(self, units: Sequence[Unit]) -> list[Told]:
         """Run them on this node's file, all in one state. Raises StaleRead and Unavailable."""
-        self._freshen()
+        if not self._fresh:  # after a write, this node has all that came before it
+            catch_up(self._node, self._options, self._timeout)
+            self._fresh = True
         told = []
         with reader_of(self._node, self._room, self._options.longest, qualify=self._options.qualify) as reader:
             for unit in units:
@@ -133,22 +161,26 @@ class Runner:
             return [Told(refused, 0.0, reads=False)]
         told: list[Told] = []
         connection = Connection(self._node, timeout=self._timeout)
+        seconds, room = time_limit(self._options.longest), self._room
 
         def work() -> None:
             told.clear()
-            self._room = Room()
+            self._room = copy(room)
             before(connection)
-            for unit in units:
-                began = time.monotonic()
-                found = self._found(unit, self._run_in(connection, unit))
-                told.append(Told(found, time.monotonic() - began, unit.reads))
+            with _limited(connection, seconds) if any(unit.unbounded for unit in units) else nullcontext():
+                for unit in units:
+                    began = time.monotonic()
+                    found = self._found(unit, self._run_in(connection, unit))
+                    told.append(Told(found, time.monotonic() - began, unit.reads))
             after(connection, told)
 
         try:
-            run_together(connection, work, self._deadline)
+            run_together(connection, work, time.monotonic() + self._timeout)
+            self._fresh = True
         except (*OUTAGES, Ended):
             raise
         except Exception as error:
+            self._room = room
             # An open foreign key is found by COMMIT, when all have answered.
             return [*told[: len(units) - 1], Told(error, 0.0, reads=False)]
         finally:
@@ -169,8 +201,10 @@ class Runner:
             raise refused
         asked = [(part, unit.values) for unit in units for part in unit.parts]
         answers = self._sender.send(asked, atomic=self._options.atomic, timeout=self._timeout, patient=False)
-        if self._options.wait:
-            answers.result(self._timeout)
+        if not self._options.wait:
+            answers.add_done_callback(self._count_if_dropped)
+        elif outage := _outage_among(answers.result(self._timeout)):
+            raise Refused(logged("not all statements were written: check before you send them again", outage))
 
     # ---- the parts of it
 
@@ -178,21 +212,10 @@ class Runner:
     def _sender(self) -> Sender:
         return sender(self._node, self._node.config.timeout)
 
-    def _freshen(self) -> None:
-        """Wait until this node's state is as new as the client asks; what was written in this request is in it."""
-        level, freshness = self._options.level, self._options.freshness
-        if level == "auto":
-            level = "local" if self._node.status()["role"] == "learner" else "leader"
-        if self._fresh or (level == "local" and freshness is None):
-            return
-        if level == "leader":
-            self._node.read_barrier(timeout=self._timeout)
-        else:
-            try:
-                self._node.limit_staleness(freshness or 0.0, timeout=self._timeout)
-            except Unavailable as error:
-                raise StaleRead from error
-        self._fresh = True
+    def _count_if_dropped(self, answers: Future[list[Answer]]) -> None:
+        error = answers.exception() or _outage_among(answers.result())
+        if isinstance(error, Exception):
+            count_dropped(self._node, error)
 
     def _checked(self, units: Sequence[Unit]) -> Iterator[Refused | None]:
         """Why each of them may not run, if so."""
@@ -207,14 +230,14 @@ class Runner:
         for unit in units:
             found = [next(answers).refusal for _ in unit.parts]
             if len(unit.parts) > 1 and unit.values:
-                found.insert(0, Refused("a text with several statements cannot have values"))
+                found.insert(0, Refused("a string with several statements cannot have parameters"))
             yield next(filter(None, found), None)
 
     def _refusal(self, units: Sequence[Unit]) -> Refused | None:
         return next(filter(None, self._checked(units)), None)
 
     def _run_together(self, units: Sequence[Unit]) -> list[Told]:
-        if any(unit.reads for unit in units):
+        if any(unit.unbounded for unit in units):
             return self.transact(units)
         refused = self._refusal(units)
         if refused is not None:
@@ -228,7 +251,9 @@ class Runner:
 
         def way(pair: tuple[Unit, Refused | None]) -> tuple[bool, bool, int]:
             unit, refusal = pair
-            return refusal is not None, unit.reads, id(unit) if len(unit.parts) > 1 and not unit.reads else 0
+            # Rows share one log entry only as long as nothing else, such as CREATE TABLE, is in their batch.
+            shares = unit.reads or (len(unit.parts) == 1 and traits(unit.parts[0]).dml and not unit.unbounded)
+            return refusal is not None, unit.reads, 0 if shares else id(unit)
 
         for (refused, reads, _), group in groupby(pairs, way):
             some = list(group)
@@ -237,13 +262,17 @@ class Runner:
                     told += [Told(refusal, 0.0, unit.reads) for unit, refusal in some if refusal is not None]
                 elif reads:
                     told += self.read([unit for unit, _ in some])
+                elif some[0][0].unbounded:
+                    told += self.transact([some[0][0]])
                 else:
                     told += self._send([unit for unit, _ in some], atomic=len(some[0][0].parts) > 1)
             except OUTAGES as error:
-                if not self._fresh:
+                if not self._fresh and not isinstance(error, CommitOutcomeUnknown):
                     raise
                 # What was written before stays, so the client has to hear of both.
-                told += [Told(error, 0.0, unit.reads) for unit in units[len(told) :]]
+                told += [Told(error, 0.0, reads)] * len(some)
+                untried = Refused("not written: an earlier statement could not reach the group")
+                told += [Told(untried, 0.0, unit.reads) for unit in units[len(told) :]]
                 break
         return told
 
@@ -280,17 +309,26 @@ class Runner:
     def _run_in(self, connection: Connection, unit: Unit) -> list[Result | Exception]:
         results: list[Result | Exception] = []
         for sql in unit.parts:
-            connection.timeout = max(self._deadline - time.monotonic(), SHORTEST)
             if traits(sql).verb in {"SELECT", "VALUES"}:
-                # Within a transaction that has written, all rows of an answer are in memory before they are seen.
-                probe = f"SELECT 1 FROM ({sql.rstrip().rstrip(';')}\n) LIMIT 1 OFFSET {MOST_ROWS}"
-                if run(connection, (probe, unit.values)).rows:
-                    raise Refused(f"the answer has more than {MOST_ROWS} rows: ask for fewer, with LIMIT")
+                self._measure(connection, sql, unit.values)
             result = run(connection, (sql, unit.values))
             for row in result.rows:
                 self._room.take(row)
             results.append(result)
         return results
+
+    def _measure(self, connection: Connection, sql: str, values: Any) -> None:
+        """Refuse a SELECT whose answer is too large: in a transaction, it is all in memory before a row is seen."""
+        select = without_comments(sql).strip().rstrip("; \t\r\n")
+        columns = run(connection, (f"SELECT * FROM ({select}) LIMIT 0", values)).columns or ()
+        names = [f"c{number}" for number in range(len(columns))]
+        probe = (
+            f'WITH "its answer"({", ".join(names)}) AS ({select})'
+            f" SELECT count(*), {', '.join(f'total(length({name}))' for name in names)}"
+            f' FROM (SELECT * FROM "its answer" LIMIT {self._room.rows + 1})'
+        )
+        found: Any = run(connection, (probe, values)).rows[0]
+        self._room.need(found[0], sum(found[1:]))
 
     def _untabled(self, unit: Unit, told: Told) -> Told:
         """A SELECT that was sent as a write tells no rows."""

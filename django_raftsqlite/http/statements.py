@@ -90,7 +90,8 @@ def _fault(action: int, first: str, second: str | None, schema: str | None) -> s
         return None if reads else f"PRAGMA {first} is not allowed here"
     if action == apsw.SQLITE_FUNCTION:
         return f"{second}() is not allowed here" if (second or "").lower() in _FUNCTIONS else None
-    if "temp" in {schema, first} and not first.startswith("sqlite_"):  # ALTER looks at all triggers
+    database = first if action == apsw.SQLITE_ALTER_TABLE else schema
+    if database == "temp" and not first.startswith("sqlite_"):  # ALTER looks at all triggers
         return "temporary tables are not allowed here"
     if action in _NAMED | _OF_A_TABLE:
         return _fault_of_table(first if action in _NAMED else (second or "").lower())
@@ -99,7 +100,7 @@ def _fault(action: int, first: str, second: str | None, schema: str | None) -> s
 
 
 def _fault_of_table(name: str) -> str | None:
-    return f"the table {name} is not for clients" if name.startswith(OURS) or name in _PHYSICAL else None
+    return f"the table {name} is not available to clients" if name.startswith(OURS) or name in _PHYSICAL else None
 
 
 def check_text(sql: str) -> None:
@@ -108,11 +109,9 @@ def check_text(sql: str) -> None:
     if verb in {"ATTACH", "DETACH"}:
         raise Refused(f"{verb} is not allowed here")
     if verb in CONTROL or verb in {"SAVEPOINT", "RELEASE"}:
-        raise Refused(
-            f"{verb} is not allowed here: with ?transaction, the statements of a request are one transaction"
-        )
+        raise Refused(f"{verb} is not allowed here: add ?transaction to run a request as one transaction")
     if verb == "VACUUM" and [token.text.upper() for token in tokens(sql) if token.text != ";"] != ["VACUUM"]:
-        raise Refused("only VACUUM alone is allowed here")
+        raise Refused("only plain VACUUM is allowed here")
 
 
 def cleaned(sql: str) -> str:
@@ -216,11 +215,16 @@ def _check(model: Connection, sql: str, *, defines: bool) -> Checked:
         if rules.refusal is None:
             # It fails where it runs, too, and says why; unless the schema is another one there.
             ours = next((token.name for token in tokens(sql) if token.name.lower().startswith(OURS)), None)
-            return Checked(None if ours is None else Refused(f"the table {ours} is not for clients"), known=False)
+            return Checked(
+                None if ours is None else Refused(f"the table {ours} is not available to clients"), known=False
+            )
     finally:
         model.authorizer = None
         model.set_progress_handler(None)
     if rules.refusal is None and traits(sql).verb in {"ALTER", "CREATE"}:
         # SQLite asks about the new name of a table never, and about those in a view or trigger when they are used.
-        rules.refusal = next(filter(None, (_fault_of_table(token.name.lower()) for token in tokens(sql))), None)
+        names = [token.name.lower() for token in tokens(sql)]
+        if names[1] in {"table", "index", "unique"}:  # these read no other table later on, so it is a column
+            names = [name for name in names if name not in _PHYSICAL]
+        rules.refusal = next(filter(None, map(_fault_of_table, names)), None)
     return Checked(None if rules.refusal is None else Refused(rules.refusal))

@@ -8,6 +8,7 @@ import hmac
 import importlib.util
 import json
 import logging
+import re
 import secrets
 import threading
 import time
@@ -22,6 +23,10 @@ logger = logging.getLogger("django_raftsqlite.http")
 
 EVERYBODY = "*"
 ALL = "all"
+PERMISSIONS = (ALL, "query", "execute", "backup", "load", "status", "ready", "leader-ops", "keys-read", "keys-write")
+_ONLY_IN_RQLITE = ("join", "join-read-only", "join-read-replica", "remove", "snapshot", "ui")
+"""Accepted, so that its files work unchanged; they open nothing here."""
+_HASH = re.compile(r"(pbkdf2_sha\d+|argon2|bcrypt(_sha256)?|scrypt|md5)\$")
 
 REMEMBERED = 60.0
 """Seconds for which a password that was right needs no other check: one takes as long as many requests."""
@@ -56,11 +61,16 @@ class Users:
         self._key = secrets.token_bytes(32)
         self._turns = threading.BoundedSemaphore(AT_ONCE)
         self._known: dict[bytes, float] = {}
-        self._stamp = self._stamp_now()
-        self._users = read_users(path)
+        self._mutex = threading.Lock()
+        self._fault: str | None = None
+        self._content = _read(path)
+        self._users = _parse(self._content, path)
 
     def name_of(self, authorization: str) -> str:
-        """Who sends this header; empty for nobody in particular, and for a wrong password. Raises TooManyChecks."""
+        """Who sends this header; empty for nobody in particular, and for a wrong password.
+
+        Raises TooManyChecks, and UsersFault while the file is broken.
+        """
         self._renew()
         scheme, _, given = authorization.partition(" ")
         if scheme.lower() == "bearer":
@@ -110,33 +120,44 @@ class Users:
             self._known[mark] = now + REMEMBERED
         return right
 
-    def _stamp_now(self) -> tuple[int, int] | None:
-        try:
-            found = self._path.stat()
-        except OSError:
-            return None
-        return found.st_mtime_ns, found.st_ino
-
     def _renew(self) -> None:
-        stamp = self._stamp_now()
-        if stamp != self._stamp:
-            self._stamp = stamp
+        # By content: an editor may empty and fill the file within one tick of the file system's clock.
+        with self._mutex:
             try:
-                self._users = read_users(self._path)
+                content = _read(self._path)
+                if content != self._content:
+                    self._users, self._content = _parse(content, self._path), content
             except UsersFault as error:
-                logger.error("nobody may use the HTTP API any more: %s", error)
-                self._users = {}
+                if str(error) != self._fault:
+                    logger.error("the HTTP API refuses all requests until this is fixed: %s", error)
+                self._fault = str(error)
+                raise
+            self._fault = None
 
 
-def read_users(path: Path) -> dict[str, User]:
+def _read(path: Path) -> bytes:
+    try:
+        return path.read_bytes()
+    except OSError as error:
+        raise UsersFault(f"the users file {path} cannot be read: {error.strerror}") from error
+
+
+def _parse(content: bytes, path: Path) -> dict[str, User]:
     """The users in a file, by name. Raises UsersFault."""
     try:
-        found = json.loads(path.read_bytes())
-    except (OSError, ValueError) as error:
-        raise UsersFault(f"the users in {path} cannot be read: {error}") from error
+        found = json.loads(content)
+    except UnicodeDecodeError as error:
+        raise UsersFault(f"the users file {path} has an unknown encoding: save it as UTF-8") from error
+    except ValueError as error:
+        raise UsersFault(f"the users file {path} is not valid JSON: {error}") from error
     if not isinstance(found, list) or not all(isinstance(each, dict) for each in found):
         raise UsersFault(f'{path} is not a list of users, such as [{{"username": "eva", "password": "…", …}}]')
-    return {each.get("username", ""): _user(each, path) for each in found}
+    users: dict[str, User] = {}
+    for each in found:
+        user = _user(each, path)
+        if users.setdefault(each["username"], user) is not user:
+            raise UsersFault(f"{path}: {each['username']} is listed twice: merge the two entries")
+    return users
 
 
 def _user(given: Mapping[str, Any], path: Path) -> User:
@@ -147,14 +168,29 @@ def _user(given: Mapping[str, Any], path: Path) -> User:
     if not isinstance(password, str | None) or not isinstance(token, str | None):
         raise UsersFault(f'{path}: "password" and "token_sha256" of {name} have to be text')
     if token is not None and (len(token) != 64 or set(token.lower()) - set("0123456789abcdef")):
-        raise UsersFault(
-            f'{path}: "token_sha256" of {name} is not a SHA-256 in hexadecimal, but {len(token)} characters'
-        )
+        raise UsersFault(f'{path}: "token_sha256" of {name} is not a SHA-256 in hexadecimal (64 digits)')
     if not isinstance(permissions, list) or not all(isinstance(each, str) for each in permissions):
         raise UsersFault(f'{path}: "perms" of {name} is not a list such as ["query", "execute"]')
-    if password is not None and _is_bcrypt(password) and importlib.util.find_spec("bcrypt") is None:
-        raise UsersFault(f"{path}: the password of {name} is a bcrypt hash, which needs: pip install bcrypt")
+    unknown = sorted(given.keys() - {"username", "password", "token_sha256"})
+    if unknown and "perms" not in given:
+        raise UsersFault(f'{path}: {name} has no "perms": is "{unknown[0]}" a typo?')
+    for each in permissions:
+        if each not in PERMISSIONS + _ONLY_IN_RQLITE and not each.startswith(("keys-read:", "keys-write:")):
+            raise UsersFault(f"{path}: {name} has the unknown permission {each!r}: use {', '.join(PERMISSIONS)}")
+    if password is not None:
+        _check_hash(password, f"{path}: the password of {name}")
     return User(password or None, token and token.lower(), frozenset(permissions))
+
+
+def _check_hash(stored: str, what: str) -> None:
+    """Raise UsersFault for a hash that would fail at each request, or be mistaken for the password itself."""
+    if _is_bcrypt(stored) and importlib.util.find_spec("bcrypt") is None:
+        raise UsersFault(f"{what} is a bcrypt hash, which needs: pip install bcrypt")
+    if _HASH.match(stored):
+        try:
+            identify_hasher(stored).decode(stored)
+        except ValueError as error:
+            raise UsersFault(f"{what} is a hash that cannot be checked ({error}): generate a new one") from error
 
 
 def _has_token(user: User, given: str) -> bool:

@@ -10,6 +10,7 @@ from functools import lru_cache
 from pathlib import Path
 
 from django.conf import settings
+from django.contrib.auth.decorators import login_not_required
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.http import HttpRequest
@@ -22,6 +23,7 @@ from .users import Users, UsersFault
 
 
 @csrf_exempt
+@login_not_required
 @transaction.non_atomic_requests
 def serve(request: HttpRequest, route: str, database: str = DEFAULT_DB_ALIAS) -> HttpResponseBase:
     """Answer a request. Raises ImproperlyConfigured without a file of users: these addresses are public."""
@@ -32,13 +34,13 @@ def serve(request: HttpRequest, route: str, database: str = DEFAULT_DB_ALIAS) ->
 def _api(database: str, users: str | Path | None) -> Api:
     if users is None:
         raise ImproperlyConfigured(
-            "RAFTSQLITE_HTTP_USERS is not set: write the path of a file with the users of the HTTP API, such as"
+            "RAFTSQLITE_HTTP_USERS is not set: set it to the path of a file that lists the API's users, such as"
             ' [{"username": "eva", "password": "...", "perms": ["query"]}]'
         )
     settings_dict = connections.settings.get(database, {})
     if settings_dict.get("ENGINE") != "django_raftsqlite":
         raise ImproperlyConfigured(
-            f'the HTTP API is for a database with the ENGINE "django_raftsqlite", not {database!r}'
+            f'the HTTP API needs a database with the ENGINE "django_raftsqlite", not {database!r}'
         )
     try:
         return Api(database, configure(database, settings_dict).node, Users(Path(users)))

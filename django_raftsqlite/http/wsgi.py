@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import logging
+import resource
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Any
 
 from django.core.handlers.wsgi import WSGIRequest
 
 from .api import Api
-from .limits import MOST_BODY, MOST_CONNECTIONS, MOST_LOADED, SILENCE, THREADS
+from .limits import MOST_BODY, MOST_CONNECTIONS, MOST_LOADED, SILENCE, SPARE_FILES, THREADS
 
 
 def application(api: Api) -> Callable[[dict[str, Any], Callable[..., Any]], Iterable[bytes]]:
@@ -30,6 +32,22 @@ def application(api: Api) -> Callable[[dict[str, Any], Callable[..., Any]], Iter
     return answer
 
 
+def room_for_connections() -> int:
+    """How many connections may be open, after raising this process's limit of open files as far as needed.
+
+    A node that cannot open a file for its log fails, so clients must never get the last ones.
+    """
+    each = 3  # the socket, and temporary files for a large request and a large answer
+    wanted = each * MOST_CONNECTIONS + SPARE_FILES
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    files, most = (wanted if limit == resource.RLIM_INFINITY else min(limit, wanted) for limit in (soft, hard))
+    if files < most:
+        with suppress(OSError, ValueError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (most, hard))
+            files = most
+    return min(max((files - SPARE_FILES) // each, THREADS), MOST_CONNECTIONS)
+
+
 def make_server(api: Api, host: str, port: int, *, loads: bool) -> Any:
     """A waitress server, which listens already; ``run()`` serves until SystemExit. Raises ImportError, OSError.
 
@@ -44,8 +62,9 @@ def make_server(api: Api, host: str, port: int, *, loads: bool) -> Any:
         host=host,
         port=port,
         threads=THREADS,
-        connection_limit=MOST_CONNECTIONS,
+        connection_limit=room_for_connections(),
         channel_timeout=SILENCE,
+        cleanup_interval=SILENCE // 10,
         # Above it, the connection is reset; what is only a little too large gets an answer that says so.
         max_request_body_size=MOST_LOADED if loads else 4 * MOST_BODY,
         ident=None,

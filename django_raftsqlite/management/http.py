@@ -24,11 +24,13 @@ def add_http(verbs: Any) -> ArgumentParser:
     parser.add_argument(
         "--bind", default="127.0.0.1:4001", metavar="HOST:PORT", help="where to listen; default: 127.0.0.1:4001"
     )
-    parser.add_argument("--users", metavar="FILE", help="who may do what, as rqlite's -auth; default: everybody all")
+    parser.add_argument(
+        "--users", metavar="FILE", help="users and permissions, in rqlite's -auth format; default: no authentication"
+    )
     parser.add_argument(
         "--allow-load",
         metavar="FOLDER",
-        help="let clients replace the whole content, by /db/load; a backup is taken into this folder before",
+        help="let clients replace the database through /db/load; a backup goes into this folder first",
     )
     return parser
 
@@ -50,7 +52,7 @@ def run_http(alias: str, config: NodeConfig, options: Mapping[str, Any], ready: 
         server = make_server(api, host, port, loads=backups is not None)
     except ImportError as error:
         raise CommandError('waitress is not installed: pip install "django-raftsqlite[http]"') from error
-    except OSError as error:
+    except (OSError, ValueError) as error:  # the latter: waitress cannot resolve the host
         raise CommandError(f"--bind {options['bind']}: {error}") from error
     except (UsersFault, OperationalError) as error:
         raise CommandError(str(error)) from error
@@ -81,7 +83,7 @@ def _address(text: str, *, alone: bool) -> tuple[str, int]:
         raise CommandError(f"--bind {text}: write HOST:PORT, such as 127.0.0.1:4001")
     if alone and not is_loopback(host):
         raise CommandError(
-            f"--bind {text}: without --users FILE, everybody who reaches this port could read and change the"
-            " database. Name a file of users, or bind to 127.0.0.1"
+            f"--bind {text}: without --users FILE, anyone who can reach this port could read and change the"
+            " database. Pass a users file, or bind to 127.0.0.1"
         )
     return host, int(port)

@@ -51,6 +51,7 @@ def test_the_examples_of_the_documentation_work(server: HTTPServer) -> None:
         said.append(done.stdout)
     assert "128000" in said[0]
     assert "Ulm 128000\nBern 134000" in said[1]
+    assert 'http://10.0.0.7:9200["search"]' in said
 
 
 def test_clients_that_are_slow_or_silent_keep_nobody_from_working(server: HTTPServer) -> None:
@@ -137,7 +138,7 @@ def test_it_ends_at_a_signal_and_leaves_a_complete_file(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
-        (["--bind", "0.0.0.0:4001"], "without --users FILE, everybody who reaches this port"),
+        (["--bind", "0.0.0.0:4001"], "without --users FILE, anyone who can reach this port"),
         (["--bind", "4001"], "write HOST:PORT"),
         (["--allow-load", "missing"], "there is no folder"),
         (["--users", "missing.json"], "missing.json cannot be read"),

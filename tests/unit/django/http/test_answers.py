@@ -135,14 +135,14 @@ def test_what_is_no_duration_is_refused(client: Client, text: str) -> None:
         (b"[[]]", "invalid request"),
         (
             rb'["SELECT 1 \u0000"]',
-            "a statement has a null character, or half of a surrogate pair: use parameters for data",
+            "a statement contains a null character or half of a surrogate pair: use parameters for data",
         ),
         (
             rb'["SELECT \ud800"]',
-            "a statement has a null character, or half of a surrogate pair: use parameters for data",
+            "a statement contains a null character or half of a surrogate pair: use parameters for data",
         ),
         (b'[["SELECT ?", {"a": {}}]]', "unsupported type: an object within an object"),
-        (b'[["SELECT ?", [256]]]', "unsupported type: a list is a BLOB, of numbers from 0 to 255"),
+        (b'[["SELECT ?", [256]]]', "unsupported type: a list stands for a BLOB and must hold numbers from 0 to 255"),
     ],
 )
 def test_a_body_that_makes_no_sense_is_refused_with_the_reason(client: Client, body: bytes, why: str) -> None:
@@ -252,3 +252,40 @@ def test_a_file_replaces_the_content_after_a_backup(city: Client, backups: Path,
     with sqlite3.connect(kept) as connection:
         assert connection.execute("SELECT name FROM city").fetchall() == [("Ulm",)]
     connection.close()
+
+
+def test_a_dump_brings_back_exactly_what_was_there(client: Client) -> None:
+    texts = ["typed\r\ninto a form", "a\0b", "it's; over"]
+    client.execute(
+        "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, x)",
+        *(["INSERT INTO t(x) VALUES(?)", text] for text in texts),
+        f"CREATE TABLE wide({', '.join(f'c{number}' for number in range(600))})",
+    )
+    dump = client.ask("GET", "/db/backup?fmt=sql").body
+    client.execute("DROP TABLE t", "DROP TABLE wide")
+    assert "error" not in client.ask("POST", "/db/load", b"\xef\xbb\xbf" + dump).results[0]  # as Notepad saves it
+    assert client.rows("SELECT x FROM t") == [[text] for text in texts]
+    assert client.rows("SELECT * FROM sqlite_sequence") == [["t", 3]]
+
+
+def test_of_two_columns_with_one_name_an_object_has_the_last(client: Client) -> None:
+    (result,) = client.post("/db/query?associative", "SELECT NULL AS a, 1 AS a, 9 AS b, 2 AS b").results
+    assert result["rows"] == [{"a": 1, "b": 2}]
+
+
+def test_tables_and_columns_may_have_names_that_sqlite_also_uses(client: Client) -> None:
+    client.execute("CREATE TABLE temp(bytecode)", "ALTER TABLE temp ADD dbstat", "INSERT INTO temp VALUES(1, 2)")
+    assert client.rows("SELECT * FROM temp") == [[1, 2]]
+
+
+def test_rows_that_follow_their_new_table_share_a_log_entry(client: Client) -> None:
+    before = client.post("/db/query?raft_index", "SELECT 1").json["raft_index"]
+    answer = client.post("/db/execute?raft_index", CITY, *[ULM] * 50).json
+    assert answer["results"][-1]["last_insert_id"] == 50
+    assert answer["raft_index"] - before < 10
+
+
+def test_the_index_includes_a_write_with_an_idempotency_key(city: Client) -> None:
+    city.post("/db/execute", ULM, Idempotency_Key="before the index")
+    before = city.post("/db/query?raft_index", "SELECT 1").json["raft_index"]
+    assert city.post("/db/execute?raft_index", ULM, Idempotency_Key="index").json["raft_index"] > before

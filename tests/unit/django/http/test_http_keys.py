@@ -9,9 +9,11 @@ import pytest
 from django.db import connections
 
 from django_raftsqlite.configuration import configure
+from django_raftsqlite.exceptions import CommitOutcomeUnknown, Unavailable
 from django_raftsqlite.http.api import Api
 from django_raftsqlite.http.users import Users
 from django_raftsqlite.keys import Namespace
+from django_raftsqlite.node.process import ProcessNode
 from tests.support.http_client import Client, users_file
 
 
@@ -54,7 +56,8 @@ def test_a_key_is_changed_only_if_nobody_else_has(api: Api) -> None:
 
 
 @pytest.mark.parametrize(
-    "path", ["/keys/", "/keys/site", "/keys/site/", "/keys/site/a?ttl=soon", "/keys/site/a?ttl=0"]
+    "path",
+    ["/keys/", "/keys/site", "/keys/site/", "/keys/site/a?ttl=soon", "/keys/site/a?ttl=0", "/keys/site/a?ttl=0s"],
 )
 def test_a_path_without_a_key_and_an_end_that_is_none_are_refused(api: Api, path: str) -> None:
     assert Client(api).ask("PUT", path, b"x").status == 400
@@ -65,7 +68,7 @@ def test_values_and_versions_that_make_no_sense_are_refused(api: Api) -> None:
     assert client.ask("PUT", "/keys/site/a", b"{", Content_Type="application/json").status == 400
     assert client.ask("PUT", "/keys/site/a", b"x", If_Match="*").status == 400
     large = client.ask("PUT", "/keys/site/a", b"x" * (2**20 + 1))
-    assert large.status == 400 and b"a key may have" in large.body
+    assert large.status == 400 and b"the limit is" in large.body
 
 
 def test_a_user_may_have_one_namespace_and_sql_opens_none(api: Api, tmp_path: Path) -> None:
@@ -78,7 +81,44 @@ def test_a_user_may_have_one_namespace_and_sql_opens_none(api: Api, tmp_path: Pa
     reader = Client(known, Authorization="Basic cmVhZGVyOnA=")
     assert reader.ask("GET", "/keys/site/a").status == 200
     assert reader.ask("GET", "/keys/other/a").status == reader.ask("PUT", "/keys/site/a", b"x").status == 401
-    assert "not for clients" in reader.post("/db/query", "SELECT * FROM raftsqlite_keys").results[0]["error"]
+    assert "not available to clients" in reader.post("/db/query", "SELECT * FROM raftsqlite_keys").results[0]["error"]
     writer = Client(known, Authorization="Basic d3JpdGVyOnA=")
     assert writer.ask("PUT", "/keys/other/a", b"x").status == 204
     assert writer.ask("GET", "/keys/other/a").status == 401
+
+
+def test_a_write_whose_outcome_is_unknown_is_no_success(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: Any, **__: Any) -> None:
+        raise CommitOutcomeUnknown("no answer")
+
+    monkeypatch.setattr(Namespace, "_write", fail)
+    assert [Client(api).ask(method, "/keys/site/a", b"x").status for method in ("PUT", "DELETE")] == [504, 504]
+
+
+def test_a_key_is_not_older_than_the_client_allows(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: Any, **__: Any) -> None:
+        raise Unavailable("cut off", "no leader")
+
+    Namespace("site").set("a", "x")
+    monkeypatch.setattr(ProcessNode, "limit_staleness", fail)
+    monkeypatch.setattr(ProcessNode, "read_barrier", fail)
+    levels = ("none", "none&freshness=1s", "auto", "weak")
+    assert [Client(api).ask("GET", f"/keys/site/a?level={level}").status for level in levels] == [200, 503, 503, 503]
+
+
+def test_a_dump_has_no_keys_because_clients_could_not_load_them(api: Api) -> None:
+    Namespace("site").set("a", "x")
+    assert b"raftsqlite_keys" not in Client(api).ask("GET", "/db/backup?fmt=sql").body
+    assert b"raftsqlite_keys" in Client(api).ask("GET", "/db/backup").body
+    assert Client(api).rows("SELECT name FROM sqlite_master WHERE name LIKE '%raftsqlite%'") == []
+
+
+def test_keys_are_counted_up_and_listed(api: Api) -> None:
+    client = Client(api)
+    assert client.ask("POST", "/keys/counts/a1?incr&ttl=90.5").json == 1
+    assert client.ask("POST", "/keys/counts/a1?incr=-5").json == -4
+    assert client.ask("POST", "/keys/counts/a1").status == client.ask("POST", "/keys/counts/a1?incr=x").status == 400
+    assert client.ask("POST", "/keys/counts/a1?incr", Idempotency_Key="would be ignored").status == 400
+    Namespace("counts").set_many({"a2": 1, "b": 1})
+    assert client.ask("GET", "/keys/counts/?prefix=a").json == ["a1", "a2"]
+    assert client.ask("GET", "/keys/counts/?after=a1").json == ["a2", "b"]

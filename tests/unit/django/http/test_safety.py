@@ -14,14 +14,19 @@ import pytest
 from django.contrib.auth.hashers import MD5PasswordHasher
 from django.test import override_settings
 
+from django_raftsqlite import tokens
+from django_raftsqlite.dbapi import batches
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, LeaseTimeout, Unavailable
 from django_raftsqlite.http import api as api_module
-from django_raftsqlite.http import limits, parsing, reading, repeated, running, users
+from django_raftsqlite.http import limits, parsing, repeated, running, users
 from django_raftsqlite.http.api import Api
 from django_raftsqlite.http.statements import Guard
 from django_raftsqlite.http.users import Users, UsersFault
 from django_raftsqlite.node.api import NodeConfig
+from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.registry import open_node
+from django_raftsqlite.sqlite.entry import Result
+from tests.support import nodes
 from tests.support.http_client import Client, users_file
 
 REFUSED = """
@@ -40,6 +45,7 @@ REFUSED = """
     CREATE TEMP TABLE mine(x)
     CREATE TEMPORARY VIEW mine AS SELECT 1
     CREATE TABLE temp.mine(x)
+    CREATE VIEW mine AS SELECT * FROM dbstat
     CREATE TEMP TRIGGER mine AFTER INSERT ON parent BEGIN SELECT 1; END
     SELECT * FROM _raftsqlite_outcome
     SELECT count(*) FROM "_RaftSQLite_Origin"
@@ -104,8 +110,8 @@ def test_forty_statements_are_refused_and_change_nothing_for_the_next_client(
             reason = result["error"]
             said = (
                 "not allowed",
-                "is not for clients",
-                "only VACUUM alone",
+                "is not available to clients",
+                "only plain VACUUM",
                 "temporary tables",
                 "via query",
                 "no such table",
@@ -121,12 +127,14 @@ def test_programs_that_list_the_tables_do_not_find_the_packages_own(client: Clie
     client.execute("CREATE TABLE t(x)")
     client.post("/db/execute", "INSERT INTO t VALUES(1)", Idempotency_Key="makes its table")
     for name in ("sqlite_master", "SQLite_Schema", '"sqlite_master"'):
-        assert client.rows(f"SELECT name, sql FROM {name}") == [["t", "CREATE TABLE t(x)"]]
+        assert client.rows(f"SELECT name, sql FROM {name} WHERE name <> 'sqlite_sequence'") == [
+            ["t", "CREATE TABLE t(x)"]
+        ]
 
 
 def test_a_queued_statement_that_is_refused_is_not_sent(client: Client) -> None:
     answer = client.post("/db/execute?queue&wait", "CREATE TABLE t(x)", "DELETE FROM _raftsqlite_meta").json
-    assert answer["error"] == "the table _raftsqlite_meta is not for clients"
+    assert answer["error"] == "the table _raftsqlite_meta is not available to clients"
     assert client.rows("SELECT * FROM sqlite_schema WHERE name = 't'") == []
 
 
@@ -151,6 +159,7 @@ def test_a_literal_keeps_what_looks_like_a_marker(client: Client) -> None:
     [
         {"Origin": "https://evil.example"},
         {"Origin": "null"},
+        {"Origin": "http://["},
         {"Sec_Fetch_Site": "cross-site"},
         {"Sec_Fetch_Site": "same-site"},
         {"Host": "evil.example:4001"},
@@ -249,7 +258,8 @@ def test_a_user_who_is_taken_out_of_the_file_is_out(tmp_path: Path) -> None:
     assert not known.name_of(basic("eva", "plain"))
     path.write_text("[")
     os.utime(path, ns=(2, 2))
-    assert not known.may(known.name_of("Bearer a token"), ["execute"])
+    with pytest.raises(UsersFault):
+        known.name_of("Bearer a token")
 
 
 @pytest.mark.parametrize(
@@ -259,11 +269,16 @@ def test_a_user_who_is_taken_out_of_the_file_is_out(tmp_path: Path) -> None:
         ({"username": "eva", "password": 1}, "have to be text"),
         ({"username": "eva", "perms": "all"}, '"perms" of eva is not a list'),
         ({"username": "eva", "token_sha256": "abc"}, "is not a SHA-256 in hexadecimal"),
+        ({"username": "eva", "perms": ["querry"]}, "unknown permission 'querry'"),
+        ({"username": "eva", "permissions": ["query"]}, 'eva has no "perms"'),
+        ({"username": "eva", "password": "md5$cut off", "perms": []}, "hash that cannot be checked"),
+        ({"username": "eva", "password": "scrypt$1$a$8$1$b", "perms": []}, "PASSWORD_HASHERS"),
+        (PEOPLE[2], "ci is listed twice"),
     ],
 )
 def test_a_file_of_users_that_makes_no_sense_is_refused(tmp_path: Path, given: Any, why: str) -> None:
     with pytest.raises(UsersFault, match=why):
-        Users(users_file(tmp_path, given))
+        Users(users_file(tmp_path, PEOPLE[2], given))
 
 
 # Errors
@@ -400,17 +415,18 @@ ENDLESS = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c) SELEC
 def test_an_endless_answer_ends_before_it_fills_the_memory(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "MOST_ANSWER", 2**20)
     monkeypatch.setattr(limits, "MOST_ROWS", 5000)
-    monkeypatch.setattr(running, "MOST_ROWS", 5000)
     client.execute("CREATE TABLE t(x)")
     tracemalloc.start()
     try:
         large = client.post("/db/query", ENDLESS.format("hex(zeroblob(5000))")).results
         many = client.post("/db/query", ENDLESS.format("x")).results
         after_write = client.post("/db/request?transaction", "INSERT INTO t VALUES(1)", ENDLESS.format("x")).results
+        wide = ENDLESS.format("hex(zeroblob(5000))") + " LIMIT 4000"
+        large += client.post("/db/request?transaction", "INSERT INTO t VALUES(1)", wide).results[1:]
         assert tracemalloc.get_traced_memory()[1] < 8 * 2**20
     finally:
         tracemalloc.stop()
-    assert "larger than 1 MiB" in large[0]["error"]
+    assert ["larger than 1 MiB" in each["error"] for each in large] == [True, True]
     assert "more than 5000 rows" in many[0]["error"] and "more than 5000 rows" in after_write[-1]["error"]
 
 
@@ -425,16 +441,16 @@ def test_a_large_request_has_more_time(client: Client, monkeypatch: pytest.Monke
     monkeypatch.setattr(running.Sender, "execute", noted)
     client.execute("CREATE TABLE t(x)", ["INSERT INTO t VALUES(?)", "x" * 2**20])
     client.post("/db/execute?timeout=7s", "DROP TABLE t")
-    assert 6 < given[0] < 8 and given[1] == 7
+    assert 6 < given[0] < 8 and given[-1] == 7
 
 
 def test_a_select_without_an_end_is_ended(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reading, "LONGEST_READ", 0.1)
+    monkeypatch.setattr(limits, "LONGEST_READ", 0.1)
     (result,) = client.post("/db/query", ENDLESS.format("count(*)")).results
-    assert result == {"error": "the statement was ended after 0.1 s"}
+    assert result == {"error": "the statement was interrupted after 0.1 s"}
     monkeypatch.undo()
     (result,) = client.post("/db/query?db_timeout=50ms", ENDLESS.format("count(*)")).results
-    assert result == {"error": "the statement was ended after 0.05 s"}
+    assert result == {"error": "the statement was interrupted after 0.05 s"}
 
 
 def test_loading_is_off_unless_a_folder_for_backups_is_named(node_config: NodeConfig) -> None:
@@ -468,3 +484,82 @@ def test_the_model_on_which_writes_are_checked_follows_the_schema(client: Client
         True,
     ]
     guard.close()
+
+
+@pytest.mark.parametrize(
+    ("path", "sql"),
+    [("request?transaction&", "{}"), ("execute?transaction&", "INSERT INTO t {}"), ("execute?", "INSERT INTO t {}")],
+)
+def test_a_select_within_a_write_has_the_same_time_limit(client: Client, path: str, sql: str) -> None:
+    client.execute("CREATE TABLE t(x)")
+    answer = client.post(f"/db/{path}db_timeout=100ms", sql.format(ENDLESS.format("count(*)")), "DELETE FROM t")
+    assert answer.results[0] == {"error": "the statement was interrupted after 0.1 s"}
+    assert client.execute("INSERT INTO t VALUES(1)")[0]["rows_affected"] == 1
+
+
+def test_what_a_write_returns_has_the_same_size_limit(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "MOST_ROWS", 2)
+    client.execute("CREATE TABLE t(x)", "INSERT INTO t VALUES (1), (2), (3)")
+    assert "more than 2 rows" in client.execute("DELETE FROM t RETURNING x")[0]["error"]
+    assert client.rows("SELECT count(*) FROM t") == [[3]]
+
+
+def test_a_key_that_is_used_after_a_quiet_weekend_is_remembered(
+    client: Client, node_config: NodeConfig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The newest entry's time is that of Friday."""
+    client.execute("CREATE TABLE t(x)")
+    client.post("/db/execute", "SELECT 1", Idempotency_Key="makes its table")
+    monkeypatch.setattr(ProcessNode, "log_time", lambda *_, **__: 3 * repeated.DAY)
+    client.post("/db/execute", "INSERT INTO t VALUES(1)", Idempotency_Key="monday")
+    node = open_node(node_config)
+    assert nodes.read(node, "SELECT time FROM raftsqlite_answers WHERE key = 'monday'") == [(3 * repeated.DAY,)]
+
+
+def test_a_queued_write_that_is_dropped_is_counted(
+    client: Client, node_config: NodeConfig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: Any, **__: Any) -> None:
+        raise Unavailable("cut off", "no leader")
+
+    client.execute("CREATE TABLE t(x)")
+    node = open_node(node_config)
+    before = node.figures()["counters"].get("dropped", 0)
+    monkeypatch.setattr(ProcessNode, "submit_groups", fail)
+    client.post("/db/execute?queue", "INSERT INTO t VALUES(1)")
+    client.post("/db/execute?queue&wait")
+    assert node.figures()["counters"]["dropped"] == before + 1
+
+
+def test_who_waits_for_the_queue_hears_of_an_outage_half_way(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(batches, "_run_each", lambda *_: [Result(), Unavailable("cut off", "no leader")])
+    answer = client.post("/db/execute?queue&wait", "CREATE TABLE t(x)", "CREATE TABLE u(x)")
+    assert "not all statements were written" in answer.json["error"]
+
+
+def test_a_node_that_cannot_catch_up_with_a_token_reads_nothing(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: Any, **__: Any) -> None:
+        raise Unavailable("lags", "too slow")
+
+    monkeypatch.setattr(ProcessNode, "reach", fail)
+    seen = tokens.decode(client.post("/db/query", "SELECT 1").headers["Raftsqlite-Session"])
+    reached = tokens.encode(seen)
+    seen["default"].version += 1000
+    for token, status in ((reached, 200), (tokens.encode(seen), 503), ("altered", 400)):
+        assert client.post("/db/query?level=none", "SELECT 1", Raftsqlite_Session=token).status == status
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_clients_are_asked_to_wait_while_an_editor_saves_the_users(
+    node_config: NodeConfig, tmp_path: Path, encoding: str
+) -> None:
+    path = users_file(tmp_path, *PEOPLE)
+    eva = Client(Api("default", node_config, Users(path)), Authorization=basic("eva", "plain"))
+    statuses = []
+    for text in ("", json.dumps(PEOPLE, indent=2)):
+        path.write_text(text, encoding, newline="\r\n")
+        os.utime(path, ns=(1, 1))  # both within one tick of the file system's clock
+        statuses.append(eva.post("/db/query", "SELECT 1").status)
+    assert statuses == [503, 200]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import resource
 import socket
 import threading
 from collections.abc import Callable, Iterator
@@ -18,11 +19,19 @@ ASK = b"GET /readyz?noleader HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
 
 @pytest.fixture
-def connect(node_config: NodeConfig, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], socket.socket]]:
+def silence() -> float:
+    return wsgi.SILENCE
+
+
+@pytest.fixture
+def connect(
+    node_config: NodeConfig, silence: float, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Callable[[], socket.socket]]:
     """Connections to a server that has room for two."""
     from waitress import wasyncore
 
     monkeypatch.setattr(wsgi, "MOST_CONNECTIONS", 4)  # the server itself has two
+    monkeypatch.setattr(wsgi, "SILENCE", silence)
     server = wsgi.make_server(Api("default", node_config), "127.0.0.1", 0, loads=False)
     thread = threading.Thread(target=server.run)
     thread.start()
@@ -54,3 +63,16 @@ def test_more_connections_than_there_is_room_for_wait_until_another_one_ends(
     assert first.recv(1000).startswith(b"HTTP/1.1 200")
     first.close()
     assert third.recv(1000).startswith(b"HTTP/1.1 200")
+
+
+@pytest.mark.parametrize("silence", [1])
+def test_a_client_that_stops_in_the_middle_of_a_request_is_cut_off(connect: Callable[[], socket.socket]) -> None:
+    client = connect()
+    client.sendall(ASK[:10])
+    assert client.recv(1) == b""
+
+
+def test_clients_cannot_use_up_the_files_that_the_node_needs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (1024, 1024))
+    monkeypatch.setattr(resource, "setrlimit", lambda *_: None)
+    assert wsgi.room_for_connections() == 256

@@ -41,3 +41,12 @@ def test_a_request_that_is_repeated_through_another_node_takes_effect_once(clien
     answers = [client.post("/db/execute", order, Idempotency_Key="4711") for client in clients]
     assert {answer.body for answer in answers} == {b'{"results":[{"last_insert_id":1,"rows_affected":1}]}'}
     assert clients[1].rows("SELECT count(*) FROM orders") == [[1]]
+
+
+def test_a_local_read_with_a_session_token_sees_the_clients_own_write(clients: list[Client]) -> None:
+    clients[0].execute("CREATE TABLE t(x)")
+    for number in range(30):
+        token = clients[number % 3].post("/db/execute", "INSERT INTO t VALUES(1)").headers["Raftsqlite-Session"]
+        following = clients[(number + 1) % 3]
+        answer = following.post("/db/query?level=none", "SELECT count(*) FROM t", Raftsqlite_Session=token)
+        assert answer.results[0]["values"] == [[number + 1]]

@@ -10,7 +10,7 @@ import pytest
 from django.contrib.auth.models import User
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connection
-from django.test import Client, override_settings
+from django.test import Client, modify_settings, override_settings
 from django.urls import include, path
 
 from django_raftsqlite.http import api
@@ -63,3 +63,8 @@ def test_a_database_is_not_replaced_through_the_site(site: Client) -> None:
 def test_without_users_nobody_is_answered(site: Client) -> None:
     with override_settings(RAFTSQLITE_HTTP_USERS=None), pytest.raises(ImproperlyConfigured, match="HTTP_USERS"):
         post(site, "SELECT 1")
+
+
+def test_a_site_that_requires_a_login_sends_no_program_to_its_form(site: Client) -> None:
+    with modify_settings(MIDDLEWARE={"append": "django.contrib.auth.middleware.LoginRequiredMiddleware"}):
+        assert post(site, "SELECT 1", **EVA).status_code == 200

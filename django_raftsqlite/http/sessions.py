@@ -1,0 +1,55 @@
+"""How new a read must be: the request's level, and the session token with which a client reads its own writes."""
+
+from __future__ import annotations
+
+from contextlib import closing, suppress
+
+from django.http import HttpRequest
+from django.http.response import HttpResponseBase
+
+from .. import tokens
+from ..dbapi.freshness import Freshness, Seen, ensure
+from ..dbapi.reading import Readers
+from ..exceptions import Error, Unavailable
+from ..middleware import SessionConsistencyMiddleware
+from ..node.api import Node, NodeConfig
+from .parsing import BadRequest, Options
+
+HEADER = SessionConsistencyMiddleware.header_name
+
+
+class StaleRead(Exception):
+    """This node's state is older than the client allows."""
+
+
+def seen_by(request: HttpRequest, alias: str) -> Seen | None:
+    """What the client's token says it has seen. Raises BadRequest."""
+    token = request.headers.get(HEADER)
+    try:
+        return tokens.decode(token).get(alias) if token else None
+    except ValueError:
+        raise BadRequest(f"{HEADER} is not a valid token: send the one from the last response, or none") from None
+
+
+def hand_out(response: HttpResponseBase, alias: str, config: NodeConfig, seen: Seen | None) -> None:
+    """Add a token for what the client has seen by now, which is never less than before."""
+    with suppress(Error):  # the request itself is done
+        now = tokens.committed(config)
+        if seen is not None and seen.reached is None and seen.lineage == now.lineage and seen.version > now.version:
+            now = seen
+        response[HEADER] = tokens.encode({alias: now})
+
+
+def catch_up(node: Node, options: Options, timeout: float) -> None:
+    """Wait until this node's state is as new as the client asks. Raises StaleRead and Unavailable."""
+    if options.level == "leader" or (options.level == "auto" and node.status()["role"] != "learner"):
+        node.read_barrier(timeout=timeout)
+        return
+    if options.freshness is not None:
+        try:
+            node.limit_staleness(options.freshness, timeout=timeout)
+        except Unavailable as error:
+            raise StaleRead from error
+    if options.seen is not None:
+        with closing(Readers(node.readers)) as readers:
+            ensure(Freshness("session", seen=options.seen), node, readers, timeout)
