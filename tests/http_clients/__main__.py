@@ -16,7 +16,7 @@ import venv
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from .servers import serving
+from .servers import PORTS, serving
 
 HERE = Path(__file__).parent
 CACHE = HERE.parents[1] / ".cache" / "http-clients"
@@ -24,27 +24,63 @@ CACHE = HERE.parents[1] / ".cache" / "http-clients"
 
 @dataclass(frozen=True, slots=True)
 class Suite:
-    """The tests in the source release of a client. ``fail`` are those that do, each with the reason.
+    """The tests in the source release of a client. ``fail`` are the tests that do, with the reason.
 
     ``without``: files whose names hold one of these words are for other servers. ``adds`` are files that the release
-    lacks, by their names in its folder of tests.
+    lacks, by their names in its folder of tests. ``needs`` are other packages.
     """
 
     name: str
     version: str
     fail: dict[str, str] = field(default_factory=dict)
     without: tuple[str, ...] = ()
-    adds: dict[str, Path | None] = field(default_factory=dict)
+    adds: dict[str, Path | str] = field(default_factory=dict)
+    needs: tuple[str, ...] = ()
 
+
+SQLALCHEMY = f"""
+[sqla_testing]
+requirement_cls = conftest:Requirements
+profile_file = profiles.txt
+[db]
+default = rqlite+pyrqlite://127.0.0.1:{PORTS[0]}/
+"""
 
 SUITES = (
-    Suite("rqdb", "1.6.5", adds={"helper.py": None}),
+    Suite("rqdb", "1.6.5", adds={"helper.py": ""}),
     Suite(
         "tangled-pyrqlite",
         "0.1.9",
         fail={"test_connection_with_threading_lock_has_lock": "threading.Lock is no class before Python 3.13"},
         without=("redis", "valkey"),
         adds={"conftest.py": HERE / "tangled_conftest.py"},
+    ),
+    Suite(
+        "sqlalchemy-rqlite",
+        "2.0",
+        fail={
+            **dict.fromkeys(
+                (
+                    f"{kind}Test::test_round_trip{variant}"
+                    for kind in ("Date", "DateTimeCoercedToDateTime", "Time", "TimeMicroseconds")
+                    for variant in ("", "_decorated")
+                ),
+                "pyrqlite converts the value, and SQLAlchemy expects text",
+            ),
+            **dict.fromkeys(
+                (f"ReturningGuardsTest::test_{verb}_single" for verb in ("insert", "update", "delete")),
+                "pyrqlite claims a SQLite without RETURNING, but it works",
+            ),
+            "ComponentReflectionTest::test_metadata": "two variants need an attached database",
+            "DifficultParametersTest::test_round_trip_same_named_column": "pyrqlite sees parameters in names",
+            "ExceptionTest::test_integrity_error": "pyrqlite raises one class for all errors",
+        },
+        adds={
+            "conftest.py": HERE / "sqlalchemy_conftest.py",
+            "test.cfg": SQLALCHEMY,
+            "test_suite.py": "from sqlalchemy.testing.suite import *",
+        },
+        needs=("pyrqlite==2.2.3", "SQLAlchemy==2.0.59"),
     ),
 )
 
@@ -63,8 +99,9 @@ def fetch(suite: Suite) -> Path:
                 packed.extractall(folder, filter="data")
             (unpacked,) = (path for path in Path(folder).iterdir() if path.is_dir())
             unpacked.rename(source)
-    for name, path in suite.adds.items():
-        (source / "tests" / name).write_bytes(b"" if path is None else path.read_bytes())
+    (source / "tests").mkdir(exist_ok=True)
+    for name, added in suite.adds.items():
+        (source / "tests" / name).write_text(added if isinstance(added, str) else added.read_text())
     return source / "tests"
 
 
@@ -72,9 +109,8 @@ def environment() -> Path:
     """The Python of an environment with the clients."""
     folder = CACHE / "venv"
     python = folder / "bin" / "python"
-    wanted = " ".join(
-        [*(f"{suite.name}=={suite.version}" for suite in SUITES), "greenlet", "pytest", "pytest-asyncio"]
-    )
+    releases = [each for suite in SUITES for each in (f"{suite.name}=={suite.version}", *suite.needs)]
+    wanted = " ".join([*releases, "greenlet", "pytest", "pytest-asyncio"])
     stamp = folder / "installed"
     if not stamp.exists() or stamp.read_text() != wanted:
         shutil.rmtree(folder, ignore_errors=True)
@@ -90,9 +126,16 @@ def run(suite: Suite, python: Path, tests: Path) -> bool:
     files = [path for path in sorted(tests.glob("test_*.py")) if not any(word in path.name for word in suite.without)]
     options = ["-q", "-rfE", "--tb=short", "--disable-warnings", "-p", "no:cacheprovider", "-c", os.devnull]
     done = subprocess.run(
-        [python, "-m", "pytest", *options, *files], cwd=tests, capture_output=True, text=True, check=False
+        [python, "-m", "pytest", *options, *files],
+        cwd=tests,
+        capture_output=True,
+        timeout=3600,
+        text=True,
+        check=False,
     )
-    failed = set(re.findall(r"^(?:FAILED|ERROR) \S+?::(?:\w+::)?(\w+)", done.stdout, re.MULTILINE))
+    # SQLAlchemy adds the dialect to the name of each class.
+    named = re.findall(r"^(?:FAILED|ERROR) \S*?::(?:(\w+?)(?:_sqlite\+\w+)?::)?(\w+)", done.stdout, re.MULTILINE)
+    failed = {test if test in suite.fail else f"{case}::{test}" for case, test in named}
     unexpected, healed = failed - suite.fail.keys(), suite.fail.keys() - failed
     if unexpected or done.returncode not in {0, 1}:
         print(done.stdout, done.stderr)
@@ -101,7 +144,7 @@ def run(suite: Suite, python: Path, tests: Path) -> bool:
         print(f"  {name} fails: {suite.fail.get(name, 'this is new')}")
     for name in sorted(healed):
         print(f"  {name} passes now")
-    return not unexpected and done.returncode in {0, 1}
+    return not unexpected and done.returncode == (1 if failed else 0)
 
 
 def main() -> int:
