@@ -122,7 +122,7 @@ class Environment:
                 return found
         downloads = folder / "downloads"
         wanted = f"{project}=={version}"
-        self.pip("download", "--no-deps", "--no-binary", ":all:", "--dest", downloads, wanted)
+        self.pip("download", "--no-deps", "--no-binary", project, "--dest", downloads, wanted)
         for archive in downloads.glob("*.tar.gz"):
             with tarfile.open(archive) as opened:
                 opened.extractall(folder, filter="data")

@@ -16,6 +16,7 @@ from .suite import ONE_NODE, SQLITE3, run_tests
 from .verdict import Baseline, compare, describe
 
 HERE = Path(__file__).resolve().parent
+PYTEST = ("-m", "pytest", "-q", "-p", "raftsuite.pytest_plugin", "-p", "no:cacheprovider")
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +24,7 @@ class Package:
     """A package at a version, what its tests need, and the command that runs them.
 
     ``lacking`` is a folder with the modules that its tests import and its source distribution does not have.
+    ``django`` is the oldest series that both it and this backend support.
     """
 
     project: str
@@ -31,6 +33,7 @@ class Package:
     requirements: tuple[str, ...]
     command: tuple[str, ...]
     lacking: Path | None = None
+    django: str = "5.2"
 
 
 PACKAGES = {
@@ -49,7 +52,7 @@ PACKAGES = {
             "requests",
             "django-guardian<3.6",
         ),
-        ("-m", "pytest", "-q", "-p", "raftsuite.pytest_plugin", "-p", "no:cacheprovider", "tests"),
+        (*PYTEST, "tests"),
     ),
     "django-filter": Package(
         "django-filter",
@@ -66,13 +69,44 @@ PACKAGES = {
         ("-m", "django", "test", "--settings=tests.settings", "--noinput", "-v0", "tests.tests"),
         HERE / "django_tasks_db",
     ),
+    "django-database-task": Package(
+        "django-database-task",
+        "django_database_task",
+        "0.6.0",
+        ("pytest", "pytest-django"),
+        (*PYTEST, "-q", "--import-mode=importlib", "tests"),
+        HERE / "django_database_task",
+        django="6.0",
+    ),
+    "django-q2": Package(
+        "django-q2",
+        "django_q2",
+        "1.11.1",
+        ("pytest", "pytest-django", "pytest-timeout", "django-q2==1.11.1", "blessed", "croniter", "psutil"),
+        (
+            *PYTEST,
+            "-p",
+            "raftsuite.django_q2_plugin",
+            "--ds=raftsuite.django_q2_settings",
+            "--timeout=120",
+            "--config-file=pyproject.toml",  # it has no section for pytest, which would find ours
+            "django_q",
+        ),
+    ),
+    "django-celery-beat": Package(
+        "django-celery-beat",
+        "django_celery_beat",
+        "2.9.0",
+        ("pytest==8.*", "pytest-django", "pytest-timeout", "django-celery-beat==2.9.0", "ephem"),
+        (*PYTEST, "-p", "raftsuite.django_celery_beat_plugin", "--ds=raftsuite.django_celery_beat_settings"),
+    ),
 }
 
 
 def main() -> int:
     parser = argparse.ArgumentParser("python -m tests.django_suite.third_party", description=__doc__)
     parser.add_argument("packages", nargs="*", default=list(PACKAGES), metavar="package", help=", ".join(PACKAGES))
-    parser.add_argument("--django", default="5.2", help="default: %(default)s")
+    parser.add_argument("--django", help="default: the oldest series that the package supports")
     parser.add_argument("--python", help="default: the oldest that fits and that is there")
     options = parser.parse_args()
     try:
@@ -82,12 +116,12 @@ def main() -> int:
         sys.exit(str(error))
 
 
-def _run(package: Package, django: str, python: str | None) -> bool:
-    environment = Environment(find_interpreter(python, django), f"third-party-django{django}")
+def _run(package: Package, django: str | None, python: str | None) -> bool:
+    django = django or package.django
+    environment = Environment(find_interpreter(python, django), f"{package.project}-django{django}")
     environment.make()
     source = environment.sdist(package.project, package.version, name=package.archive)
-    everything = [requirement for each in PACKAGES.values() for requirement in each.requirements]
-    environment.install([f"Django=={django}.*", *own_dependencies(), *sorted(set(everything)), "tblib"])
+    environment.install([f"Django=={django}.*", *own_dependencies(), *package.requirements, "tblib"])
     environment.install_package()
     print(f"{package.project} {package.version}", flush=True)
     # The tests import their own package from beside them, not one that is installed.
