@@ -24,15 +24,15 @@ VERBS = ("locks", "unlock", "only", "once", "worker")
 
 def add_verbs(verbs: Any) -> list[ArgumentParser]:
     """Add the sub-commands; their parsers."""
-    locks = verbs.add_parser("locks", help="list the locks of the group: who has each, and who waits for it")
+    locks = verbs.add_parser("locks", help="list the group's locks, with their holders and waiters")
     locks.add_argument("--format", choices=["table", "json"], default="table", help="default: table")
     unlock = verbs.add_parser(
         "unlock",
-        help="take a lock from whoever has it: what that process still writes under it is refused; exit status 1 if "
+        help="take a lock away from its holder, whose further writes under it are refused; exit status 1 if "
         "nobody has it",
     )
     unlock.add_argument("name", metavar="NAME", help="as `raft locks` shows it")
-    unlock.add_argument("--yes", action="store_true", help="do it; without it, only say who has the lock")
+    unlock.add_argument("--yes", action="store_true", help="release the lock; without this, only show its holder")
     return [locks, unlock, only.add_verb(verbs), once.add_verb(verbs), worker.add_verb(verbs)]
 
 

@@ -61,7 +61,7 @@ def add_verb(verbs: Any) -> ArgumentParser:
     once = verbs.add_parser(
         "once",
         help="run a command on one machine of the group in each period: start this from the cron of all of them, at "
-        "the same time. Those that have nothing to do end with exit status 0 when it has ended",
+        "the same time. The others wait for it to finish, and exit with status 0",
         usage="manage.py raft once NAME --every PERIOD [--attempts N] [--lease SECONDS] [--database ALIAS] "
         "-- COMMAND ...",
     )
@@ -71,14 +71,14 @@ def add_verb(verbs: Any) -> ArgumentParser:
         type=_period,
         required=True,
         metavar="PERIOD",
-        help="minute, hour, day, week, or several of them, such as 15minutes; it is not run again within half of it",
+        help="minute, hour, day, week, or a multiple such as 15minutes; runs are at least half a period apart",
     )
     once.add_argument(
         "--attempts",
         type=int,
         default=ATTEMPTS,
         metavar="N",
-        help="how often it is begun in one period if its machine is lost; a command that fails has had its run; "
+        help="how many times to start it in one period if its machine is lost; a failed command is not retried; "
         f"default: {ATTEMPTS}",
     )
     return once
@@ -87,7 +87,7 @@ def add_verb(verbs: Any) -> ArgumentParser:
 def _period(text: str) -> float:
     found = re.fullmatch(r"(\d{0,6})\s*(minute|hour|day|week)s?", text)
     if found is None or found[1].strip("0") == "" != found[1]:
-        raise ArgumentTypeError(f"{text!r} is not minute, hour, day, week, or several of them, such as 15minutes")
+        raise ArgumentTypeError(f"{text!r} is not minute, hour, day, week, or a multiple such as 15minutes")
     return int(found[1] or 1) * _UNITS[found[2]]
 
 

@@ -39,7 +39,7 @@ def add_verb(verbs: Any) -> ArgumentParser:
     """Add the sub-command; its parser."""
     only = verbs.add_parser(
         "only",
-        help="run a command on one machine of the group at a time: start this on all of them. It ends with the "
+        help="run a command on one machine of the group at a time: start this on all of them. It exits with the "
         "command's exit status; if its machine is lost, another one runs the command",
         usage="manage.py raft only NAME [--lease SECONDS] [--database ALIAS] -- COMMAND ...",
     )
@@ -50,14 +50,14 @@ def add_verb(verbs: Any) -> ArgumentParser:
 def add_arguments(parser: ArgumentParser) -> None:
     """What all commands that run under a lock take."""
     parser.add_argument("name", metavar="NAME", help="the name of the lock; `raft locks` shows who has it")
-    parser.add_argument("command", nargs="+", metavar="COMMAND", help="with its arguments; a -- stands before it")
+    parser.add_argument("command", nargs="+", metavar="COMMAND", help="the command and its arguments, after --")
     parser.add_argument(
         "--lease",
         type=float,
         default=LEASE,
         metavar="SECONDS",
-        help="a machine that is lost is replaced after about one and a half times as long; a command whose machine "
-        f"is cut off from the group for more than half of it is ended; default: {LEASE:g}",
+        help="another machine takes over about one and a half leases after one is lost; the command is stopped "
+        f"if the group does not confirm the lock for more than half a lease; default: {LEASE:g}",
     )
 
 

@@ -47,16 +47,16 @@ def add_verb(verbs: Any) -> ArgumentParser:
     worker.add_argument(
         "--queue", action="append", metavar="NAME", help="only tasks of this queue; may be repeated; default: all"
     )
-    worker.add_argument("--backend", default="default", metavar="ALIAS", help="of TASKS; default: default")
+    worker.add_argument("--backend", default="default", metavar="ALIAS", help="a key of TASKS; default: default")
     worker.add_argument(
         "--lease",
         type=float,
         default=10.0,
         metavar="SECONDS",
-        help="the tasks of a worker that is lost run again after about three times as long; default: 10",
+        help="a lost worker's task runs again after about three leases; default: 10",
     )
-    worker.add_argument("--batch", action="store_true", help="end when no task is left")
-    worker.add_argument("--max-tasks", type=int, metavar="NUMBER", help="end after so many tasks")
+    worker.add_argument("--batch", action="store_true", help="exit when no task is ready")
+    worker.add_argument("--max-tasks", type=int, metavar="NUMBER", help="exit after this many tasks")
     return worker
 
 

@@ -64,9 +64,9 @@ def processes() -> Iterator[Processes]:
 
 
 @pytest.fixture
-def cluster(new_cluster: NewCluster, processes: Processes) -> Cluster:
-    """Three nodes with the tables of the queue. Nobody waits or is idle for so long, however busy the machine is."""
-    cluster = new_cluster(timeout=60, lease_timeout=60, election_timeout=3)
+def cluster(request: pytest.FixtureRequest, new_cluster: NewCluster, processes: Processes) -> Cluster:
+    """Nodes with the tables of the queue. Nobody waits or is idle for so long, however busy the machine is."""
+    cluster = new_cluster(getattr(request, "param", 3), timeout=60, lease_timeout=60, election_timeout=3)
     cluster.start(migrate=False)
     processes.run(cluster[0], "django", "migrate", "--run-syncdb", "--verbosity=0", "django_tasks_database")
     cluster.converge()
@@ -97,23 +97,26 @@ def test_each_task_runs_once_and_every_worker_goes_on(cluster: Cluster, processe
     cluster.converge()
 
 
+@pytest.mark.parametrize("cluster", [1], indirect=True)
 def test_a_task_whose_worker_was_killed_runs_again(cluster: Cluster, processes: Processes, tmp_path: Path) -> None:
     """Finished tasks do not, and a task that misbehaves fails without taking its worker down."""
     place = tmp_path / "done"
     worker = "django", "raft", "worker", "--lease=2"
-    first = processes.start(cluster[0], *worker)
     code = (
         "from tests.process.jobs import *; "
         "leave.enqueue(); return_nan.enqueue(); raise_surrogate.enqueue(); leave_transaction_open.enqueue(); "
         f"enqueue(5, {str(place)!r}); note_twice.enqueue(9, {str(place)!r}, 3600)"
     )
-    processes.run(cluster[1], "django", "shell", "--command", code)
+    processes.run(cluster[0], "django", "shell", "--command", code)
+    processes.run(cluster[0], *worker, "--batch", "--queue=another")
+    assert not numbers(place)
+    first = processes.start(cluster[0], *worker)
     wait_until("the last task has begun", lambda: 9 in numbers(place), DEADLINE)
-    second = processes.start(cluster[2], *worker)
+    second = processes.start(cluster[0], *worker)
     first.end(signal.SIGKILL)
     wait_until("it has begun again", lambda: numbers(place).count(9) == 2, DEADLINE)
     second.end(signal.SIGKILL)
-    assert dict(cluster[2].call("sql", query=STATUSES)) == {"FAILED": 4, "RUNNING": 1, "SUCCESSFUL": 5}
+    assert dict(cluster[0].call("sql", query=STATUSES)) == {"FAILED": 4, "RUNNING": 1, "SUCCESSFUL": 5}
     assert sorted(numbers(place)) == [0, 1, 2, 3, 4, 9, 9]
     assert "SystemExit: done" in first.lines, "the log has the traceback"
 

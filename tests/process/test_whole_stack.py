@@ -1,4 +1,4 @@
-"""docs/whole-stack.md from top to bottom, on three addresses of this machine."""
+"""docs/jobs.md and docs/whole-stack.md from top to bottom, on three addresses of this machine."""
 
 from __future__ import annotations
 
@@ -25,12 +25,11 @@ from tests.support.printing import Printing
 from .cluster import ROOT, wait_until
 
 pytest.importorskip("django_tasks_db")
-pytestmark = pytest.mark.skipif(
+needs_haproxy = pytest.mark.skipif(
     shutil.which("haproxy", path=f"{os.environ['PATH']}:/usr/sbin") is None,
     reason="haproxy is not installed: apt-get install haproxy",
 )
 
-PAGE = (ROOT / "docs" / "whole-stack.md").read_text()
 DEADLINE = 90.0
 PROGRAMS = {
     "venv/bin/python": [sys.executable],
@@ -41,9 +40,14 @@ INSTALLED = ("python3 -m venv", "venv/bin/pip install")
 """Lines that are true of this environment already."""
 
 
-def block(section: str, number: int = 0) -> list[str]:
+@pytest.fixture
+def page(request: pytest.FixtureRequest) -> str:
+    return (ROOT / "docs" / str(request.param)).read_text()
+
+
+def block(page: str, section: str, number: int = 0) -> list[str]:
     """The commands of a section, without comments."""
-    (text,) = re.findall(rf"^## {section}\n(.*?)(?=^## |\Z)", PAGE, re.MULTILINE | re.DOTALL)
+    (text,) = re.findall(rf"^## {section}\n(.*?)(?=^## |\Z)", page, re.MULTILINE | re.DOTALL)
     lines = re.findall(r"^```\n(.*?)^```", text, re.MULTILINE | re.DOTALL)[number].splitlines()
     return [line.partition(" #")[0].strip() for line in lines if not line.startswith(INSTALLED)]
 
@@ -87,15 +91,15 @@ class Machine:
 
 
 @pytest.fixture
-def machines(tmp_path: Path) -> Iterator[list[Machine]]:
+def machines(page: str, tmp_path: Path) -> Iterator[list[Machine]]:
     """Three machines that have the project as the page makes it."""
     project = tmp_path / "project"
     project.mkdir()
     net = f"127.{os.getpid() % 200 + 20}.0"
-    (create,) = block("The project")
+    (create,) = block(page, "The project")
     Machine(project, "").run(create, {"DJANGO_SETTINGS_MODULE": ""})
     tasks = "django.tasks" if django.VERSION >= (6, 0) else "django_tasks"
-    here = PAGE.replace("10.0.0.", f"{net}.").replace("/mnt/backups", str(tmp_path / "backups"))
+    here = page.replace("10.0.0.", f"{net}.").replace("/mnt/backups", str(tmp_path / "backups"))
     here = here.replace("from django.tasks", f"from {tasks}")
     for name, code in re.findall(r"`(shop/\w+\.py)`:\n\n```python\n(.*?)```", here, re.DOTALL):
         with (project / name).open("w" if name == "shop/urls.py" else "a") as file:
@@ -124,6 +128,7 @@ def balancer(machines: list[Machine], tmp_path: Path) -> Iterator[str]:
     for number, machine in enumerate(machines, 1):
         text = text.replace(f"10.0.0.{number}:", f"{machine.address}:")
     text = text.replace("bind :80", f"bind 127.0.0.1:{port}").replace("/run/haproxy/", f"{tmp_path}/")
+    text = text.replace("log /dev/log", "log stderr")
     if os.geteuid():
         text = text.replace("    user haproxy\n    group haproxy\n", "")
     config = tmp_path / "haproxy.cfg"
@@ -162,11 +167,35 @@ class Browser:
 
 
 @pytest.mark.timeout(400)
-def test_the_whole_stack_survives_the_loss_of_a_machine(machines: list[Machine], balancer: str) -> None:
+@pytest.mark.parametrize("page", ["jobs.md"], indirect=True)
+def test_a_new_project_runs_tasks_and_schedules_on_three_machines(page: str, machines: list[Machine]) -> None:
+    def welcomed(name: str) -> list[Machine]:
+        return [machine for machine in machines for each in machine.running if f"Welcome, {name}!" in each.lines]
+
     for machine in machines:
-        machine.running = [machine.start(line) for line in block("The machines")]
+        machine.running = [machine.start(line) for line in block(page, "The machines")]
+    migrate, sign_up = block(page, "The machines", 1)
+    machines[0].run(migrate)
+    machines[0].run(sign_up)
+    lost, *_ = wait_until("a worker has run the task", lambda: welcomed("Ada"), DEADLINE)
+    lost.lose_power()
+    one, other = (machine for machine in machines if machine is not lost)
+    (line,) = block(page, "Schedules")
+    nightly = line.partition("&& ")[2]
+    assert "starting here" in one.run(nightly)
+    assert "nothing to do" in other.run(nightly)
+    one.run(sign_up.replace("Ada", "Grace"))
+    wait_until("another worker has run the next one", lambda: welcomed("Grace"), DEADLINE)
+
+
+@needs_haproxy
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize("page", ["whole-stack.md"], indirect=True)
+def test_the_whole_stack_survives_the_loss_of_a_machine(page: str, machines: list[Machine], balancer: str) -> None:
+    for machine in machines:
+        machine.running = [machine.start(line) for line in block(page, "The machines")]
     first, second, third = machines
-    migrate, create = block("The machines", 1)
+    migrate, create = block(page, "The machines", 1)
     first.run(migrate)
     user = {"DJANGO_SUPERUSER_USERNAME": "admin", "DJANGO_SUPERUSER_PASSWORD": "secret"}
     first.run(f"{create} --noinput", {**user, "DJANGO_SUPERUSER_EMAIL": "admin@example.com"})
@@ -177,12 +206,12 @@ def test_the_whole_stack_survives_the_loss_of_a_machine(machines: list[Machine],
     wait_until(
         "the user is still logged in", lambda: "Site administration" in browser.get("/admin/"), DEADLINE, every=0.1
     )
-    (enqueue,) = block("Try it")
+    (enqueue,) = block(page, "Try it")
     second.run(enqueue)
     wait_until(
         "a worker has run the task", lambda: "Welcome" in browser.get("/admin/auth/user/"), DEADLINE, every=0.1
     )
-    (line,) = block("Every night")
+    (line,) = block(page, "Every night")
     backup = line.partition("&& ")[2]
     second.run(backup)
     third.run(backup)

@@ -74,7 +74,7 @@ def test_a_command_has_its_token_and_its_exit_status_is_handed_on(run: Run, tmp_
 
 
 def test_sigterm_is_passed_on_to_the_command(run: Run) -> None:
-    script = f"trap 'exit 5' TERM; kill -TERM {os.getpid()}; sleep 60 & wait"
+    script = f"trap 'exit 5' TERM; kill -TERM {os.getpid()}; while :; do sleep 0.01; done"
     assert run("only", "beat", "--", "sh", "-c", script)[0] == 5
 
 
