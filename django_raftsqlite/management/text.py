@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from ..status import votes
 from ..wording import catching_up, known, left_archive, seconds
 
 FAR = 0.005
@@ -69,7 +70,7 @@ def render(alias: str, status: Mapping[str, Any]) -> str:
         pairs.append(("applying", f"{applying['statement'] or 'a transaction'} (for {applying['seconds']:.0f} s)"))
     width = max(len(label) for label, _ in pairs)
     lines = [f"{label:<{width}}  {value}" for label, value in pairs]
-    members = [("member", "role", "reachable", "applied", "lag", "version", "digest")]
+    members = [("member", "role", "reachable", "applied", "lag", "version", "digest", "voter")]
     members += [
         (
             str(member["address"]),
@@ -79,6 +80,7 @@ def render(alias: str, status: Mapping[str, Any]) -> str:
             known(member.get("lag")),
             known(member.get("version")),
             known(member.get("digest"))[:16],
+            ("yes" if votes(member) else "no") if member.get("role") else "?",
         )
         for member in status["members"]
     ]

@@ -250,9 +250,9 @@ def test_status_is_an_aligned_table_of_the_node_and_its_members() -> None:
         "host           process 4711, 2 attached",
         "write lease    free",
         "",
-        "member          role    reachable  applied  lag  version  digest",
-        "127.0.0.1:7101  leader  yes        90       0    78       ?",
-        "127.0.0.1:7103  ?       NO         ?        ?    ?        ?",
+        "member          role    reachable  applied  lag  version  digest  voter",
+        "127.0.0.1:7101  leader  yes        90       0    78       ?       yes",
+        "127.0.0.1:7103  ?       NO         ?        ?    ?        ?       ?",
     ]
 
 
@@ -318,6 +318,11 @@ def test_the_status_says_how_far_a_member_is_that_catches_up() -> None:
         "a:1: 12.0 MiB of 300 MiB of the database received, about 2 min left"
     )
     assert line(**copy, phase="installing") == "a:1: installing a copy of the database (300 MiB)"
+
+
+@pytest.mark.parametrize("role", ["newcomer", "learner"])
+def test_status_shows_who_is_not_a_voter(role: str) -> None:
+    assert render("x", {**STATUS, "members": [{"address": "n4", "role": role}]}).endswith("  no")
 
 
 def test_a_failed_node_says_why() -> None:
