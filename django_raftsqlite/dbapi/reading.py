@@ -16,6 +16,7 @@ import apsw
 from ..sqlite import clock, forking
 from ..sqlite.connections import Connection, Snapshot
 from ..sqlite.entry import Row
+from ..sqlite.execution import describe
 from ..sqlite.plain import Schema
 from ..sqlite.readers import ReaderPool
 from .counting import Inserted
@@ -279,15 +280,17 @@ def select(reader: Reader, sql: str, parameters: Any, owner: Owner, read: Read |
         clock.enter(read.statement.clock, read.statement.seed)
     try:
         try:
-            raw.execute(sql, bindable(parameters))
+            raw.execute(sql, bound := bindable(parameters))
         except KeyError:
-            raw.execute(sql, bind(reader, sql, parameters))
+            raw.execute(sql, bound := bind(reader, sql, parameters))
         begun = True
         rows.extend(islice(raw, 1))
         if rows:
             # Asked only now: the first step prepares a statement again whose schema has changed since the trace.
             columns = raw.get_description()
             rows.extend(islice(raw, EAGER - 1))
+        else:
+            columns = describe(reader.connection, sql, bound) if "*" in sql else ()
     except Exception as error:
         failure = from_reader(error)
         if read is not None:
@@ -303,8 +306,7 @@ def select(reader: Reader, sql: str, parameters: Any, owner: Owner, read: Read |
     finally:
         if read is not None:
             clock.leave()
-    if not rows:
-        columns = tuple(column[:2] for column in reader.described[0])
+    columns = columns or tuple(column[:2] for column in reader.described[0])
     complete = len(rows) < EAGER and failure is None
     if read is not None:
         read.complete = complete

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
-from functools import lru_cache
+from contextlib import suppress
+from functools import lru_cache, partial
 
 import apsw
 
 from . import clock
 from .connections import Connection
-from .entry import Column, Result, Statement
+from .entry import Column, Parameters, Result, Statement
 from .errors import MISSING, MISSING_COLLATION, StatementError, convert_error
 from .tables import forget_own_statistics
-from .text import LONGEST_KEPT, traits
+from .text import DML, LONGEST_KEPT, traits
+
+Description = tuple[tuple[str, str], ...]
+
+_QUERIES = DML | {"SELECT", "VALUES"}
 
 # https://sqlite.org/rescode.html. Errors that follow from the statement and the data alone, on every machine.
 _RESULTS = frozenset(
@@ -30,24 +35,25 @@ def run(connection: Connection, statement: Statement) -> Result:
     """
     sql, parameters, moment, seed = statement[:4]
     kind = traits(sql)
-    columns: tuple[Column, ...] | None = None
-
-    def describe(cursor: apsw.Cursor, _sql: str, _bindings: object) -> bool:
-        # The only moment at which SQLite tells the columns of a result without rows. It comes again for a comment
-        # behind the statement.
-        nonlocal columns
-        columns = columns or (_kept_columns if len(sql) <= LONGEST_KEPT else _columns)(cursor.get_description())
-        return True
-
+    described: list[Description] = []
     cursor = connection.cursor()
     clock.enter(moment, seed)
     if statement.counts is not None:
         connection.counters.go_on_from(statement.counts)
     try:
-        if kind.may_return:
-            cursor.exec_trace = describe
+        # A cached statement learns of a new schema at its first step, so a query is described after that. Other
+        # statements cannot be prepared a second time, which an empty result needs.
+        query = kind.may_return and kind.verb in _QUERIES
+        if kind.may_return and not query:
+            cursor.exec_trace = partial(_note_columns, described, True)
+        cursor.execute(sql, parameters)
+        if query:
+            try:
+                described.append(cursor.get_description())
+            except apsw.ExecutionCompleteError:
+                described.append(describe(connection, sql, parameters))
         # To the end: SQLite runs a statement only as far as its rows are asked for.
-        rows = cursor.execute(sql, parameters).fetchall()
+        rows = cursor.fetchall()
     except BaseException:
         cursor.close(True)  # else the statement goes on for as long as anybody keeps the traceback
         raise
@@ -58,13 +64,33 @@ def run(connection: Connection, statement: Statement) -> Result:
     if kind.verb == "ANALYZE":
         with connection.counters.uncounted():
             forget_own_statistics(connection)
+    columns = (_kept_columns if len(sql) <= LONGEST_KEPT else _columns)(described[0]) if described else None
     if not kind.dml:
         return Result(columns, rows)
     changes = connection.changes()
     return Result(columns, rows, changes, connection.counters.inserted() if kind.insert and changes else None)
 
 
-def _columns(description: tuple[tuple[str, str], ...]) -> tuple[Column, ...] | None:
+def describe(connection: Connection, sql: str, parameters: Parameters) -> Description:
+    """Names and declared types of the columns of a query that has just run. It is not run again."""
+    described: list[Description] = []
+    cursor = connection.cursor()
+    cursor.exec_trace = partial(_note_columns, described, False)
+    try:
+        with suppress(apsw.ExecTraceAbort):
+            cursor.execute(sql, parameters)
+    finally:
+        cursor.close(True)
+    return described[0] if described else ()
+
+
+def _note_columns(described: list[Description], runs: bool, cursor: apsw.Cursor, *_: object) -> bool:
+    if description := cursor.get_description():
+        described.append(description)
+    return runs
+
+
+def _columns(description: Description) -> tuple[Column, ...] | None:
     return tuple(Column(*column) for column in description) or None
 
 

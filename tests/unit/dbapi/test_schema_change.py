@@ -5,6 +5,8 @@ from __future__ import annotations
 import datetime
 from collections.abc import Callable
 
+import pytest
+
 from django_raftsqlite import dbapi
 
 
@@ -22,3 +24,24 @@ def test_columns_are_those_of_the_schema_that_the_rows_came_from(connect: Callab
     cursor = connection.execute("SELECT * FROM t")
     assert [column[0] for column in cursor.description] == ["b", "c"]
     assert cursor.fetchall() == [("2020-01-02", True)]
+
+
+@pytest.mark.parametrize("locked", [False, True])
+@pytest.mark.parametrize("where", ["1", "0"])
+@pytest.mark.parametrize(
+    "sql", ["SELECT * FROM t WHERE {}", "SELECT a FROM t WHERE {}; -- why", "UPDATE t SET a = a WHERE {} RETURNING *"]
+)
+def test_so_are_those_of_writes_of_transactions_and_of_empty_results(
+    connect: Callable[..., dbapi.Connection], sql: str, where: str, locked: bool
+) -> None:
+    connection = connect()
+    for columns, value in ((["a date"], datetime.date(2020, 1, 2)), (["a text", "b"], "2020-01-02")):
+        connection.execute(f"CREATE TABLE t ({', '.join(columns)})")
+        connection.execute("INSERT INTO t(a) VALUES ('2020-01-02')")
+        if locked:
+            connection.execute("BEGIN IMMEDIATE")
+        cursor = connection.execute(sql.format(where))
+        assert len(cursor.description) == (len(columns) if "*" in sql else 1)
+        assert [row[0] for row in cursor] == [value] * int(where)
+        connection.commit()
+        connection.execute("DROP TABLE t")

@@ -289,3 +289,12 @@ def test_the_index_includes_a_write_with_an_idempotency_key(city: Client) -> Non
     city.post("/db/execute", ULM, Idempotency_Key="before the index")
     before = city.post("/db/query?raft_index", "SELECT 1").json["raft_index"]
     assert city.post("/db/execute?raft_index", ULM, Idempotency_Key="index").json["raft_index"] > before
+
+
+@pytest.mark.parametrize("sql", ["SELECT * FROM t", "INSERT INTO t(a) VALUES(1) RETURNING *"])
+def test_a_star_stands_for_the_columns_that_a_table_has_now(client: Client, sql: str) -> None:
+    client.execute("CREATE TABLE t(a)")
+    for count in (1, 2, 3):
+        results = client.post("/db/request?transaction", "UPDATE t SET a = 2", sql).results
+        assert len(results[1]["columns"]) == count
+        client.execute(f"ALTER TABLE t ADD c{count}")
