@@ -8,7 +8,7 @@ import os
 import socket
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ... import __version__
@@ -29,26 +29,7 @@ logger = logging.getLogger("django_raftsqlite.node")
 HELLO_TIMEOUT = 2.0
 LONGEST_WAIT = 30 * 86400.0
 """Seconds. The thread of a request that waits for longer would outlive its process for ever."""
-_TIMED = dict.fromkeys(
-    (
-        "open_origin",
-        "execute",
-        "commit",
-        "permit_reads",
-        "barrier",
-        "staleness",
-        "reach",
-        "entry",
-        "members",
-        "verify",
-        "claim_backup",
-        "snapshot",
-        "retry",
-        "end",
-    ),
-    -1,
-) | {"begin": 2}
-"""Where a request has its timeout."""
+_LAST = -1
 
 
 class AttachServer:
@@ -131,38 +112,36 @@ class _Connection:
     """One attached connection. ``pid`` is what the other side said it is; 0 for one that only looks."""
 
     def __init__(self, server: AttachServer, host: HostedNode, sock: socket.socket) -> None:
-        self._server = server
         self._host = host
         self._socket = sock
         self._session: LocalSession | None = None
         self.pid = 0
-        self._verbs: dict[str, Callable[..., Any]] = {
-            "ping": lambda: None,
-            "open_origin": self._open_origin,
-            "close_origin": host.close_origin,
-            "execute": self._execute,
-            "begin": self._begin,
-            "run": self._run,
-            "seal": self._seal,
-            "resume": self._resume,
-            "commit": self._commit,
-            "rollback": self._rollback,
-            "permit_reads": lambda timeout: host.permit_reads(timeout=timeout),
-            "barrier": self._barrier,
-            "staleness": self._staleness,
-            "reach": self._reach,
-            "entry": lambda index, timeout: host.wait_for_entry(index, timeout=timeout),
-            "status": self._status,
-            "figures": host.figures,
-            "note": host.note,
-            "members": lambda verb, address, learner, timeout: host.change_members(
-                verb, address, learner=learner, timeout=timeout
-            ),
-            "end": lambda name, by, timeout: host.end_transaction(name, by, timeout=timeout),
-            "verify": lambda timeout: host.verify(timeout=timeout),
-            "claim_backup": self._claim_backup,
-            "snapshot": lambda timeout: host.snapshot(timeout=timeout),
-            "retry": lambda timeout: host.retry(timeout=timeout),
+        # For each verb: its method, and which of the request's arguments is the timeout, if it has one.
+        self._verbs: dict[str, tuple[Callable[..., Any], int | None]] = {
+            "ping": (lambda: None, None),
+            "open_origin": (self._open_origin, _LAST),
+            "close_origin": (host.close_origin, None),
+            "execute": (self._execute, _LAST),
+            "begin": (self._begin, 2),
+            "run": (self._run, None),
+            "seal": (self._seal, None),
+            "resume": (self._resume, None),
+            "commit": (self._commit, _LAST),
+            "rollback": (self._rollback, None),
+            "permit_reads": (host.permit_reads, _LAST),
+            "barrier": (host.read_barrier, _LAST),
+            "staleness": (host.staleness, _LAST),
+            "reach": (host.reach, _LAST),
+            "entry": (host.wait_for_entry, _LAST),
+            "status": (server.status, None),
+            "figures": (host.figures, None),
+            "note": (host.note, None),
+            "members": (self._change_members, _LAST),
+            "end": (host.end_transaction, _LAST),
+            "verify": (host.verify, _LAST),
+            "claim_backup": (self._claim_backup, _LAST),
+            "snapshot": (host.snapshot, _LAST),
+            "retry": (host.retry, _LAST),
         }
 
     def serve(self) -> None:
@@ -205,12 +184,17 @@ class _Connection:
             raise wire.Closed("this is not a request")
         verb, *arguments = request
         try:
-            if verb in _TIMED and not arguments[_TIMED[verb]] <= LONGEST_WAIT:
+            method, place = self._verbs[verb]
+            timed = {} if place is None else {"timeout": arguments.pop(place)}
+            if timed and not timed["timeout"] <= LONGEST_WAIT:
                 raise ValueError("nobody waits for as long as that")
-            answer = ["ok", self._verbs[verb](*arguments)]
+            answer = ["ok", method(*arguments, **timed)]
         except Exception as error:
             answer = wire.encode_error(error)
         wire.send(self._socket, answer)
+
+    def _change_members(self, verb: str, address: str, learner: bool, timeout: float) -> str:
+        return self._host.change_members(verb, address, learner=learner, timeout=timeout)
 
     def _claim_backup(self, name: bytes, timeout: float) -> None:
         check_item(ItemKind.CLAIM_BACKUP, name, b"", None)
@@ -220,12 +204,11 @@ class _Connection:
         check_item(ItemKind.OPEN_ORIGIN, origin, b"", None)
         self._host.open_origin(origin, timeout=timeout)
 
-    def _execute(self, *arguments: Any) -> bytes:
-        *request, timeout = arguments
+    def _execute(self, *request: Any, timeout: float) -> bytes:
         return encode_outcome(self._host.execute(_checked(request), timeout=timeout))
 
-    def _begin(self, *arguments: Any) -> Any:
-        pragmas, reason, timeout, nowait, allowance, author = arguments
+    def _begin(self, *arguments: Any, timeout: float) -> Any:
+        pragmas, reason, nowait, allowance, author = arguments
         self._rollback()
         # While a statement runs, the other side sends nothing: what comes is its end.
         turn = Turn(
@@ -258,9 +241,8 @@ class _Connection:
             return wire.encode_error(error)
         return None
 
-    def _commit(self, *arguments: Any) -> Any:
+    def _commit(self, *request: Any, timeout: float) -> Any:
         """Answers with the statement's error, which leaves the session open, or with the request's outcome."""
-        *request, timeout = arguments
         session = self._need_session()
         try:
             outcome = session.commit(_checked(request), timeout=timeout)
@@ -277,25 +259,13 @@ class _Connection:
             self._session.rollback()
             self._session = None
 
-    def _barrier(self, timeout: float) -> None:
-        self._host.read_barrier(timeout=timeout)
-
-    def _staleness(self, limit: float, timeout: float) -> float:
-        return self._host.staleness(limit, timeout=timeout)
-
-    def _reach(self, lineage: bytes, version: int, timeout: float) -> bool:
-        return self._host.reach(lineage, version, timeout=timeout)
-
-    def _status(self) -> Any:
-        return self._server.status()
-
     def _need_session(self) -> LocalSession:
         if self._session is None:
             raise RuntimeError("no transaction is open on this connection")
         return self._session
 
 
-def _checked(value: list[Any]) -> Request:
+def _checked(value: Sequence[Any]) -> Request:
     """A request whose content every node can decode. Raises ValueError."""
     request = wire.decode_request(value)
     check_item(request.kind, request.payload, request.id.to_bytes(), request.solo)
