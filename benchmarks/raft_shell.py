@@ -23,10 +23,11 @@ from pathlib import Path
 from typing import Any
 
 from django_raftsqlite.raft.config import RaftConfig
+from django_raftsqlite.raft.delivery import Listener
 from django_raftsqlite.raft.driver import RaftDriver
 
 
-class Load:
+class Load(Listener):
     """Keeps a number of proposals in flight on the leader and measures each."""
 
     def __init__(self, size: int) -> None:
@@ -94,9 +95,7 @@ def member(address: str, peers: list[str], folder: str, size: int) -> None:
     """One process: answers each line of its input with a line of JSON."""
     load = Load(size)
     config = RaftConfig(address, tuple(peers), Path(folder) / f"{address}.raft" / "log", secret="benchmark")
-    driver = load.driver = RaftDriver(
-        config, applied=0, on_commit=load.on_commit, on_message=lambda *_: None, on_view=lambda _: None
-    )
+    driver = load.driver = RaftDriver(config, load, applied=0)
     driver.start()
     try:
         for line in sys.stdin:

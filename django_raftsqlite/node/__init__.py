@@ -8,7 +8,7 @@ The way of an INSERT in autocommit, through the files of this folder unless anot
         process, exactly_once    number the statement as a request, encode it (sqlite/parts), and send it until its
                                  outcome is known
         backends                 chooses the node that this process hosts, or attach/client, which asks the host
-        host, calls              leave the request to the loop thread, and wait for the outcome (requests, threads)
+        calls                    leaves the request to the loop thread, and waits for the outcome (requests, threads)
     the loop thread
         group/core               sends the request to the leader, which may be this node
         group/leader, sequencer  put all requests that wait into one log entry (sqlite/entry)
@@ -25,6 +25,9 @@ The way of an INSERT in autocommit, through the files of this folder unless anot
 In ``atomic()``, the first write waits for its turn (group/lease), and then all statements run on a connection that
 never commits (apply/session). COMMIT sends the writes as one request, in company if others follow
 (group/groupcommit).
+
+A new operation of the node is declared in ``api`` (Backend), written in ``calls``, and sent by ``attach/client`` to a
+verb in the table of ``attach/server``.
 
 Folders, each of which imports only those before it:
 
@@ -45,6 +48,7 @@ Other files:
 - ``facts`` are what a node tells of its machine when it meets another one, and ``agreement`` is whether the two may
   work together.
 - ``report``, ``busy``, ``errors`` and ``events`` say how it is: in its status, in exceptions, in signals.
-- ``messages`` and ``protocol`` are what the members say, and in which version.
+- ``messages`` and ``protocol`` are what the members say, and in which version. ``messages`` also has ``Host``,
+  through which the parts of a node call the whole.
 - ``fences`` names the locks under which a whole process writes.
 """

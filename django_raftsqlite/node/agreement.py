@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +12,7 @@ from .. import files
 from ..raft.handshake import Difference, Hello
 from ..raft.history import FACT as HISTORY
 from ..sqlite.computing import LOCAL_TIME
+from ..sqlite.machine import StateMachine
 from .api import NodeConfig
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -36,24 +37,20 @@ class Agreement:
     middle of an upgrade does not forget it. Loop thread, except :meth:`uses` and :meth:`unlike`.
     """
 
-    def __init__(
-        self, config: NodeConfig, *, schema: Callable[[], frozenset[str]], writes: Callable[[], frozenset[str]]
-    ) -> None:
-        """``schema`` and ``writes`` tell what these use now."""
+    def __init__(self, config: NodeConfig, machine: StateMachine) -> None:
+        self._machine = machine
         self._path = config.folder / NAME
         self._mode = config.mode
-        self._schema = schema
-        self._writes = writes
         self._noted = _read(self._path)
         self._unlike: dict[str, frozenset[str]] = {}
 
     def uses(self) -> frozenset[str]:
         """Any thread."""
-        return self._noted | self._schema() | self._writes()
+        return self._noted | self._machine.borrowed | self._machine.borrowed_by_writes
 
     def tick(self) -> None:
         """Note what is new."""
-        writes = self._writes()
+        writes = self._machine.borrowed_by_writes
         if writes <= self._noted:
             return
         self._noted |= writes

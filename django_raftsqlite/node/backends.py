@@ -223,7 +223,7 @@ class Backends:
 
     def _host(self, lock: FolderLock) -> HostedNode:
         try:
-            host = HostedNode(self.config, lock, self._oldest_snapshot)
+            host = HostedNode(self.config, lock, self)
         except (NodeFault, OSError, apsw.Error) as error:
             lock.release()
             raise OperationalError(f"the node of {self.config.name} cannot be opened: {error}") from error
@@ -263,7 +263,8 @@ class Backends:
         pool = ReaderPool(self.config.name, self.config.registrars, permit=permit_first)
         return pool
 
-    def _oldest_snapshot(self) -> Snapshot | None:
+    def oldest_snapshot(self) -> Snapshot | None:
+        """Return what this process has been reading for longest."""
         readers = self._readers
         return None if readers is None else readers.oldest_snapshot()
 

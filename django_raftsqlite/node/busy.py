@@ -2,29 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from .apply.applier import Applier, Applying
 from .group.core import Core
+from .messages import Host
 
 
 class Busy:
-    """Tells of one long entry that is being applied, or one large transaction that is being sent. Any thread.
+    """Tells of one long entry that is being applied, or one large transaction that is being sent. Any thread."""
 
-    ``last_index`` gives the last index of this node's log.
-    """
-
-    def __init__(self, applier: Applier, core: Core, *, last_index: Callable[[], int]) -> None:
+    def __init__(self, host: Host, applier: Applier, core: Core) -> None:
+        self._host = host
         self._applier = applier
         self._core = core
-        self._last_index = last_index
 
     def here(self) -> Applying | None:
         """Return what this node is busy with."""
         applying = self._applier.applying()
         if applying is None and (sending := self._core.leader.long_commit()) is not None:
             seconds, who = sending
-            applying = Applying(self._last_index(), seconds, f"a large transaction of {who}")
+            applying = Applying(self._host.view.last_index, seconds, f"a large transaction of {who}")
         return applying
 
     def anywhere(self) -> Applying | None:

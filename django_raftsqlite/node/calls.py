@@ -6,14 +6,14 @@ import os
 import threading
 import time
 from collections.abc import Callable, Mapping
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from ..exceptions import Error, HostLost, NotSupportedError, OperationalError, Unavailable
 from ..raft.config import RaftView
 from ..raft.driver import RaftDriver
 from ..raft.members import ChangeRefused
 from ..sqlite.entry import ItemKind, Outcome, Status
-from .api import LeaseLost, NodeConfig
+from .api import NOBODY, UNLIMITED, Allowance, Author, LeaseLost, NodeConfig
 from .apply.applier import Applier, Outcomes
 from .apply.session import LocalSession
 from .apply.speculation import ScratchLane
@@ -29,12 +29,15 @@ from .group.transactions import Wish as EndWish
 from .integrity.shown import Shown
 from .integrity.suspect import Trust
 from .integrity.suspect import unavailable as suspect_node
-from .log.compaction import Cut, CutWish
+from .log.compaction import Cut
+from .log.retention import Upkeep
 from .protocol import CLAIM_BACKUP, LOCKS, RESTORE, VERIFY, Protocol, in_words
+from .report import Report
 from .requests import Attempt, OriginClosed, Request, Requests
-from .telemetry.clocks import Patience
-from .telemetry.figures import Figures, end_of
-from .threads import Latch, Stopped
+from .telemetry.clocks import LogTime, Patience
+from .telemetry.figures import end_of
+from .telemetry.measures import Measures
+from .threads import Applied, Latch, Stopped
 
 APPLY_GRACE = 0.05  # how long a version that was seen elsewhere is waited for before the leader is asked
 ANSWER_GRACE = 0.5  # the leader refuses at the deadline; its word needs a moment to get here
@@ -45,57 +48,39 @@ T = TypeVar("T")
 
 
 class Calls:
-    """The calls of :class:`~django_raftsqlite.node.api.Backend` that wait: each hands something to the loop, and
-    waits with a deadline for what the loop or the apply thread has to say to it.
+    """The operations of a :class:`~django_raftsqlite.node.api.Backend` that is hosted here.
 
-    On callers' threads, many at the same time, except for :meth:`settle` (apply thread) and :meth:`verify`.
-    ``cut`` has the log cut (loop thread). ``view`` gives the member's place in the group, with the role "failed"
-    when the node has failed.
+    Most of them hand something to the loop, and wait with a deadline for the answer of the loop or the apply thread.
+    They run on callers' threads, many at the same time, except for :meth:`settle`. The subclass
+    :class:`~.host.HostedNode` makes the parts below, and keeps them running.
     """
 
-    def __init__(
-        self,
-        config: NodeConfig,
-        driver: RaftDriver,
-        core: Core,
-        applier: Applier,
-        *,
-        requests: Requests,
-        turns: Turns,
-        group_commit: GroupCommit,
-        lane: ScratchLane,
-        patience: Patience,
-        trust: Trust,
-        busy: Busy,
-        figures: Figures,
-        protocol: Protocol,
-        membership: Membership,
-        transactions: Transactions,
-        endings: Endings,
-        shown: Shown,
-        cut: Callable[[CutWish], None],
-        view: Callable[[], RaftView],
-    ) -> None:
-        self._config = config
-        self._driver = driver
-        self._core = core
-        self._applier = applier
-        self._applied = applier.applied
-        self._requests = requests
-        self._turns = turns
-        self._group_commit = group_commit
-        self._lane = lane
-        self._patience = patience
-        self._trust = trust
-        self._busy = busy
-        self._figures = figures
-        self._protocol = protocol
-        self._membership = membership
-        self._transactions = transactions
-        self._endings = endings
-        self._shown = shown
-        self._cut = cut
-        self._view = view
+    lost = False  # not even when the node has failed
+
+    view: RaftView
+    _driver: RaftDriver
+    _core: Core
+    _applier: Applier
+    _applied: Applied
+    _turns: Turns
+    _group_commit: GroupCommit
+    _lane: ScratchLane
+    _trust: Trust
+    _busy: Busy
+    _measures: Measures
+    _log_time: LogTime
+    _protocol: Protocol
+    _membership: Membership
+    _transactions: Transactions
+    _endings: Endings
+    _shown: Shown
+    _upkeep: Upkeep
+    _report: Report
+
+    def __init__(self, config: NodeConfig) -> None:
+        self.config = config
+        self._requests = Requests()
+        self._patience = Patience(config.apply_timeout)
         self._opening: set[bytes] = set()
         self._mutex = threading.Lock()
 
@@ -123,7 +108,8 @@ class Calls:
         # A leader has one entry under way at a time, so what comes meanwhile may be left.
         return self._execute(attempt, lambda: self._driver.leave(self._core.submit, attempt))
 
-    def _commit(self, request: Request, *, timeout: float, sent: Callable[[], None]) -> Outcome:
+    def commit(self, request: Request, *, timeout: float, sent: Callable[[], None]) -> Outcome:
+        """As :meth:`execute`, for the COMMIT of a session; ``sent`` is called once it is on its way."""
         attempt = Attempt(request, self._patience.now() + timeout)
         return self._execute(attempt, lambda: self._group_commit.send(attempt, sent))
 
@@ -139,7 +125,7 @@ class Calls:
             counts = attempt.request.kind not in {ItemKind.PART, ItemKind.LOCK}
             how = end_of(result) if counts and result is not None else None
             if how is not None:
-                self._figures.ended(how, time.monotonic() - began)
+                self._measures.figures.ended(how, time.monotonic() - began)
         return outcome
 
     def _bring(self, attempt: Attempt, send: Callable[[], object]) -> Outcome:
@@ -167,27 +153,34 @@ class Calls:
         why = settlement or self._applier.stuck or "no answer in time"
         raise unknown(why, self._busy.anywhere(), self._core.lacking())
 
-    def begin(self, turn: Turn, pragmas: Mapping[str, int], *, timeout: float) -> LocalSession:
-        """See Backend; the ``turn`` was not asked for yet."""
+    def begin(
+        self,
+        pragmas: Mapping[str, int],
+        *,
+        reason: str,
+        timeout: float,
+        nowait: bool = False,
+        allowance: Allowance = UNLIMITED,
+        author: Author = NOBODY,
+    ) -> LocalSession:
+        """See Backend."""
+        turn = Turn(f"process {os.getpid()}", reason, nowait=nowait, allowance=allowance, author=author)
+        return self.begin_turn(turn, pragmas, timeout=timeout)
+
+    def begin_turn(self, turn: Turn, pragmas: Mapping[str, int], *, timeout: float) -> LocalSession:
+        """:meth:`begin`, also on behalf of an attached process; the ``turn`` was not asked for yet."""
+        turn.who = f"node {self.config.address}, {turn.who}"
         left = self._patience.until(self._patience.now() + timeout)
         began = time.monotonic()
         try:
             self._transactions.begin(turn)
             granted = take_turn(self._turns, turn, self._applied, left)
-            self._figures.waited(time.monotonic() - began)
+            self._measures.figures.waited(time.monotonic() - began)
             if granted is None:
                 raise self._not_granted(turn)
             if isinstance(granted, Lost):
                 raise self._refused(granted)
-            return LocalSession(
-                self._lane,
-                self._turns,
-                turn,
-                pragmas,
-                execute=self._commit,
-                left=self._left_for_scratch,
-                over=self._transactions.over,
-            )
+            return LocalSession(self._lane, self._turns, turn, pragmas, calls=self, transactions=self._transactions)
         except Behind:
             self._turns.leave(turn)
             self._transactions.over(turn, ROLLED_BACK)
@@ -198,13 +191,14 @@ class Calls:
             self._transactions.over(turn, ROLLED_BACK)
             raise
 
-    def _left_for_scratch(self) -> Callable[[], float]:
-        return self._patience.until(self._patience.now() + self._config.timeout)
+    def left_for_scratch(self) -> Callable[[], float]:
+        """Begin to count down the seconds that a session may wait for room on scratch."""
+        return self._patience.until(self._patience.now() + self.config.timeout)
 
     def _not_granted(self, turn: Turn) -> Error:
         holder = self._turns.leave(turn)
-        view = self._view()
-        reachable = view.leader == self._config.address or view.leader in view.connected
+        view = self.view
+        reachable = view.leader == self.config.address or view.leader in view.connected
         if holder is None or not reachable:
             return self._unavailable("the write lease was not granted")
         return locked(holder, self._busy.anywhere())
@@ -215,7 +209,7 @@ class Calls:
 
         def stands_still() -> bool:
             held_up = self._applier.stuck or (self._shown.complete and self._applier.applying())
-            return self._view().role == "failed" or bool(held_up)
+            return self.view.role == "failed" or bool(held_up)
 
         if self._shown.wait(lambda: 0.0 if stands_still() else left()):
             return
@@ -228,7 +222,7 @@ class Calls:
 
     def read_barrier(self, *, timeout: float) -> None:
         """See Backend."""
-        if self._view().role == "failed":
+        if self.view.role == "failed":
             raise self._unavailable("the leader was not asked")
         if self._trust.suspect is not None:
             raise suspect_node(self._trust.suspect)
@@ -253,7 +247,7 @@ class Calls:
                 f"this node has not applied up to log index {index} within {timeout:g} s; it is at "
                 f"{self._applied.index}"
             )
-        self._figures.confirmed(time.monotonic() - began)
+        self._measures.figures.confirmed(time.monotonic() - began)
 
     def staleness(self, limit: float, *, timeout: float) -> float:
         """See Backend."""
@@ -324,12 +318,12 @@ class Calls:
 
     def snapshot(self, *, timeout: float) -> str:
         """See Backend."""
-        if self._view().role == "failed":
+        if self.view.role == "failed":
             raise self._unavailable("no snapshot was taken")
         if self._trust.suspect is not None:
             raise suspect_node(self._trust.suspect)
         answer: Latch[Cut | Exception] = Latch()
-        self._driver.call(self._cut, answer.set)
+        self._driver.call(self._upkeep.cut, answer.set)
         found = answer.wait(self._patience.until(self._patience.now() + timeout))
         if isinstance(found, Stopped):
             raise HostLost(f"process {os.getpid()} no longer hosts this node")
@@ -341,13 +335,13 @@ class Calls:
                 "takes a copy of the database at the moment); the log is cut as soon as it is",
                 "too slow",
             )
-        return f"{self._config.address}: {found}"
+        return f"{self.config.address}: {found}"
 
     def retry(self, *, timeout: float) -> str:
         """See Backend."""
         before = self._applier.stuck
         if before is None:
-            return f"{self._config.address} is not stuck: there is nothing to be tried again"
+            return f"{self.config.address} is not stuck: there is nothing to be tried again"
         self._applier.try_again()
         left = self._patience.until(self._patience.now() + timeout)
 
@@ -359,7 +353,7 @@ class Calls:
             self._applied.wait_for(tried, lambda: min(left(), ASK_AGAIN))
         if self._applier.stuck is not None:
             raise stuck(self._applier.stuck)
-        return f"{self._config.address} goes on: log entry {before.index} is applied"
+        return f"{self.config.address} goes on: log entry {before.index} is applied"
 
     def end_transaction(self, name: str, by: str, *, timeout: float) -> str:
         """See Backend."""
@@ -388,6 +382,23 @@ class Calls:
             raise OperationalError(str(answer))
         return answer
 
+    def status(self) -> dict[str, Any]:
+        """See Backend."""
+        status = self._ask(self._report.status)
+        if status is None:
+            raise OperationalError(
+                f"the node {self.config.address} did not tell its status in {self.config.timeout:g} s"
+            )
+        return {**status, "log_time": self._log_time.now()}
+
+    def figures(self) -> dict[str, Any]:
+        """See Backend."""
+        return self._measures.plain()
+
+    def note(self, counts: Mapping[str, int]) -> None:
+        """See Backend."""
+        self._measures.figures.note(counts)
+
     def _need(self, protocol: int, what: str, *, timeout: float) -> None:
         """Wait until the group uses this version of the protocol, unless a member is known not to speak it.
 
@@ -395,7 +406,7 @@ class Calls:
         """
         left = self._patience.until(self._patience.now() + timeout)
         while self._protocol.used < protocol:
-            lacking = self.ask(lambda: self._protocol.lacking(protocol)) or {}
+            lacking = self._ask(lambda: self._protocol.lacking(protocol)) or {}
             if left() <= 0 or any(newest is not None for newest in lacking.values()):
                 why = ", ".join(in_words(lacking)) or "the leader has not said so yet"
                 raise NotSupportedError(
@@ -404,14 +415,14 @@ class Calls:
                 )
             self._applied.wait_for(lambda: self._protocol.used >= protocol, lambda: min(left(), ASK_AGAIN))
 
-    def ask(self, question: Callable[[], T]) -> T | None:
+    def _ask(self, question: Callable[[], T]) -> T | None:
         """Return the loop thread's answer; None if it does not come in time."""
         answer: Latch[T] = Latch()
         self._driver.call(lambda: answer.set(question()))
-        return answer.wait(self._config.timeout)
+        return answer.wait(self.config.timeout)
 
     def settle(self, outcomes: Outcomes) -> None:
-        """An entry is applied, and this is what became of its requests. Apply thread."""
+        """See Host. Apply thread."""
         for request, outcome in outcomes:
             self._requests.settle(request, outcome)
         if self._opening:
@@ -430,9 +441,9 @@ class Calls:
         self._core.open_origin(opening)
 
     def _refused(self, refused: Refused | Lost) -> Error | LeaseLost:
-        return of_refusal(refused, self._view(), self._config.address, self._busy.anywhere())
+        return of_refusal(refused, self.view, self.config.address, self._busy.anywhere())
 
     def _unavailable(self, what: str) -> Unavailable:
         if self._applier.stuck is not None:
             return stuck(self._applier.stuck)
-        return unavailable(what, self._view(), self._config.address, self._busy.anywhere(), self._core.lacking())
+        return unavailable(what, self.view, self.config.address, self._busy.anywhere(), self._core.lacking())

@@ -46,15 +46,14 @@ class Origin:
     All methods may be called from any thread. A forked child must have another Origin.
     """
 
-    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
-        self._clock = clock
+    def __init__(self) -> None:
         self._mutex = threading.Lock()
         self._begin()
 
     def _begin(self) -> None:
         self._open: dict[int, Request] = {}
         self._sequence = 0
-        self._used = self._clock()
+        self._used = time.monotonic()
         self.opened = False
         self.id = secrets.token_bytes(16)
 
@@ -73,7 +72,7 @@ class Origin:
     def renew_if_idle(self) -> bytes | None:
         """Go on under a new id after a long time without a request; the old one, which the group may forget."""
         with self._mutex:
-            if self._open or self._clock() - self._used <= IDLE:
+            if self._open or time.monotonic() - self._used <= IDLE:
                 return None
             old, opened = self.id, self.opened
             self._begin()
@@ -108,7 +107,7 @@ class Origin:
             self._sequence += 1
             sequence = self._sequence
             low_water = next(iter(self._open), sequence)
-            self._used = self._clock()
+            self._used = time.monotonic()
             request = Request(RequestId(self.id, sequence), b"", solo=solo, lease=lease)
             self._open[sequence] = request
         try:

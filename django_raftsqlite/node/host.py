@@ -6,29 +6,28 @@ import asyncio
 import logging
 import os
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Iterable
 from dataclasses import replace
 from math import inf
-from typing import Any
+from typing import TYPE_CHECKING
 
 from ..exceptions import OperationalError
 from ..raft.config import RaftView
 from ..raft.driver import LINGER, RaftDriver
-from ..raft.handshake import Facts
+from ..raft.handshake import Difference, Facts, Hello
 from ..raft.log import LogFault
 from ..raft.members import Members
 from ..sqlite.connections import Snapshot
-from ..sqlite.entry import ItemKind, Outcome
+from ..sqlite.entry import ItemKind
 from ..sqlite.errors import Distrust, ForeignWrite
 from ..sqlite.scratch import Scratch
 from ..sqlite.wellformed import check_item
 from . import members_file
 from .adoption import ADOPTED
 from .agreement import Agreement, named_group
-from .api import NOBODY, UNLIMITED, Allowance, Author, NodeConfig
+from .api import NodeConfig
 from .apply.applier import Applier
 from .apply.attempts import Attempts
-from .apply.session import LocalSession
 from .apply.speculation import ScratchLane
 from .apply.stuck import Stuck
 from .busy import Busy
@@ -41,7 +40,6 @@ from .group.lease import Turn, Turns
 from .group.member_changes import PREFIX as MEMBERS
 from .group.member_changes import Membership
 from .group.member_lookup import Seeker
-from .group.staleness import Staleness
 from .group.transactions import PREFIX as TRANSACTIONS
 from .group.transactions import Endings, Transactions
 from .integrity.divergence import PREFIX as DIVERGENCE
@@ -59,13 +57,15 @@ from .log.archive_fetch import Missing
 from .log.retention import PREFIX, Upkeep
 from .members_file import is_alone
 from .messages import Message
-from .protocol import ARCHIVE, LEAVE_ARCHIVE, VERIFY, Protocol
+from .protocol import VERIFY, Protocol
 from .report import Report
-from .requests import Attempt, Request, Requests
 from .startup import open_machine, raft_config
 from .telemetry.catching_up import CatchingUp
-from .telemetry.clocks import LogTime, Patience
+from .telemetry.clocks import LogTime
 from .telemetry.measures import Measures
+
+if TYPE_CHECKING:
+    from .backends import Backends
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -81,8 +81,11 @@ STOP_TIMEOUT = 5.0
 OBSERVER_TIMEOUT = 2.0
 
 
-class HostedNode:
+class HostedNode(Calls):
     """One node, alive in this process: a :class:`~django_raftsqlite.node.api.Backend`.
+
+    It makes the node's parts, is their :class:`~.messages.Host`, and is the driver's
+    :class:`~django_raftsqlite.raft.delivery.Listener`. Those two protocols document its callbacks.
 
     Threads: the *loop* thread (the driver's) runs consensus and :class:`Core`. The *apply* thread is the only one
     that changes the database, and settles the requests of this process and of attached ones. Callers' threads run
@@ -103,15 +106,14 @@ class HostedNode:
     again when its file is replaced by another member's. ``suspect`` and ``failed`` have the reasons.
     """
 
-    def __init__(
-        self, config: NodeConfig, lock: FolderLock, oldest_snapshot: Callable[[], Snapshot | None] = lambda: None
-    ) -> None:
-        """``oldest_snapshot`` tells what is read since longest by this process."""
-        self.config = config
+    def __init__(self, config: NodeConfig, lock: FolderLock, backends: Backends | None = None) -> None:
+        """``backends`` has this process's readers."""
+        super().__init__(config)
+        self._backends = backends
         self.failed: str | None = None
         self._lock = lock
         self._closing = False
-        self._view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
+        self.view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
         self._noted: Members | None = None
         self._woken = self._waited = -inf
         self._lingers = False
@@ -119,175 +121,72 @@ class HostedNode:
         self._timer: asyncio.TimerHandle | None = None
         self._rests = False
         self._events = Events(config.observers, name=config.name.name)
-        # The parts call each other once all of them are there: hence the lambdas.
-        self._trust = Trust(
-            config,
-            tell=self._events.tell,
-            alone=self._alone,
-            stop_applying=lambda: self._applier.halt(),  # noqa: PLW0108
-            announce=self._on_suspect,
-            failed=self._fail,
-        )
+        self._trust = Trust(config, self, self._events)
         self._note = FileNote(config)
         machine, suspect = open_machine(config, self._note, self._trust.noted)
-        self._measures = Measures(
-            config,
-            self._events,
-            version=lambda: self._applier.state.base.version,
-            applied=lambda: self._applied.index,
-        )
-        self._turns = Turns(
-            ask=lambda claim, who, nowait: self._driver.call(lambda: self._core.claim(claim, who, nowait=nowait)),
-            give_back=self._give_back,
-            defer=lambda claim, index: self._driver.call(self._core.defer, claim, index),
-            term=lambda: self._driver.term,
-            interrupt=lambda turn: self._lane.interrupt(turn),  # noqa: PLW0108
-        )
+        address, name = config.address, config.name.name
+        self._measures = Measures(config, self._events)
+        self._turns = Turns(self)
         self._transactions = Transactions(self._turns)
-        self._group_commit = GroupCommit(self._send_together, lambda: len(self._turns) > 0)
         self._lane = ScratchLane(Scratch(config.name, config.registrars, durable=config.durable))
         self._attempts = Attempts(config.folder, machine.applied_index)
-        self._applier = Applier(
+        self._applier = applier = Applier(
+            self,
             machine,
             self._lane,
-            name=config.name.name,
+            name=name,
             attempts=self._attempts,
+            figures=self._measures.figures,
             wal_limit=config.wal_limit,
-            oldest=oldest_snapshot,
-            settled=lambda outcomes: self._calls.settle(outcomes),  # noqa: PLW0108
-            hindered=self._on_hindered,
-            failed=self._fail,
-            distrusted=self._on_wrong_file,
-            adopted=self._on_adopted,
-            alone=self._alone,
-            verify=self._on_verify,
-            measured=self._measures.figures.applied,
-            protocol=lambda version: self._driver.call(self._driver.speak, version),
             halted=suspect is not None,
         )
-        self._applied = self._applier.applied
+        self._applied = applier.applied
         self._shown = Shown(self._note, self._applied)
-        self._patience = Patience(config.apply_timeout)
-        requests = Requests()
-        self._agreement = Agreement(
-            config, schema=lambda: machine.borrowed, writes=lambda: machine.borrowed_by_writes
-        )
+        self._agreement = Agreement(config, machine)
         raft = raft_config(config, machine.protocol, unlogged=machine.unlogged)
-        self._driver = RaftDriver(
+        self._driver = driver = RaftDriver(
             raft,
+            self,
             applied=None if suspect is not None else machine.applied_index,
             applied_term=machine.applied_term,
-            on_commit=self._on_commit,
-            on_message=self._on_message,
-            on_view=self._on_view,
-            on_told=self._on_told,
-            on_events=self._on_events,
-            room=self._applier.room,
-            on_sync=self._measures.figures.fsync.observe,
             facts=self._facts() if raft.listens else None,
-            compare=self._agreement.compare,
             name=str(config.name),
         )
         self._log_time = LogTime(lambda: machine.time)
-        self._core = Core(
-            config.address,
-            self._driver,
-            requests,
+        self._core = core = Core(
+            address,
+            self,
+            driver,
+            self._requests,
             self._turns,
             lease_timeout=config.lease_timeout,
-            clock=time.monotonic,
-            log_time=self._log_time.now,
-            progress=lambda: self._report.progress(),  # noqa: PLW0108
-            applied=lambda: self._applied.index,
-            room=lambda: self._applier.room() and not self._driver.giving_way,
-            patience=self._patience.now,
-            staleness=Staleness(lambda: self._applied.index),
-            wall=lambda: time.time_ns() // 1_000_000,
-            clocks=self._measures.clocks,
-            protocol=lambda: self._applier.state.protocol,
-        )
-        self._protocol = Protocol(
-            config.address,
-            config.protocols,
-            used=lambda: self._applier.state.protocol,
-            members=lambda: frozenset(self._driver.view.members.by_address),
-            heard=self._core.heard,
-            raise_to=self._core.leader.use_protocol,
-        )
-        self._membership = Membership(config.address, self._driver, clock=time.monotonic)
-        self._endings = Endings(
-            config.address,
-            self._transactions,
-            send=self._driver.send,
-            heard=self._core.heard,
-            members=lambda: self._driver.view.members.by_address,
-        )
-        self._busy = Busy(self._applier, self._core, last_index=lambda: self._view.last_index)
-        self._calls = Calls(
-            config,
-            self._driver,
-            self._core,
-            self._applier,
-            requests=requests,
-            turns=self._turns,
-            group_commit=self._group_commit,
-            lane=self._lane,
+            applied=self._applied,
+            log_time=self._log_time,
             patience=self._patience,
-            trust=self._trust,
-            busy=self._busy,
-            figures=self._measures.figures,
-            protocol=self._protocol,
-            membership=self._membership,
-            transactions=self._transactions,
-            endings=self._endings,
-            shown=self._shown,
-            cut=lambda wish: self._upkeep.cut(wish),  # noqa: PLW0108
-            view=lambda: self._view,
+            clocks=self._measures.clocks,
         )
-        self._seeker = None if config.discovery is None else Seeker(config.address, config.discovery, self._driver)
-        self._missing = Missing(self._driver, address=config.address, send=self._driver.send, told=self._core.heard)
-        self._archiver = self._make_archiver(config)
-        self._upkeep = Upkeep(
-            config,
-            self._driver,
-            self._applier,
-            peers=self._core.heard,
-            installed=self._on_installed,
-            suspect=lambda: self.suspect is not None,
-            distrust=self._distrust,
-            archiver=self._archiver,
-            least=lambda: self._trust.least,
-            advance=self._core.leader.expire_parts,  # any entry would do
+        self._group_commit = GroupCommit(driver, core, self._turns)
+        self._protocol = Protocol(address, config.protocols, self, driver, core)
+        self._membership = Membership(address, driver)
+        self._endings = Endings(address, self._transactions, driver, core)
+        self._busy = Busy(self, applier, core)
+        self._seeker = None if config.discovery is None else Seeker(address, config.discovery, driver)
+        self._missing = Missing(address, driver, core)
+        self._archiver = (
+            None
+            if config.archive is None
+            else Archiver(config.archive, driver, core, applier, self._missing, name=name)
         )
-        self._divergence = Divergence(
-            config.address,
-            self._applier.digests,
-            send=self._driver.send,
-            accused=self._distrust,
-            undecided=self._trust.undecided,
-        )
-        self._verification = Verification(
-            config.address,
-            name=config.name.name,
-            call=self._driver.call,
-            send=self._driver.send,
-            pin=self._applier.pin,
-            accused=self._distrust,
-        )
-        self._doubt = Doubt(
-            config.address,
-            self._note,
-            self._verification,
-            order=self._order_verification,
-            accused=self._distrust,
-            undecided=self._trust.undecided,
-        )
+        self._upkeep = Upkeep(config, self, driver, core, applier, trust=self._trust, archiver=self._archiver)
+        self._divergence = Divergence(address, applier.digests, host=self, raft=driver, trust=self._trust)
+        self._verification = Verification(address, self, driver, machine, name=name)
+        self._doubt = Doubt(address, self._note, self._verification, host=self, trust=self._trust)
         self._catching_up = CatchingUp()
         self._report = Report(
             config,
-            self._driver,
-            self._core,
-            self._applier,
+            driver,
+            core,
+            applier,
             turns=self._turns,
             transactions=self._transactions,
             upkeep=self._upkeep,
@@ -301,37 +200,12 @@ class HostedNode:
             protocol=self._protocol,
             note=self._note,
             agreement=self._agreement,
-            failed=lambda: self.failed,
-            oldest_snapshot=oldest_snapshot,
+            host=self,
         )
         if suspect is not None:
             self._trust.distrust(suspect)
         self._note.begin()
         machine.tell_written_back(self._note.written_back)
-
-    def _make_archiver(self, config: NodeConfig) -> Archiver | None:
-        if config.archive is None:
-            return None
-        return Archiver(
-            config.archive,
-            self._driver,
-            name=config.name.name,
-            call=self._driver.call,
-            missing=self._missing,
-            archive=lambda: self._applier.archive,
-            begin=self._begin_archive,
-            leave=self._leave_archive,
-            told=lambda: self._core.told_by_leader("archive"),
-            applied=lambda: self._applied.index,
-        )
-
-    def _begin_archive(self, name: bytes) -> None:
-        if self._applier.state.protocol >= ARCHIVE:  # else the archiver asks again
-            self._core.leader.begin_archive(name)
-
-    def _leave_archive(self, former: bytes, name: bytes, last: int) -> None:
-        if self._applier.state.protocol >= LEAVE_ARCHIVE:
-            self._core.leader.leave_archive(former, name, last)
 
     def start(self) -> None:
         """Open the port, join the group. Raises OperationalError when that cannot be done."""
@@ -353,110 +227,6 @@ class HostedNode:
             self._archiver.start()
         self._driver.call(self._shown.begin, self.config.address, self._driver, self._core.barrier)
         self._driver.call(self._tick)
-
-    # The Backend protocol -----------------------------------------------------------------------------------
-
-    @property
-    def lost(self) -> bool:
-        """See Backend: a node that is hosted here is not lost, even when it failed."""
-        return False
-
-    @property
-    def suspect(self) -> str | None:
-        """Why the node is suspect, None while it is not."""
-        return self._trust.suspect
-
-    def open_origin(self, origin: bytes, *, timeout: float) -> None:
-        """See Backend."""
-        self._calls.open_origin(origin, timeout=timeout)
-
-    def close_origin(self, origin: bytes) -> None:
-        """See Backend."""
-        self._calls.close_origin(origin)
-
-    def execute(self, request: Request, *, timeout: float) -> Outcome:
-        """See Backend."""
-        return self._calls.execute(request, timeout=timeout)
-
-    def begin(
-        self,
-        pragmas: Mapping[str, int],
-        *,
-        reason: str,
-        timeout: float,
-        nowait: bool = False,
-        allowance: Allowance = UNLIMITED,
-        author: Author = NOBODY,
-    ) -> LocalSession:
-        """See Backend."""
-        turn = Turn(f"process {os.getpid()}", reason, nowait=nowait, allowance=allowance, author=author)
-        return self.begin_turn(turn, pragmas, timeout=timeout)
-
-    def begin_turn(self, turn: Turn, pragmas: Mapping[str, int], *, timeout: float) -> LocalSession:
-        """:meth:`begin`, also on behalf of an attached process."""
-        turn.who = f"node {self.config.address}, {turn.who}"
-        return self._calls.begin(turn, pragmas, timeout=timeout)
-
-    def permit_reads(self, *, timeout: float) -> None:
-        """See Backend."""
-        self._calls.permit_reads(timeout=timeout)
-
-    def read_barrier(self, *, timeout: float) -> None:
-        """See Backend."""
-        self._calls.read_barrier(timeout=timeout)
-
-    def staleness(self, limit: float, *, timeout: float) -> float:
-        """See Backend."""
-        return self._calls.staleness(limit, timeout=timeout)
-
-    def reach(self, lineage: bytes, version: int, *, timeout: float) -> bool:
-        """See Backend."""
-        return self._calls.reach(lineage, version, timeout=timeout)
-
-    def wait_for_entry(self, index: int, *, timeout: float) -> int:
-        """See Backend."""
-        return self._calls.wait_for_entry(index, timeout=timeout)
-
-    def verify(self, *, timeout: float) -> str:
-        """See Backend."""
-        return self._calls.verify(timeout=timeout)
-
-    def claim_backup(self, name: bytes, *, timeout: float) -> None:
-        """See Backend."""
-        self._calls.claim_backup(name, timeout=timeout)
-
-    def snapshot(self, *, timeout: float) -> str:
-        """See Backend."""
-        return self._calls.snapshot(timeout=timeout)
-
-    def retry(self, *, timeout: float) -> str:
-        """See Backend."""
-        return self._calls.retry(timeout=timeout)
-
-    def end_transaction(self, name: str, by: str, *, timeout: float) -> str:
-        """See Backend."""
-        return self._calls.end_transaction(name, by, timeout=timeout)
-
-    def change_members(self, verb: str, address: str, *, learner: bool, timeout: float) -> str:
-        """See Backend."""
-        return self._calls.change_members(verb, address, learner=learner, timeout=timeout)
-
-    def status(self) -> dict[str, Any]:
-        """See Backend."""
-        status = self._calls.ask(self._report.status)
-        if status is None:
-            raise OperationalError(
-                f"the node {self.config.address} did not tell its status in {self.config.timeout:g} s"
-            )
-        return {**status, "log_time": self._log_time.now()}
-
-    def figures(self) -> dict[str, Any]:
-        """See Backend."""
-        return self._measures.plain()
-
-    def note(self, counts: Mapping[str, int]) -> None:
-        """See Backend."""
-        self._measures.figures.note(counts)
 
     def close(self, *, hand_over: bool = True) -> None:
         """Stop hosting: leadership handed over, everything closed, the lock free. Idempotent."""
@@ -483,31 +253,38 @@ class HostedNode:
 
     # The loop thread ----------------------------------------------------------------------------------------
 
-    def _on_commit(self, index: int, term: int, payload: bytes) -> None:
+    def on_commit(self, index: int, term: int, payload: bytes) -> None:
         self._applier.put(index, term, payload)
         self._core.on_committed(index)
 
-    def _on_events(self) -> None:
+    def on_events(self) -> None:
         self._core.on_events()
         if self._somebody_waits():
             self._waited = time.monotonic()
             if self._rests:
                 self._look_in(TICK)
 
-    def _send_together(self, attempts: Sequence[Attempt]) -> None:
-        self._driver.leave(self._core.submit, *attempts)
+    def on_sync(self, seconds: float) -> None:
+        self._measures.figures.fsync.observe(seconds)
 
-    def _give_back(self, claim: bytes) -> None:
-        # What was committed under the lease leaves before it.
-        self._group_commit.flush()
-        self._driver.call(self._core.release, claim)
+    def room(self) -> bool:
+        return self._applier.room()
 
-    def _order_verification(self) -> None:
+    def may_propose(self) -> bool:
+        return self._applier.room() and not self._driver.giving_way
+
+    def compare(self, here: Hello, there: Hello) -> Iterable[Difference]:
+        return self._agreement.compare(here, there)
+
+    def progress(self) -> Message:
+        return self._report.progress()
+
+    def order_verification(self) -> None:
         if self._protocol.used >= VERIFY:
             deadline = self._patience.now() + ORDER_EVERY
             self._core.open_origin(Opening(os.urandom(16), deadline, ItemKind.VERIFY))
 
-    def _on_told(self) -> None:
+    def on_told(self) -> None:
         """Have committed entries applied: at once if somebody here may wait for them, else every LINGER seconds."""
         if not self._applier.collected:
             return
@@ -526,7 +303,7 @@ class HostedNode:
             self._woken = time.monotonic()
             self._applier.wake()
 
-    def _on_message(self, peer: str, message: Message) -> None:
+    def on_message(self, peer: str, message: Message) -> None:
         kind = message["type"]
         if kind.startswith(PREFIX):
             self._upkeep.on_message(peer, message)
@@ -548,13 +325,13 @@ class HostedNode:
                     raise ValueError("a request has so many seconds")
             self._core.on_message(peer, message)
 
-    def _on_view(self, view: RaftView) -> None:
+    def on_view(self, view: RaftView) -> None:
         if view.role == "failed":
-            self._fail(view.reason or "the Raft log failed")
+            self.fail(view.reason or "the Raft log failed")
             if self._driver.removed is not None:
                 self._trust.belongs(self._driver.removed)
         if self.failed is None:
-            self._view = view
+            self.view = view
         self._placed = time.monotonic()
         self._measures.on_view(view)
         self._core.on_view(view)
@@ -570,13 +347,7 @@ class HostedNode:
         lasting = handshake_facts(self.config.registrars) | named_group(self.config.group)
         return Facts(lasting, {"uses": lambda: " ".join(sorted(self._agreement.uses()))})
 
-    def _alone(self) -> bool:
-        """Return whether there is no other member. Any thread."""
-        members = self._view.members
-        return members.by_address.keys() == {self.config.address} if members.index else is_alone(self.config)
-
-    def _on_installed(self, resync: bool) -> None:
-        """The file holds another node's state."""
+    def on_installed(self, resync: bool) -> None:
         if resync:
             self._trust.restored()
             self._note.compared()
@@ -612,7 +383,7 @@ class HostedNode:
         self._driver.prefer(self._core.willing())
         self._protocol.tick(view)
         self._core.tick()
-        self._measures.tick(self._core.barrier)
+        self._measures.tick(self._core.barrier, version=self._applier.state.base.version, applied=self._applied.index)
         own = {"applied": self._applied.index, "receiving": self._upkeep.receiving}
         self._catching_up.tick({**self._core.heard(), self.config.address: own}, self._driver.view.commit_index)
         self._shown.tick()
@@ -655,7 +426,7 @@ class HostedNode:
 
     # The apply thread ---------------------------------------------------------------------------------------
 
-    def _on_hindered(self, stuck: Stuck | None) -> None:
+    def on_hindered(self, stuck: Stuck | None) -> None:
         address = self.config.address
         if stuck is None:
             told = {"raft_event": "node_goes_on", "raft_node": address}
@@ -667,27 +438,63 @@ class HostedNode:
         self._driver.call(self._core.hinder, reason, index)
         self._driver.call(self._driver.hinder, index)
 
-    def _on_wrong_file(self, error: Distrust) -> None:
+    def on_wrong_file(self, error: Distrust) -> None:
         reason = str(error)
-        if isinstance(error, ForeignWrite) and error.replaced and self._alone():
+        if isinstance(error, ForeignWrite) and error.replaced and self.alone():
             self._note.replaced()
             reason += ". Start this process again, and it goes on with the file that is there then"
-        self._distrust(reason)
+        self.distrust(reason)
 
-    def _on_adopted(self, reason: str, index: int) -> None:
+    def on_adopted(self, reason: str, index: int) -> None:
         logger.warning("node %s: %s. %s", self.config.address, reason, ADOPTED)
         self._driver.call(self._driver.lacks, index)
 
-    def _on_verify(self, verification: bytes, index: int) -> None:
+    def on_protocol(self, version: int) -> None:
+        self._driver.call(self._driver.speak, version)
+
+    def on_verify(self, verification: bytes, index: int) -> None:
         self._verification.begin(verification, index)
         self._driver.call(self._core.origin_opened, verification)
 
     # Any thread ---------------------------------------------------------------------------------------------
 
-    def _fail(self, reason: str) -> None:
+    @property
+    def suspect(self) -> str | None:
+        """Why the node is suspect, None while it is not."""
+        return self._trust.suspect
+
+    @property
+    def term(self) -> int:
+        return self._driver.term
+
+    @property
+    def protocol_used(self) -> int:
+        return self._applier.state.protocol
+
+    def alone(self) -> bool:
+        members = self.view.members
+        return members.by_address.keys() == {self.config.address} if members.index else is_alone(self.config)
+
+    def oldest_snapshot(self) -> Snapshot | None:
+        return None if self._backends is None else self._backends.oldest_snapshot()
+
+    def claim_lease(self, claim: bytes, who: str, nowait: bool) -> None:
+        self._driver.call(lambda: self._core.claim(claim, who, nowait=nowait))
+
+    def release_lease(self, claim: bytes) -> None:
+        self._group_commit.flush()
+        self._driver.call(self._core.release, claim)
+
+    def defer_lease(self, claim: bytes, index: int) -> None:
+        self._driver.call(self._core.defer, claim, index)
+
+    def interrupt(self, turn: Turn) -> None:
+        self._lane.interrupt(turn)
+
+    def fail(self, reason: str) -> None:
         if self.failed is None:
             self.failed = reason
-            self._view = replace(self._view, role="failed", reason=reason)
+            self.view = replace(self.view, role="failed", reason=reason)
             logger.error(
                 "node %s stopped itself: %s",
                 self.config.address,
@@ -697,10 +504,13 @@ class HostedNode:
             self._driver.call(self._core.fail, reason)
             self._driver.call(self._driver.fail, reason)
 
-    def _distrust(self, reason: str, index: int | None = None) -> None:
+    def distrust(self, reason: str, index: int | None = None) -> None:
         if self.failed is None:
             self._trust.distrust(reason, index, applied=self._applied.index)
 
-    def _on_suspect(self, reason: str) -> None:
+    def stop_applying(self) -> None:
+        self._applier.halt()
+
+    def on_suspect(self, reason: str) -> None:
         self._driver.call(self._core.distrust, reason)
         self._driver.call(self._driver.halt)

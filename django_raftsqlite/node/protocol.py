@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
-from typing import Any
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
 
 from ..raft.config import RaftView
 from ..sqlite.entry import OLDEST
-from .messages import Message
+from .messages import Host, Message, RaftPort
+
+if TYPE_CHECKING:
+    from .group.core import Core
 
 VERIFY = 2
 """Verifications in the log."""
@@ -33,33 +36,21 @@ class Protocol:
     it is in touch with every member, and each of them speaks the version. It is part of the state, never goes back,
     and from then on nobody is let in who does not speak it: a member that was downgraded since stops at that entry.
 
-    ``speaks`` are the oldest and the newest version of this node, ``used`` gives the group's as of the applied state,
-    ``members`` the addresses of all members, ``heard`` what those in reach said of themselves lately. ``raise_to``
-    puts the entry into the log. Loop thread, but for :attr:`used` and :attr:`speaks`.
+    ``speaks`` are the oldest and the newest version of this node. Loop thread, but for that and :attr:`used`.
     """
 
-    def __init__(
-        self,
-        address: str,
-        speaks: tuple[int, int],
-        *,
-        used: Callable[[], int],
-        members: Callable[[], Collection[str]],
-        heard: Callable[[], Mapping[str, Message]],
-        raise_to: Callable[[int, Callable[[], bool]], object],
-    ) -> None:
+    def __init__(self, address: str, speaks: tuple[int, int], host: Host, raft: RaftPort, core: Core) -> None:
+        self._host = host
+        self._raft = raft
+        self._core = core
         self.speaks = speaks
         self._address = address
-        self._used = used
-        self._members = members
-        self._heard = heard
-        self._raise_to = raise_to
         self._raised: tuple[int, int] | None = None
 
     @property
     def used(self) -> int:
         """The version that the group uses; any thread."""
-        return self._used()
+        return self._host.protocol_used
 
     def tick(self, view: RaftView) -> None:
         """As the leader, let the group use what all members speak."""
@@ -68,7 +59,7 @@ class Protocol:
         wanted = self._common()
         if wanted > self.used and self._raised != (view.term, wanted):
             self._raised = view.term, wanted
-            self._raise_to(wanted, lambda: self._confirm(wanted))
+            self._core.leader.use_protocol(wanted, lambda: self._confirm(wanted))
 
     def _common(self) -> int:
         """The newest version that all members speak; 0 while one is not heard."""
@@ -95,10 +86,10 @@ class Protocol:
         return {"used": self.used, "speaks": list(self.speaks), "waits_for": in_words(self.lacking(self.speaks[1]))}
 
     def _spoken(self) -> dict[str, int | None]:
-        heard = self._heard()
+        heard = self._core.heard()
         return {
             member: self.speaks[1] if member == self._address else _newest(heard.get(member))
-            for member in self._members()
+            for member in self._raft.view.members.by_address
         }
 
 

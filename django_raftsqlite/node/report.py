@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable
 from dataclasses import asdict
 from typing import Any
 
 from ..raft.config import RaftView
 from ..raft.driver import RaftDriver
 from ..raft.members import Member, Role
-from ..sqlite.connections import Snapshot
 from .agreement import Agreement
 from .api import NodeConfig
 from .apply.applier import Applier, Applying
@@ -25,7 +23,7 @@ from .integrity.suspect import Trust
 from .integrity.verification import Verification
 from .log.archive import Archiver
 from .log.retention import Upkeep
-from .messages import Message
+from .messages import Host, Message
 from .protocol import Protocol
 from .telemetry.catching_up import CatchingUp
 from .telemetry.measures import Measures
@@ -37,10 +35,7 @@ COPY_AFTER = 300.0
 
 
 class Report:
-    """Reads what the parts of a node know; changes nothing. Loop thread.
-
-    ``failed`` gives why the node stopped itself, ``oldest_snapshot`` what this process has been reading for longest.
-    """
+    """Reads what the parts of a node know; changes nothing. Loop thread."""
 
     def __init__(
         self,
@@ -62,8 +57,7 @@ class Report:
         protocol: Protocol,
         note: FileNote,
         agreement: Agreement,
-        failed: Callable[[], str | None],
-        oldest_snapshot: Callable[[], Snapshot | None],
+        host: Host,
     ) -> None:
         self._config = config
         self._driver = driver
@@ -82,8 +76,7 @@ class Report:
         self._protocol = protocol
         self._note = note
         self._agreement = agreement
-        self._failed = failed
-        self._oldest_snapshot = oldest_snapshot
+        self._host = host
 
     def status(self) -> dict[str, Any]:
         """See Backend."""
@@ -93,7 +86,7 @@ class Report:
             "node": self._config.address,
             "name": str(self._config.name),
             "role": self._role(view),
-            "reason": self._failed() or view.reason,
+            "reason": self._host.failed or view.reason,
             "removed": self._driver.removed is not None,
             "suspect": self._trust.suspect,
             "stuck": self._stuck(),
@@ -134,7 +127,7 @@ class Report:
 
     def _snapshot_age(self) -> float | None:
         """Seconds since the oldest state was current that this process still reads."""
-        oldest = self._oldest_snapshot()
+        oldest = self._host.oldest_snapshot()
         return None if oldest is None else round(time.monotonic() - oldest.since, 3)
 
     def _at_work(self) -> str | None:
@@ -167,7 +160,7 @@ class Report:
         }
 
     def _role(self, view: RaftView) -> str:
-        if self._failed():
+        if self._host.failed:
             return "failed"
         me = view.members.get(self._config.address)
         if view.waiting or (me is None and view.role == "follower"):
@@ -210,7 +203,7 @@ class Report:
             "applied": self._applier.applied.index,
             "version": state.base.version,
             "digest": state.digest.hex(),
-            "failed": self._failed(),
+            "failed": self._host.failed,
             "suspect": self._trust.suspect,
             "stuck": self._stuck(),
             "state": [state.at, state.digest],
@@ -234,7 +227,7 @@ class Report:
         one.
         """
         if self._trust.wants_copy() and self._driver.halted:
-            return max(self._driver.installable_from, self._trust.least)
+            return self._upkeep.useful_from
         stuck = self._applier.stuck
         if stuck is not None and time.monotonic() - stuck.since > COPY_AFTER:
             return self._driver.installable_from

@@ -5,7 +5,10 @@ from __future__ import annotations
 import queue
 import threading
 from collections.abc import Callable
-from typing import Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, TypeVar
+
+if TYPE_CHECKING:
+    from ..raft.driver import RaftDriver
 
 T = TypeVar("T")
 
@@ -133,13 +136,13 @@ class Stopped(Exception):
 class Worker:
     """A thread for jobs that would keep the loop waiting for the disk.
 
-    It runs them one after the other, and hands their results to the loop through ``call``.
+    It runs them one after the other, and hands their results to the driver's loop.
 
     A job that takes long asks ``stopping`` now and then, and raises :class:`Stopped` when it is true.
     """
 
-    def __init__(self, name: str, call: Callable[..., object]) -> None:
-        self._call = call
+    def __init__(self, name: str, driver: RaftDriver) -> None:
+        self._driver = driver
         self._jobs: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self.stopping = False
@@ -157,7 +160,7 @@ class Worker:
                 result = job()
             except Exception as error:
                 result = error
-            self._call(done, result)
+            self._driver.call(done, result)
 
         self._jobs.put(both)
 

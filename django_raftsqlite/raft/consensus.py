@@ -17,6 +17,7 @@ from pysyncobj.config import FAIL_REASON
 from .config import RaftConfig
 from .log import CONFIGURATION, MAX_ENTRY, LogFault, RaftLog, StateMismatch
 from .members import Members
+from .outbox import Outbox
 from .pinned import MemberNode, NoPoller, Outlet
 from .progress import BATCH_BYTES, BATCH_ENTRIES, Pace, Progress
 
@@ -103,7 +104,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         config: RaftConfig,
         log: RaftLog,
         *,
-        send: Callable[[str, dict[str, Any]], bool],
+        outbox: Outbox,
         on_commit: Callable[[int, int, bytes], None],
         applied: int | None,
         room: Callable[[], bool],
@@ -121,8 +122,8 @@ class Consensus(SyncObj):  # type: ignore[misc]
         self.members = Members.none()
         self.nodes: dict[str, MemberNode] = {}
         self._progress: dict[str, Progress] = {}  # of all members but this one
-        self._send = send
-        self._outlet = Outlet(send)
+        self._outbox = outbox
+        self._outlet = Outlet(outbox)
         # With batches "on" the constructor makes no pipe (audit A9); they are off from then on, see below.
         least = config.election_timeout
         conf = SyncObjConf(
@@ -554,7 +555,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
             start = max(self._SyncObj__raftNextIndex[node], self.log.first_index + 1)
             wanted = progress.open and not progress.behind
             entries = self.log.batch(start, BATCH_BYTES, BATCH_ENTRIES) if wanted else []
-            sent = self._send(
+            sent = self._outbox.send(
                 peer,
                 {
                     "type": "append_entries",

@@ -4,11 +4,50 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Iterable
+from typing import Any, Protocol
 
+from .config import RaftView
+from .handshake import Difference, Hello
 from .reads import Done
 
 logger = logging.getLogger("django_raftsqlite.raft")
+
+
+class Listener(Protocol):
+    """The code that uses a :class:`~.driver.RaftDriver`.
+
+    Called on the loop's thread, and never from inside another method of the driver, except for :meth:`on_sync`.
+    """
+
+    def on_commit(self, index: int, term: int, payload: bytes) -> None:
+        """Every committed index from ``applied + 1`` on, in order. An empty payload is an entry of Raft's own."""
+
+    def on_told(self) -> None:
+        """Follows :meth:`on_commit`, after the followers were notified of the commit.
+
+        This is the place to wake other threads, since they take the interpreter lock from this one.
+        """
+
+    def on_message(self, peer: str, message: dict[str, Any]) -> None:
+        """An application message, whose type starts with "node."."""
+
+    def on_view(self, view: RaftView) -> None:
+        """At the start, and whenever role, term, leader, connected peers or ``established`` change."""
+
+    def on_events(self) -> None:
+        """After each batch of messages and calls, before the log is synced."""
+
+    def on_sync(self, seconds: float) -> None:
+        """An fsync of the log took this long."""
+
+    def room(self) -> bool:
+        """While this returns False, no further commits are handed over."""
+        return True
+
+    def compare(self, _here: Hello, _there: Hello, /) -> Iterable[Difference]:
+        """Return how the two sides of a handshake differ; see :class:`~.handshake.Identity`."""
+        return ()
 
 
 class Delivery:
@@ -21,8 +60,8 @@ class Delivery:
     Belongs to the loop's thread. A receiver may ask for more.
     """
 
-    def __init__(self, on_commit: Callable[[int, int, bytes], None]) -> None:
-        self._on_commit = on_commit
+    def __init__(self, listener: Listener) -> None:
+        self._listener = listener
         self._reads: dict[int, Done] = {}
         self._asked = 0
         self._answers: deque[tuple[Done, int | None]] = deque()
@@ -55,7 +94,7 @@ class Delivery:
         while commits:
             index, term, payload = commits.popleft()
             try:
-                self._on_commit(index, term, payload)
+                self._listener.on_commit(index, term, payload)
             except Exception as error:
                 logger.exception("Entry %d could not be handed on", index)
                 commits.clear()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from math import inf
 from typing import Any
@@ -17,7 +17,7 @@ from .admission import CLUSTER
 from .bootstrap import check_decision, check_members, note_unlogged
 from .config import RaftConfig, RaftView
 from .consensus import payload_of
-from .delivery import Delivery
+from .delivery import Delivery, Listener
 from .filter import ProtocolViolation
 from .handshake import Difference, Facts, Hello, Identity
 from .history import FACT, committed, marks, parting
@@ -44,25 +44,7 @@ class RaftDriver:
     ``stop``, ``call``, ``leave``, ``loop`` and ``term``. Everything else is for code on the loop, which must not
     block it: a loop that stands still for an election timeout costs its member the leadership.
 
-    Callbacks run on the loop's thread, and never from inside another method of this class:
-
-    ``on_commit(index, term, payload)``
-        Every committed index from ``applied + 1`` on, in order. An empty payload is an entry of Raft's own.
-    ``on_told()``
-        Follows ``on_commit``, after the followers were notified of the commit. This is the place to wake other
-        threads, since they take the interpreter lock from this one.
-    ``on_message(peer, message)``
-        Application messages, whose type starts with "node.".
-    ``on_view(view)``
-        At the start, and whenever role, term, leader, connected peers or ``established`` change.
-    ``on_events()``
-        After each batch of messages and calls, before the log is synced.
-    ``on_sync(seconds)``
-        How long an fsync of the log took. The only one that is called from inside another method.
-    ``room()``
-        While it returns False, no further commits are handed over.
-    ``facts``, ``compare``
-        Used in each handshake; see :class:`~.handshake.Identity`.
+    ``listener`` is told what happens. ``facts`` are sent in each handshake; see :class:`~.handshake.Identity`.
 
     ``applied`` None means that the state machine's file is not to be relied on; the member then starts halted
     (:meth:`halt`). It also does if the log shows that file and log do not match (``mismatch`` has the reason), unless
@@ -76,41 +58,26 @@ class RaftDriver:
     def __init__(
         self,
         config: RaftConfig,
+        listener: Listener,
         *,
         applied: int | None,
-        on_commit: Callable[[int, int, bytes], None],
-        on_message: Callable[[str, dict[str, Any]], None],
-        on_view: Callable[[RaftView], None],
-        on_told: Callable[[], None] = lambda: None,
-        on_events: Callable[[], None] = lambda: None,
-        room: Callable[[], bool] | None = None,
-        on_sync: Callable[[float], object] | None = None,
         applied_term: int | None = None,
         facts: Mapping[str, str] | None = None,
-        compare: Callable[[Hello, Hello], Iterable[Difference]] = lambda _here, _there: (),
         name: str = "",
     ) -> None:
+        self._listener = listener
         self.config = config
         self._applied = applied
         self._applied_term = applied_term
-        self._on_message = on_message
-        self._on_view = on_view
-        self._on_told = on_told
-        self._on_events = on_events
-        self._room = room
-        self._on_sync = on_sync
         self._facts = Facts(facts or {}, {FACT: lambda: "" if self._log is None else marks(self._log)})
-        self._compare = compare
         self._speaks = config.protocols[0]
-        self._thread = LoopThread(
-            f"raftsqlite {name or config.address}", opened=self._open, closed=self._close, after_calls=self._settle
-        )
+        self._thread = LoopThread(f"raftsqlite {name or config.address}", self)
         self._log: RaftLog | None = None
         self._replica: Replica | None = None
         self._transport: Transport | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._due = 0.0
-        self._delivery = Delivery(on_commit)
+        self._delivery = Delivery(listener)
         self._settle_wanted = self._settling = self._lingers = False
         self._stopping = False
         self._cut_at = 0
@@ -399,27 +366,18 @@ class RaftDriver:
         """Stop this member because the layer above cannot continue, as after a fault of the log."""
         self._fail(reason)
 
-    # Life cycle
+    # Life cycle (thread.Owner)
 
-    async def _open(self) -> None:
+    async def on_start(self) -> None:
         config = self.config
         files.make_folder(config.log.parent, config.mode)
         self._log = log = RaftLog(config.log, mode=config.mode, durable=config.durable)
-        if self._on_sync is not None:
-            log.synced = self._on_sync
+        log.synced = self._listener.on_sync
         check_members(config, log)
         check_decision(log, self._applied)
         if config.listens:
             lower_switch_interval()
-            self._transport = Transport(
-                config,
-                self._identity(log, frozenset(config.others), fresh=True),
-                on_connected=self._on_connected,
-                on_disconnected=self._on_disconnected,
-                on_refused=self._on_refused,
-                on_message=self._on_frame,
-                on_settle=self._settle,
-            )
+            self._transport = Transport(config, self._identity(log, frozenset(config.others), fresh=True), self)
         try:
             self._replica = self._make_replica(log, self._applied)
         except StateMismatch as mismatch:
@@ -442,7 +400,7 @@ class RaftDriver:
             on_commit=self._delivery.entry,
             applied=applied,
             applied_term=self._applied_term,
-            room=self._room,
+            room=self._listener.room,
             linger=LINGER,
         )
 
@@ -478,7 +436,7 @@ class RaftDriver:
                 "docs/runbook.md#two-histories says how to choose",
                 fatal=True,
             )
-        yield from self._compare(here, there)
+        yield from self._listener.compare(here, there)
 
     def _follow_contacts(self) -> None:
         """Have sessions with those who belong to the group by what this member knows now."""
@@ -494,7 +452,7 @@ class RaftDriver:
             replica.membership.sessions_stale = False
             self._transport.renew()
 
-    async def _close(self) -> None:
+    async def on_stop(self) -> None:
         self._stopping = True
         self._expect()
         if self._timer is not None:
@@ -524,7 +482,7 @@ class RaftDriver:
         while self._successor_is_missing:
             # Again and again: a peer that is asked must have the whole log, and writes may still come in.
             self._with_replica(lambda replica: replica.handover.to_whoever_is_ready())
-            self._settle()
+            self.settle()
             if self.loop.time() > deadline:
                 logger.warning("Leadership was not taken over within %.1f seconds", timeout)
                 return
@@ -542,17 +500,17 @@ class RaftDriver:
         view = self.view
         return view.leader in {None, self.config.address} and bool(view.connected & view.members.voters)
 
-    # Events
+    # Events (transport.Receiver)
 
-    def _on_connected(self, peer: str, member_id: bytes, same_group: bool) -> None:
+    def on_connected(self, peer: str, member_id: bytes, same_group: bool) -> None:
         self._with_replica(lambda replica: replica.connected(peer, member_id, same_group=same_group))
         self._want_settle()
 
-    def _on_disconnected(self, peer: str) -> None:
+    def on_disconnected(self, peer: str) -> None:
         self._with_replica(lambda replica: replica.disconnected(peer))
         self._want_settle()
 
-    def _on_refused(self, peer: str, why: str | None) -> None:
+    def on_refused(self, peer: str, why: str | None) -> None:
         self._with_replica(lambda replica: replica.refused(peer, why))
         self._want_settle()
 
@@ -573,11 +531,11 @@ class RaftDriver:
             logger.exception("The consensus module failed")
             self._fail(f"an internal error: {error!r}")
 
-    def _on_frame(self, peer: str, message: dict[str, Any]) -> None:
+    def on_message(self, peer: str, message: dict[str, Any]) -> None:
         kind = message.get("type")
         if isinstance(kind, str) and kind.startswith("node."):
             if self._replica is not None and self._replica.belongs(peer):
-                self._on_message(peer, message)
+                self._listener.on_message(peer, message)
             return
         if self._replica is None or self._failed is not None or self._stopping:
             return
@@ -593,7 +551,7 @@ class RaftDriver:
             self._forgive_stall()
             self._with_replica(self._cut)
             self._with_replica(lambda replica: replica.tick())
-            self._settle()
+            self.settle()
         finally:
             self._rest()
 
@@ -627,9 +585,9 @@ class RaftDriver:
 
     def _settle_if_wanted(self) -> None:
         if self._settle_wanted:
-            self._settle()
+            self.settle()
 
-    def _settle(self) -> None:
+    def settle(self) -> None:
         """Make durable, send, and deliver what the last events brought about."""
         transport = self._transport
         self._settling = True
@@ -673,7 +631,7 @@ class RaftDriver:
 
     def _run_calls(self) -> None:
         self._thread.run_calls()
-        self._on_events()
+        self._listener.on_events()
 
     def _look_if_removed(self, replica: Replica) -> None:
         self.removed = replica.admission.removed
@@ -695,7 +653,7 @@ class RaftDriver:
         self._routinely(self._send_what_is_due)
         if self._transport is not None:
             self._transport.flush()
-        self._on_told()
+        self._listener.on_told()
         delivery.hand_on_answers()
 
     def _announce(self) -> None:
@@ -709,7 +667,7 @@ class RaftDriver:
         self._told = seen
         self._changed.set()
         try:
-            self._on_view(self.view)
+            self._listener.on_view(self.view)
         except Exception:
             logger.exception("A change of role could not be handed on")
 

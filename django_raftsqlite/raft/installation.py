@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from .consensus import Consensus
 from .handover import Reluctance
 from .members import Members
+
+if TYPE_CHECKING:
+    from .replica import Replica
 
 
 class Installation:
@@ -15,14 +18,13 @@ class Installation:
     ``halted``: what was handed over last may not have been applied, and nothing more is handed over until a snapshot
     is installed. The member still stores, votes and acknowledges, but leaves leadership to others. It does the same
     while its state machine cannot apply an entry (:meth:`hinder`), except that entries handed over wait.
-    ``under_way``: a snapshot is being installed, and nothing is handed over meanwhile. ``go_on()`` is called when it
-    may be again.
+    ``under_way``: a snapshot is being installed, and nothing is handed over meanwhile.
     """
 
-    def __init__(self, raft: Consensus, reluctance: Reluctance, *, halted: bool, go_on: Callable[[], None]) -> None:
+    def __init__(self, replica: Replica, raft: Consensus, reluctance: Reluctance, *, halted: bool) -> None:
+        self._replica = replica
         self._raft = raft
         self._reluctance = reluctance
-        self._go_on = go_on
         self._stuck_at = 0
         self.under_way = False
         self.halted = halted
@@ -71,4 +73,4 @@ class Installation:
     def failed(self) -> None:
         """Continue as before: the state machine's file was not changed."""
         self.under_way = False
-        self._go_on()
+        self._replica.look_around()

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping, Set
+from typing import TYPE_CHECKING
 
 import pysyncobj.syncobj as library
 
@@ -22,6 +23,9 @@ from .members import ID_BYTES, ChangeRefused, Member, Members, Role, check_addre
 from .outbox import Outbox
 from .peers import Peers
 from .roundtrips import RoundTrips
+
+if TYPE_CHECKING:
+    from .replica import Replica
 
 logger = logging.getLogger("django_raftsqlite.raft")
 
@@ -111,7 +115,7 @@ def admitted(members: Members, address: str, member_id: bytes, *, learner: bool,
 class Membership:
     """Changes of the members, one at a time (Raft thesis chapter 4), and the messages about membership.
 
-    A configuration is in force as soon as it is written; ``changed()`` is called then. ``sessions_stale``: this node
+    A configuration is in force as soon as it is written. ``sessions_stale``: this node
     has just become part of a group, so all its sessions must begin again.
     """
 
@@ -127,7 +131,7 @@ class Membership:
         handover: Handover,
         installation: Installation,
         round_trips: RoundTrips,
-        changed: Callable[[], None],
+        replica: Replica,
     ) -> None:
         self._address = config.address
         self._log = log
@@ -138,7 +142,7 @@ class Membership:
         self._handover = handover
         self._installation = installation
         self._round_trips = round_trips
-        self._changed = changed
+        self._replica = replica
         self._catch_up = CatchUp(config.election_timeout)
         self._noticed: dict[str, int] = {}
         self._asked = float("-inf")
@@ -165,7 +169,7 @@ class Membership:
         check(members, changed, commit_index=raft.commit_index, established=raft.established, heard=heard)
         place = raft.append_members(changed)
         assert place is not None
-        self._changed()
+        self._replica.review()
         return place[0]
 
     @property
@@ -271,7 +275,7 @@ class Membership:
             logger.info("This node is a founder of the group of %s", ", ".join(sorted(founders)))
             # Begun by a node of no group, they let nothing pass.
             self.sessions_stale = True
-        self._changed()
+        self._replica.review()
 
     def disconnected(self, peer: str) -> None:
         """Notify this peer again in its next session."""

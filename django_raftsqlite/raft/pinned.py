@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +10,8 @@ import pysyncobj.syncobj as library
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 from pysyncobj.version import VERSION
+
+from .outbox import Outbox
 
 PINNED_VERSION = "0.3.17"
 PINNED_SHA256 = "e8bdf06797085d734df86e24ab4802fe87893dff77268565ec036f7ad4a1cfe4"
@@ -32,12 +33,12 @@ check_library(VERSION, Path(library.__file__).read_bytes())
 class Outlet(Transport):  # type: ignore[misc]
     """Where pysyncobj puts its messages. Always ready (audit R23): it has no socket that could fail to bind."""
 
-    def __init__(self, send: Callable[[str, dict[str, Any]], bool]) -> None:
+    def __init__(self, outbox: Outbox) -> None:
         super().__init__(None, None, None)
-        self._send = send
+        self._outbox = outbox
 
     def send(self, node: Node, message: dict[str, Any]) -> bool:
-        return self._send(node.id, message)
+        return self._outbox.send(node.id, message)
 
     def addNode(self, node: Node) -> None:  # noqa: N802, RUF100 - pysyncobj's names
         pass

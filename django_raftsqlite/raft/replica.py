@@ -88,7 +88,7 @@ class Replica:
         self._raft = Consensus(
             config,
             log,
-            send=self._outbox.send,
+            outbox=self._outbox,
             on_commit=on_commit,
             applied=applied,
             applied_term=applied_term,
@@ -96,12 +96,7 @@ class Replica:
             founders=self.admission.founders(),
             linger=linger,
         )
-        self.installation = Installation(
-            self._raft,
-            self._reluctance,
-            halted=applied is None,
-            go_on=self._look_around,
-        )
+        self.installation = Installation(self, self._raft, self._reluctance, halted=applied is None)
         self._elections = Elections(
             config,
             self._raft,
@@ -139,7 +134,7 @@ class Replica:
             handover=self.handover,
             installation=self.installation,
             round_trips=self._round_trips,
-            changed=self._review,
+            replica=self,
         )
         self.standing = Standing(
             config,
@@ -150,7 +145,7 @@ class Replica:
             prevote=self._prevote,
             round_trips=self._round_trips,
         )
-        self._review()
+        self.review()
 
     # What the filter and the driver look at
 
@@ -243,7 +238,7 @@ class Replica:
         if peer in self._peers.sessions:
             self.disconnected(peer)
         self._peers.begin(peer, member_id, first_seq=self._outbox.seq + 1, same_group=same_group)
-        self._review()
+        self.review()
         self._after()
 
     def disconnected(self, peer: str) -> None:
@@ -252,7 +247,7 @@ class Replica:
             return
         self.membership.disconnected(peer)
         self._outbox.disconnected(peer)
-        self._review()
+        self.review()
         self._round_trips.disconnected(peer)
         self._elections.disconnected(peer)
         self._after()
@@ -268,7 +263,7 @@ class Replica:
         else:
             self._peers.refusals[peer] = why
 
-    def _review(self) -> None:
+    def review(self) -> None:
         """Look again who of those with a session is believed to be the member whose address it has."""
         self._seen = members = self.log.members
         gone, come = self._peers.review(members, waiting=self.admission.waiting)
@@ -297,7 +292,7 @@ class Replica:
         if kind in ADMISSION:
             if peer in peers.sessions:
                 self.membership.receive(peer, kind, message)
-                self._review()
+                self.review()
                 self._after()
             return
         if self.admission.waiting or peer in peers.strangers:
@@ -429,7 +424,8 @@ class Replica:
         """See :meth:`Consensus.awaited_by`."""
         self._raft.awaited_by(peer)
 
-    def _look_around(self) -> None:
+    def look_around(self) -> None:
+        """Have the next :meth:`flush` look for work, such as entries that were held back."""
         self._work = True
 
     def _can_apply(self) -> bool:
@@ -478,7 +474,7 @@ class Replica:
         """After anything that may have changed the member's place in the group."""
         self.eventful = True
         if self.log.members is not self._seen:
-            self._review()
+            self.review()
         leadership = self.term if self.is_leader else None
         if leadership != self._leadership:
             self._leadership = leadership

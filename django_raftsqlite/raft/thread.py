@@ -13,7 +13,7 @@ import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
-from typing import Any
+from typing import Any, Protocol
 
 logger = logging.getLogger("django_raftsqlite.raft")
 
@@ -23,26 +23,28 @@ SWITCH_INTERVAL = 0.0005
 _threads: weakref.WeakSet[LoopThread] = weakref.WeakSet()
 
 
+class Owner(Protocol):
+    """What lives on the loop: :class:`~.driver.RaftDriver`. Called on the loop's thread."""
+
+    async def on_start(self) -> None:
+        """Runs before :meth:`LoopThread.start` returns."""
+
+    async def on_stop(self) -> None:
+        """Runs when the thread ends, even if :meth:`on_start` failed."""
+
+    def settle(self) -> None:
+        """Follows each batch of calls."""
+
+
 class LoopThread:
     """One thread that runs one loop, from :meth:`start` to :meth:`stop`.
 
-    ``opened`` runs on the loop before ``start`` returns, ``closed`` after ``stop`` was asked for, and also when
-    ``opened`` failed. ``after_calls`` runs on the loop after each batch of calls. When the thread has ended no task
-    or timer of the loop runs any more.
+    When the thread has ended no task or timer of the loop runs any more.
     """
 
-    def __init__(
-        self,
-        name: str,
-        *,
-        opened: Callable[[], Awaitable[None]],
-        closed: Callable[[], Awaitable[None]],
-        after_calls: Callable[[], None],
-    ) -> None:
+    def __init__(self, name: str, owner: Owner) -> None:
+        self._owner = owner
         self._name = name
-        self._opened = opened
-        self._closed = closed
-        self._after_calls = after_calls
         self._selector: selectors.BaseSelector | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
@@ -60,7 +62,7 @@ class LoopThread:
         return self._loop
 
     def start(self) -> None:
-        """Return when the loop runs; raises what ``opened`` raised, after the thread has ended."""
+        """Return when the loop runs; raises what ``on_start`` raised, after the thread has ended."""
         if self._thread is not None:
             raise RuntimeError("a thread starts once")
         self._selector = selectors.DefaultSelector()
@@ -140,7 +142,7 @@ class LoopThread:
     def _main(self, loop: asyncio.AbstractEventLoop, started: Future[None]) -> None:
         asyncio.set_event_loop(loop)
         try:
-            loop.run_until_complete(self._opened())
+            loop.run_until_complete(self._owner.on_start())
         except BaseException as error:
             self._finish(loop)
             started.set_exception(error)
@@ -160,7 +162,7 @@ class LoopThread:
 
     async def _close(self) -> None:
         try:
-            await self._closed()
+            await self._owner.on_stop()
         finally:
             tasks = asyncio.all_tasks() - {asyncio.current_task()}
             for task in tasks:
@@ -179,7 +181,7 @@ class LoopThread:
     def _drain(self) -> None:
         self._awake = False
         self.run_calls()
-        self._after_calls()
+        self._owner.settle()
 
     def _wake(self, loop: asyncio.AbstractEventLoop) -> bool:
         if not self._awake:

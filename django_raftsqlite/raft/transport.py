@@ -9,11 +9,11 @@ import os
 import random
 import socket
 import ssl
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 from .. import files
 from ..addresses import split_address
@@ -35,42 +35,47 @@ _GRACE = 0.3
 _BACKLOG = 100
 
 
+class Receiver(Protocol):
+    """What a transport reports to: :class:`~.driver.RaftDriver`. Called on the loop's thread, never from ``send``.
+
+    Two sessions of a peer never interleave: nothing of an old one comes after the next was announced (audit T1).
+    """
+
+    def on_connected(self, peer: str, member_id: bytes, same_group: bool) -> None:
+        """A session began."""
+
+    def on_message(self, peer: str, message: dict[str, Any]) -> None:
+        """The session's next message, in the order sent."""
+
+    def on_disconnected(self, peer: str) -> None:
+        """The session ended."""
+
+    def on_refused(self, peer: str, why: str | None) -> None:
+        """Why there can be no session with a peer; None withdraws the reason."""
+
+    def settle(self) -> None:
+        """Follows each batch of messages."""
+
+
 class Transport:
     """At most one session per peer; of two members the one with the greater address dials.
 
     Who is dialled may change: :meth:`follow`. A node that knows no member yet dials all that it was told of.
 
-    Contract with its callbacks, all on the loop's thread: ``on_connected(peer, member_id, same_group)``, then
-    ``on_message(peer, message)`` in the order sent, then ``on_disconnected(peer)``; never two sessions of a peer
-    interleaved, and nothing of an old session after the next one was announced (audit T1). ``on_settle()`` follows
-    each batch of messages. No callback is made from inside :meth:`send`. Messages are delivered at most once and are
-    lost with the session.
+    Messages are delivered at most once and are lost with the session.
     """
 
     def __init__(
-        self,
-        config: RaftConfig,
-        identity: Identity,
-        *,
-        on_connected: Callable[[str, bytes, bool], None],
-        on_disconnected: Callable[[str], None],
-        on_message: Callable[[str, dict[str, Any]], None],
-        on_settle: Callable[[], None],
-        on_refused: Callable[[str, str | None], None] = lambda _peer, _why: None,
-        write_limit: int = WRITE_LIMIT,
+        self, config: RaftConfig, identity: Identity, receiver: Receiver, *, write_limit: int = WRITE_LIMIT
     ) -> None:
         """Raises OSError (ssl.SSLError is one) when a certificate, key or authority cannot be used."""
+        self._receiver = receiver
         self.identity = identity
         self.encoder = FrameEncoder()
         self.corked = self._collected = False
         self.tls_server = tls_context(config, server=True)
         self.tls_client = tls_context(config, server=False)
         self._config = config
-        self._on_connected = on_connected
-        self._on_disconnected = on_disconnected
-        self._on_message = on_message
-        self._on_settle = on_settle
-        self._on_refused = on_refused
         self._write_limit = write_limit
         self._open: dict[str, Session] = {}
         self._all: dict[Session, None] = {}
@@ -213,13 +218,13 @@ class Transport:
             if (peer, text) not in self._told:
                 self._told.add((peer, text))
                 logger.warning("%s: %s", peer, text)
-        self._on_connected(peer, session.member, session.same_group)
+        self._receiver.on_connected(peer, session.member, session.same_group)
 
     def unfit(self, peer: str, why: str) -> bool:
         """Whether this member was not refused for that before, since it was last let in."""
         before, _ = self._unfit.get(peer, ("", 0.0))
         self._unfit[peer] = why, asyncio.get_running_loop().time()
-        self._on_refused(peer, why)
+        self._receiver.on_refused(peer, why)
         return before != why
 
     def ended(self, session: Session) -> None:
@@ -227,17 +232,17 @@ class Transport:
         peer = session.peer
         if peer is not None and self._open.get(peer) is session:
             del self._open[peer]
-            self._on_disconnected(peer)
+            self._receiver.on_disconnected(peer)
 
     def deliver(self, session: Session, message: dict[str, Any]) -> None:
         """Hand one message up."""
         assert session.peer is not None
         self.cork()
-        self._on_message(session.peer, message)
+        self._receiver.on_message(session.peer, message)
 
     def settle(self) -> None:
         """A batch was handed up."""
-        self._on_settle()
+        self._receiver.settle()
         self.uncork()
 
     def released(self, session: Session) -> None:
@@ -272,12 +277,12 @@ class Transport:
                     await loop.create_connection(lambda s=session: s, host, port)  # type: ignore[misc]
             except (OSError, TimeoutError) as error:
                 failure = str(error) or "no answer"
-                self._on_refused(peer, None)
+                self._receiver.on_refused(peer, None)
             else:
                 await session.done
                 level, failure = logging.WARNING, session.failure
                 if session.refused:
-                    self._on_refused(peer, failure)
+                    self._receiver.on_refused(peer, failure)
             if failure is None:
                 last = None
                 if loop.time() - began > 2 * _LONGEST_DELAY:
@@ -304,7 +309,7 @@ class Transport:
         for peer, (_, when) in list(self._unfit.items()):
             if now - when > _UNASKED:
                 del self._unfit[peer]
-                self._on_refused(peer, None)
+                self._receiver.on_refused(peer, None)
         self._keeper = loop.call_later(self._interval, self._keep, now + self._interval)
 
     def _abort_all(self) -> None:

@@ -307,7 +307,7 @@ def test_what_is_in_flight_on_a_node_that_becomes_suspect_ends_at_once(trio: Gro
         return
     victim = trio.follower()
     session = trio.nodes[victim].begin({}, reason="test", timeout=5)
-    trio.host(victim)._distrust("a test says so")
+    trio.host(victim).distrust("a test says so")
 
     def ended() -> str:
         try:

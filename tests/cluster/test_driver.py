@@ -86,7 +86,7 @@ def test_a_tick_comes_sooner_when_an_election_may(tmp_path: Path) -> None:
         before = driver._due - driver.loop.time()
         driver._replica._raft.election_deadline = library.monotonicTime() + 0.04
         driver._replica.eventful = True
-        driver._settle()
+        driver.settle()
         return before, driver._due - driver.loop.time()
 
     with Group(tmp_path, election_timeout=1.0) as group:
@@ -195,12 +195,8 @@ def test_stopping_is_idempotent_and_bounded_without_a_successor(tmp_path: Path) 
         assert not driver.call(print)
         assert not [thread for thread in threading.enumerate() if thread.name == f"raftsqlite {leader.address}"]
         assert {view.role for view in leader.views} <= {"follower", "candidate", "leader"}, "a stop is no failure"
-        never = RaftDriver(leader.config, applied=0, on_commit=_unused, on_message=_unused, on_view=_unused, facts={})
+        never = RaftDriver(leader.config, leader, applied=0)
         never.stop(timeout=1.0)
-
-
-def _unused(*_: Any) -> None:
-    raise AssertionError("never called")
 
 
 def test_a_log_that_fails_stops_its_member_only(
@@ -269,10 +265,10 @@ def test_a_fault_of_the_state_machine_stops_its_member_before_the_next_entry(tmp
     class Failing(Member):
         poisoned = False
 
-        def _commit(self, index: int, term: int, payload: bytes) -> None:
+        def on_commit(self, index: int, term: int, payload: bytes) -> None:
             if payload == b"poison" and self.poisoned:
                 raise RuntimeError("cannot")
-            super()._commit(index, term, payload)
+            super().on_commit(index, term, payload)
 
     with Group(tmp_path) as group:
         group.members = [Failing(member.config) for member in group.members]
@@ -352,7 +348,7 @@ def test_the_followers_are_told_of_a_commit_before_other_threads_of_the_leader_a
 
         monkeypatch.setattr(Replica, "announce", recorded)
         newest = b""
-        monkeypatch.setattr(driver, "_on_told", lambda: order.append("told") if newest in leader.payloads else None)
+        monkeypatch.setattr(leader, "on_told", lambda: order.append("told") if newest in leader.payloads else None)
         for number in range(20):  # a heartbeat may have told them already
             newest = b"entry %d" % number
             # On the loop, so that nothing is told in between.
@@ -370,10 +366,10 @@ def test_callbacks_may_propose_read_and_send(tmp_path: Path) -> None:
         reads: list[int | None]
         nested = False
 
-        def _commit(self, index: int, term: int, payload: bytes) -> None:
+        def on_commit(self, index: int, term: int, payload: bytes) -> None:
             assert not self.nested
             self.nested = True
-            super()._commit(index, term, payload)
+            super().on_commit(index, term, payload)
             assert self.driver is not None
             if payload.startswith(b"chain ") and int(payload[6:]) < 50:
                 self.driver.propose(b"chain %d" % (int(payload[6:]) + 1))
@@ -439,15 +435,8 @@ def test_room_holds_back_commits(tmp_path: Path) -> None:
     with Group(tmp_path) as group:
         slow, *_ = group.members
         room = threading.Event()
-        slow.driver = RaftDriver(
-            slow.config,
-            applied=0,
-            on_commit=slow._commit,
-            on_message=_unused,
-            on_view=slow.views.append,
-            room=room.is_set,
-        )
-        slow.driver.start()
+        slow.room = room.is_set
+        slow.start()
         for member in group.members[1:]:
             member.start()
         wait_until(lambda: any(m.view.role == "leader" for m in group.members), "a leader")

@@ -177,11 +177,10 @@ def test_what_is_over_or_unknown_cannot_be_ended_and_says_so(
 def test_a_member_of_an_older_release_is_not_asked_and_named(trio: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     """It would not know the message."""
     old, new = trio.host(2), trio.host(0)
-    progress = old._core._progress
-    monkeypatch.setattr(old._core, "_progress", lambda: {k: v for k, v in progress().items() if k != "transactions"})
+    progress = old.progress
+    monkeypatch.setattr(old, "progress", lambda: {k: v for k, v in progress().items() if k != "transactions"})
     heard: list[object] = []
-    monkeypatch.setattr(old, "_on_message", lambda peer, message: heard.append(message["type"]))
-    monkeypatch.setattr(old._driver, "_on_message", old._on_message)
+    monkeypatch.setattr(old, "on_message", lambda peer, message: heard.append(message["type"]))
     address = trio.peers[2]
     eventually(lambda: new.status()["transactions_unknown"] == [address], "it tells nothing of transactions")
     with pytest.raises(dbapi.OperationalError, match=f"no transaction 12345678; not known of {address}"):

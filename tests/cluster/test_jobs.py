@@ -49,7 +49,7 @@ def test_polls_of_an_idle_queue_write_nothing_and_take_no_lease(trio: Group, mon
     def begin(*_arguments: object, **_options: object) -> None:
         raise AssertionError("a poll wanted the write lease")
 
-    monkeypatch.setattr(Calls, "begin", begin)
+    monkeypatch.setattr(Calls, "begin_turn", begin)
     before = trio.settle()["commit_index"]
     for node in trio.nodes:
         for _ in range(50):

@@ -143,7 +143,7 @@ def test_what_is_written_is_in_no_log_whatever_becomes_of_it(
         hosts = [trio.host(number) for number in range(3)]
         eventually(lambda: any(host._measures._ready for host in hosts), "a node is ready")
         victim = trio.follower()
-        trio.host(victim)._distrust("a test says so")
+        trio.host(victim).distrust("a test says so")
         leader.close()
     told = [record for record in caplog.records if record.name.startswith("django_raftsqlite.")]
     events = {record.raft_event for record in told if hasattr(record, "raft_event")}

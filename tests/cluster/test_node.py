@@ -558,7 +558,7 @@ def test_a_node_at_rest_looks_around_soon_once_somebody_waits(
         def wait_and_look() -> None:
             node._look_in(host.REST)
             node._turns.take(Turn("a test", "SELECT 1"))
-            node._on_events()
+            node.on_events()
             assert node._timer is not None
             found.set_result((node._rests, node._timer.when() - node._driver.loop.time()))
 

@@ -74,10 +74,10 @@ def test_a_node_that_failed_or_is_suspect_takes_no_snapshot(tmp_path: Path) -> N
     with group(tmp_path, 3, durable=False, on_divergence="stop") as nodes:
         write(nodes.nodes[0], "CREATE TABLE t(a)")
         host = nodes.host(nodes.follower())
-        host._distrust("it differs")
+        host.distrust("it differs")
         with pytest.raises(Unavailable, match="it differs"):
             host.snapshot(timeout=30)
-        host._fail("no disk")
+        host.fail("no disk")
         with pytest.raises(Unavailable, match=r"no snapshot was taken: .*no disk"):
             host.snapshot(timeout=30)
 

@@ -377,14 +377,7 @@ def test_closing_in_the_midst_of_everything_leaves_no_socket(configs: list[RaftC
         try:
             for turns in range(25):
                 async with Endpoint(configs[0]) as one:
-                    two = Transport(
-                        configs[1],
-                        identity_of(configs[1]),
-                        on_connected=lambda peer: None,
-                        on_disconnected=lambda peer: None,
-                        on_message=lambda peer, message: None,
-                        on_settle=lambda: None,
-                    )
+                    two = Endpoint(configs[1]).transport
                     await two.start()
                     callers.append(await Caller.to(one.address))
                     for _ in range(turns):

@@ -6,7 +6,6 @@ import gc
 import logging
 import random
 import sys
-import time
 import zlib
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -108,15 +107,6 @@ def _modules() -> list[ModuleType]:
     return [module for name, module in sorted(sys.modules.items()) if name.startswith(layers) and name not in outside]
 
 
-def _methods(module: ModuleType) -> list[FunctionType]:
-    kinds = [kind for kind in vars(module).values() if isinstance(kind, type) and kind.__module__ == module.__name__]
-    return [function for kind in kinds for function in vars(kind).values() if isinstance(function, FunctionType)]
-
-
-def _clock(threads: Threads, default: Any) -> Any:
-    return threads.time.monotonic if default is time.monotonic else default
-
-
 def _with_os(function: FunctionType, system: disk.Calls) -> FunctionType:
     """The same function, on the disks of the world."""
     return FunctionType(function.__code__, {**function.__globals__, "os": system}, function.__name__)
@@ -151,13 +141,6 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
             for name in ("time", "threading", "queue", "secrets"):
                 if getattr(module, name, None) is sys.modules[name]:
                     put(module, name, getattr(threads, name))
-            for function in _methods(module):
-                if time.monotonic in (function.__defaults__ or ()):
-                    defaults = tuple(_clock(threads, each) for each in function.__defaults__)
-                    put(function, "__defaults__", defaults)
-                if time.monotonic in (function.__kwdefaults__ or {}).values():
-                    keywords = {name: _clock(threads, each) for name, each in function.__kwdefaults__.items()}
-                    put(function, "__kwdefaults__", keywords)
         for each in (host, calls):
             put(each, "os", Substitute(each.os, getpid=lambda: 4711, urandom=chance.randbytes))
         put(archive, "os", Substitute(archive.os, urandom=chance.randbytes))
@@ -174,7 +157,7 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
         # Sets of members are gone through in the order of their hashes, which must not be addresses in memory.
         put(pinned.MemberNode, "__hash__", lambda member: zlib.crc32(member.id.encode()))
         put(driver, "LoopThread", partial(LoopThread, world))
-        put(driver, "Transport", lambda config, identity, **calls: Transport(network, config, identity, **calls))
+        put(driver, "Transport", partial(Transport, network))
         put(driver, "RaftLog", BoundLog)
         put(driver, "lower_switch_interval", lambda: None)
         put(replay_vfs, "NAME", disk.VFS_NAME)

@@ -6,6 +6,8 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from typing import Any
 
+from django_raftsqlite.raft.thread import Owner
+
 from .world import Died, World
 
 
@@ -117,20 +119,10 @@ class Loop:
 class LoopThread:
     """As :class:`django_raftsqlite.raft.thread.LoopThread`, on a task."""
 
-    def __init__(
-        self,
-        world: World,
-        name: str,
-        *,
-        opened: Callable[[], Awaitable[None]],
-        closed: Callable[[], Awaitable[None]],
-        after_calls: Callable[[], None],
-    ) -> None:
+    def __init__(self, world: World, name: str, owner: Owner) -> None:
+        self._owner = owner
         self._world = world
         self._name = name
-        self._opened = opened
-        self._closed = closed
-        self._after_calls = after_calls
         self._inbox: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
         self._awake = False
         self.expects = self.calling = False
@@ -197,7 +189,7 @@ class LoopThread:
     def _main(self) -> None:
         try:
             try:
-                finish(self._opened())
+                finish(self._owner.on_start())
             except Died:
                 raise
             except BaseException as error:
@@ -205,7 +197,7 @@ class LoopThread:
                 self.loop.stop()
             self._tell()
             self.loop.run()
-            finish(self._closed())
+            finish(self._owner.on_stop())
         finally:
             self.loop.close()
             self._over = True
@@ -223,4 +215,4 @@ class LoopThread:
     def _drain(self) -> None:
         self._awake = False
         self.run_calls()
-        self._after_calls()
+        self._owner.settle()

@@ -37,9 +37,9 @@ class Host(HostedNode):
 
     machine: Machine
 
-    def _on_commit(self, index: int, term: int, payload: bytes) -> None:
+    def on_commit(self, index: int, term: int, payload: bytes) -> None:
         self.machine.simulation.checks.committed(self.machine, index, term, payload)
-        super()._on_commit(index, term, payload)
+        super().on_commit(index, term, payload)
 
 
 class Applying(StateMachine):

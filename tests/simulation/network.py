@@ -12,6 +12,7 @@ from django_raftsqlite.raft.filter import ProtocolViolation
 from django_raftsqlite.raft.frames import MAX_FRAME, FrameDecoder, FrameEncoder
 from django_raftsqlite.raft.handshake import dials
 from django_raftsqlite.raft.session import PeerFault
+from django_raftsqlite.raft.transport import Receiver
 
 from .world import Process, Violation, World
 
@@ -107,8 +108,8 @@ class Network:
         differences = theirs.compare(theirs.hello(dialler.address), mine.hello(listener.address))
         unfit = next((each.text for each in differences if each.fatal), None)
         if unfit is not None:
-            listener.loop.call_soon(listener.on_refused, dialler.address, unfit)
-            dialler.loop.call_soon(dialler.on_refused, listener.address, unfit)
+            listener.loop.call_soon(listener.receiver.on_refused, dialler.address, unfit)
+            dialler.loop.call_soon(dialler.receiver.on_refused, listener.address, unfit)
         return unfit is None
 
 
@@ -160,7 +161,9 @@ class Session:
         end.open = True
         transport.sessions[end.peer] = self
         (other,) = (other for other in self._ends.values() if other is not end)
-        transport.on_connected(end.peer, other.identity.member, end.identity.cluster == other.identity.cluster != b"")
+        transport.receiver.on_connected(
+            end.peer, other.identity.member, end.identity.cluster == other.identity.cluster != b""
+        )
         self._read_soon(end)
         if other.over or not other.transport.process.alive:
             self._world.after(self._network.latency(), lambda: self._call(end, self._end))
@@ -199,13 +202,13 @@ class Session:
                 assert message is not None
                 self._network.messages += 1
                 transport.hear(end.peer, message)
-                transport.on_message(end.peer, message)
+                transport.receiver.on_message(end.peer, message)
         except (PeerFault, ProtocolViolation) as error:
             if not self._network.peer_faults_expected:
                 raise Violation(f"{end.peer} sent {transport.address} what no member sends: {error}") from error
             self.close(transport.address)
         if end.open:
-            transport.on_settle()
+            transport.receiver.settle()
 
     def close(self, address: str) -> None:
         """One end closes; the other learns of it if the network lets it. On the loop of that end."""
@@ -232,7 +235,7 @@ class Session:
         if was_open and transport.sessions.get(end.peer) is self:
             del transport.sessions[end.peer]
             if not transport.closed:
-                transport.on_disconnected(end.peer)
+                transport.receiver.on_disconnected(end.peer)
 
     def died(self, address: str) -> None:
         """The process at one end ended: the kernel of its machine closes its sockets."""
@@ -276,18 +279,7 @@ class Session:
 class Transport:
     """As :class:`django_raftsqlite.raft.transport.Transport`, on the simulated network."""
 
-    def __init__(
-        self,
-        network: Network,
-        config: Any,
-        identity: Any,
-        *,
-        on_connected: Callable[[str, bytes, bool], None],
-        on_disconnected: Callable[[str], None],
-        on_message: Callable[[str, dict[str, Any]], None],
-        on_settle: Callable[[], None],
-        on_refused: Callable[[str, str | None], None],
-    ) -> None:
+    def __init__(self, network: Network, config: Any, identity: Any, receiver: Receiver) -> None:
         process = network.world.process
         assert process is not None
         self.network = network
@@ -297,11 +289,7 @@ class Transport:
         self.sessions: dict[str, Session] = {}
         self.begun: dict[Session, None] = {}  # open or about to be
         self.closed = False
-        self.on_connected = on_connected
-        self.on_disconnected = on_disconnected
-        self.on_message = on_message
-        self.on_settle = on_settle
-        self.on_refused = on_refused
+        self.receiver = receiver
         self.loop: Any = process.loop
         self.identity = identity
         self.dialling: set[str] = set()

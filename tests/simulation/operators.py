@@ -82,12 +82,12 @@ class Handshakes(Network):
             # The transport tells who was dialled of a member that is unfit, and whoever dialled of any refusal.
             if side is accepts:
                 if isinstance(error, Unfit):
-                    listener.loop.call_soon(listener.on_refused, dialler.address, str(error))
+                    listener.loop.call_soon(listener.receiver.on_refused, dialler.address, str(error))
                     listener.missing[dialler.address] = self.world.now  # it is known to dial
                 why = f"it refused this node: {str(error)!r}" if error.answer else None
             else:
                 why = str(error)
-            dialler.loop.call_soon(dialler.on_refused, listener.address, why)
+            dialler.loop.call_soon(dialler.receiver.on_refused, listener.address, why)
             return False
         return True
 

@@ -231,8 +231,8 @@ def applied_again() -> list[Patch]:
             if self._state.applied_index == 0:
                 self._state = real
 
-    def init(self: Any, config: Any, **arguments: Any) -> None:
-        made(self, config, **{**arguments, "applied": 0})
+    def init(self: Any, config: Any, listener: Any, **arguments: Any) -> None:
+        made(self, config, listener, **{**arguments, "applied": 0})
 
     return [(StateMachine, "apply", apply), (RaftDriver, "__init__", init)]
 
@@ -508,7 +508,7 @@ def failed_where_stuck() -> list[Patch]:
 
     def fail(self: Any, index: int, error: Exception, *_: Any, **__: Any) -> None:
         self._stopped = True
-        self._failed(f"log entry {index} could not be applied: {error}")
+        self._host.fail(f"log entry {index} could not be applied: {error}")
 
     return [(Applier, "_get_stuck", fail)]
 

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import apsw
@@ -160,7 +161,7 @@ def test_what_a_loop_did_not_begin_before_its_process_died_is_closed(world: Worl
     thread: list[LoopThread] = []
 
     def start() -> None:
-        thread.append(LoopThread(world, "loop", opened=opened, closed=work, after_calls=lambda: None))
+        thread.append(LoopThread(world, "loop", SimpleNamespace(on_start=opened, on_stop=work, settle=lambda: None)))
         thread[0].start()
 
     world.spawn(process, start, "task")

@@ -28,7 +28,9 @@ def test_a_protocol_that_is_used_before_all_speak_it_is_found() -> None:
     """So the test above can fail: a member that speaks the old one alone stops."""
 
     def hasty() -> Any:
-        return mock.patch.object(Protocol, "_spoken", lambda protocol: dict.fromkeys(protocol._members(), 2))
+        return mock.patch.object(
+            Protocol, "_spoken", lambda protocol: dict.fromkeys(protocol._raft.view.members.by_address, 2)
+        )
 
     report = run(replace(make(0), upgrade=True), switched_off=hasty)
     assert report.violation is not None

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 from django_raftsqlite.node.agreement import differences
 from django_raftsqlite.raft.config import RaftConfig, RaftView
+from django_raftsqlite.raft.delivery import Listener
 from django_raftsqlite.raft.driver import RaftDriver
 
 from .ports import free_ports
@@ -32,7 +33,7 @@ def wait_until(condition: Callable[[], T], what: str, *, seconds: float = 15.0) 
     return value
 
 
-class Member:
+class Member(Listener):
     """One member, which can be stopped and started again on the same log.
 
     ``applied`` is what a state machine would hold: (index, payload) in order, and as a real one it survives a
@@ -51,13 +52,7 @@ class Member:
 
     def start(self) -> RaftDriver:
         self.driver = RaftDriver(
-            self.config,
-            applied=self.applied[-1][0] if self.applied else 0,
-            on_commit=self._commit,
-            on_message=lambda peer, message: self.messages.append((peer, message)),
-            on_view=self.views.append,
-            facts=self.facts,
-            compare=differences,
+            self.config, self, applied=self.applied[-1][0] if self.applied else 0, facts=self.facts
         )
         self.driver.start()
         return self.driver
@@ -67,7 +62,15 @@ class Member:
             self.driver.stop(timeout=5.0, hand_over=hand_over)
             self.driver = None
 
-    def _commit(self, index: int, term: int, payload: bytes) -> None:
+    def on_message(self, peer: str, message: dict[str, Any]) -> None:
+        self.messages.append((peer, message))
+
+    def on_view(self, view: RaftView) -> None:
+        self.views.append(view)
+
+    compare = staticmethod(differences)
+
+    def on_commit(self, index: int, term: int, payload: bytes) -> None:
         self.threads.add(threading.current_thread().name)
         self.applied.append((index, payload))
 

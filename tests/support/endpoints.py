@@ -25,7 +25,7 @@ from django_raftsqlite.raft.admission import cluster_id
 from django_raftsqlite.raft.config import RaftConfig
 from django_raftsqlite.raft.frames import FrameEncoder
 from django_raftsqlite.raft.handshake import Handshake, Identity
-from django_raftsqlite.raft.transport import Transport
+from django_raftsqlite.raft.transport import Receiver, Transport
 
 SECRET = "a secret of the tests"
 
@@ -50,7 +50,7 @@ def identity_of(config: RaftConfig, **facts: str) -> Identity:
     )
 
 
-class Endpoint:
+class Endpoint(Receiver):
     """A member's transport that writes down what it tells: ("up", peer), ("down", peer), (peer, message).
 
     ``reject``: a message type for which the handler raises, as the replica does for what no member sends.
@@ -61,17 +61,15 @@ class Endpoint:
         self.address = config.address
         self.events: list[tuple[str, Any]] = []
         self.reject = reject
-        self.transport = Transport(
-            config,
-            identity_of(config),
-            on_connected=lambda peer, _member, _same: self.events.append(("up", peer)),
-            on_disconnected=lambda peer: self.events.append(("down", peer)),
-            on_message=self._message,
-            on_settle=lambda: None,
-            **options,
-        )
+        self.transport = Transport(config, identity_of(config), self, **options)
 
-    def _message(self, peer: str, message: dict[str, Any]) -> None:
+    def on_connected(self, peer: str, member_id: bytes, same_group: bool) -> None:
+        self.events.append(("up", peer))
+
+    def on_disconnected(self, peer: str) -> None:
+        self.events.append(("down", peer))
+
+    def on_message(self, peer: str, message: dict[str, Any]) -> None:
         if self.reject is not None and message.get("type") == "bad":
             raise self.reject
         self.events.append((peer, message))

@@ -16,7 +16,6 @@ from typing import Any, NamedTuple
 
 import apsw
 
-from ...sqlite.connections import Connection, Snapshot
 from ...sqlite.copying import Layout
 from ...sqlite.entry import Base, Outcome, RequestId
 from ...sqlite.errors import Distrust, ForeignWrite, NodeFault, NotInGroup
@@ -26,6 +25,8 @@ from ...sqlite.summary import requests_in
 from ...sqlite.tables import Archive
 from ...sqlite.whole import Whole
 from ..integrity.divergence import Digests
+from ..messages import Host
+from ..telemetry.figures import Figures
 from ..threads import Applied, Latch, Stopped
 from .attempts import Attempts
 from .checkpoints import Checkpoints
@@ -121,19 +122,6 @@ class Applier:
     tried again and again. Those behind it wait, since this node would otherwise differ from the others; ``stuck`` has
     the reason meanwhile.
 
-    Callbacks, on the apply thread:
-
-    ``measured``
-        The seconds, transactions and bytes of each entry.
-    ``hindered``
-        Called after each failed try, and with None when it is over.
-    ``distrusted``
-        The file is not to be relied on. Nothing more is applied until a copy is installed over it.
-    ``adopted``
-        Another program wrote to the file of a node that is ``alone``: its changes are accepted. Gets the log index.
-    ``failed``
-        The disk has lost something, and nobody knows what.
-
     ``whole`` is how the file can be recognised after this was closed, if one whole file was left. ``resyncs`` counts
     how often the file was replaced as a whole. Any thread may read these, ``state``, ``digests``, ``applied`` and
     ``stuck``, and call :meth:`applying`.
@@ -141,43 +129,26 @@ class Applier:
 
     def __init__(
         self,
+        host: Host,
         machine: StateMachine,
         lane: ScratchLane,
         *,
         name: str,
         attempts: Attempts,
+        figures: Figures,
         wal_limit: int,
-        oldest: Callable[[], Snapshot | None],
-        settled: Callable[[Outcomes], None],
-        hindered: Callable[[Stuck | None], None],
-        failed: Callable[[str], None],
-        distrusted: Callable[[Distrust], None],
-        adopted: Callable[[str, int], object],
-        alone: Callable[[], bool],
-        verify: Callable[[bytes, int], None] = lambda _id, _index: None,
-        measured: Callable[[float, int, int], object] = lambda _seconds, _transactions, _bytes: None,
-        protocol: Callable[[int], object] = lambda _version: None,
         halted: bool = False,
     ) -> None:
-        """``protocol`` is called when the group uses another version; ``halted``: begin as after :meth:`halt`."""
+        """``halted``: begin as after :meth:`halt`."""
+        self._host = host
+        self._figures = figures
         self._machine = machine
         self._lane = lane
         self._attempts = attempts
         machine.begins = self._begins
-        self._settled = settled
-        self._hindered = hindered
-        self._failed = failed
-        self._distrusted = distrusted
-        self._adopted = adopted
-        self._alone = alone
-        self._verify = verify
-        self._measured = measured
-        self._protocol = protocol
         self._queue: queue.SimpleQueue[list[Committed] | Installation | Question | Again | None] = queue.SimpleQueue()
         self._put_off: deque[Committed] = deque()
-        self._checkpoints = Checkpoints(
-            machine, lane, wal_limit, name=name, oldest=oldest, busy=lambda: self._entries_in > self._entries_out
-        )
+        self._checkpoints = Checkpoints(machine, lane, wal_limit, name=name, host=host, applier=self)
         self._collected: list[Committed] = []
         self._singly_until = attempts.index  # an entry that ended a process is tried alone
         # In, by the loop thread; out, by the apply thread: one writer each, so no update is lost.
@@ -212,6 +183,11 @@ class Applier:
         """How many entries wait for :meth:`wake`."""
         return len(self._collected)
 
+    @property
+    def busy(self) -> bool:
+        """Whether entries wait to be applied."""
+        return self._entries_in > self._entries_out
+
     def wake(self) -> None:
         """Have all entries applied that were put. Loop thread."""
         if self._collected:
@@ -233,7 +209,7 @@ class Applier:
         """Replace the file's content when what was put before is applied, or dropped after :meth:`halt`. Loop thread.
 
         Nothing may be put after it until ``done`` is called, on the apply thread: with None, or with why the old
-        content is still there. When that cannot be said, ``failed`` is called instead. ``resync``: the file itself is
+        content is still there. When that cannot be said, the node fails instead. ``resync``: the file itself is
         replaced, whatever has become of it.
         """
         self.wake()
@@ -294,10 +270,6 @@ class Applier:
         except OSError:
             self.try_again()
             raise
-
-    def pin(self) -> Connection:
-        """See :meth:`StateMachine.pin`. Apply thread."""
-        return self._machine.pin()
 
     @property
     def layout(self) -> Layout:
@@ -408,7 +380,7 @@ class Applier:
                 settled(outcomes)
             for applied, digest, seconds, transactions, size in steps:
                 self.digests.add(applied, digest)
-                self._measured(seconds, transactions, size)
+                self._figures.applied(seconds, transactions, size)
             if steps:
                 self._publish(steps[-1][0], outcomes)
         except Distrust as error:
@@ -467,23 +439,23 @@ class Applier:
             self.stuck = Stuck(index, self._statement() if statement is None else statement, reason, began)
         else:
             self.stuck = replace(before, reason=reason, tries=before.tries + 1)
-        self._hindered(self.stuck)
+        self._host.on_hindered(self.stuck)
 
     def _go_on(self) -> None:
         self.stuck = None
         self._tending = True
         self._pauses.reset()
-        self._hindered(None)
+        self._host.on_hindered(None)
 
     def _wrong(self, error: Distrust) -> None:
         """Apply nothing more, unless what is wrong with the file can be taken for right."""
         if isinstance(error, ForeignWrite):
-            if error.edited and self._alone() and self._adopt(str(error)):
+            if error.edited and self._host.alone() and self._adopt(str(error)):
                 return
             if error.replaced:
                 self._machine.leave_wal()
         self._stopped = True
-        self._distrusted(error)
+        self._host.on_wrong_file(error)
 
     def _adopt(self, reason: str) -> bool:
         machine = self._machine
@@ -496,7 +468,7 @@ class Applier:
             logger.exception("what another program wrote to %s cannot be taken over", machine.path)
             return False
         self.state = self._look()
-        self._adopted(reason, machine.applied_index)
+        self._host.on_adopted(reason, machine.applied_index)
         return True
 
     def _answer(self) -> Exception | bool:
@@ -538,12 +510,12 @@ class Applier:
             if not wanted.resync and (isinstance(error, OSError) or machine.applied_index >= wanted.index):
                 self._stopped = True
                 logger.exception("the copy %s cannot be taken over", wanted.copy)
-                self._failed(f"a copy of another node's database could not be taken over: {error}")
+                self._host.fail(f"a copy of another node's database could not be taken over: {error}")
                 return
         finally:
             self._present = None
         if problem is None:
-            self._protocol(machine.protocol)
+            self._host.on_protocol(machine.protocol)
             self.digests.clear()
             self.state = self._look()
             self.applied.jump(machine.applied_index)
@@ -555,7 +527,7 @@ class Applier:
                 self.resyncs += 1
                 self._stopped, self._tending = False, True
         wanted.done(problem)
-        self._settled([])
+        self._host.settle([])
 
     def _check(self) -> None:
         """Find what another program did to the file, without waiting for the next entry."""
@@ -611,7 +583,7 @@ class Applier:
             outcomes = self._until_it_works(index, term, payload)
         finally:
             self._present = None
-        self._measured(time.monotonic() - began, len(outcomes), len(payload))
+        self._figures.applied(time.monotonic() - began, len(outcomes), len(payload))
         # That of a later entry, if this one's group was committed although an error was reported.
         self.digests.add(self._machine.applied_index, self._machine.digest)
         self._publish(index, outcomes)
@@ -624,12 +596,12 @@ class Applier:
         elif counts["parted"] != machine.parted:
             counts = {**counts, "parted": machine.parted}
         if machine.protocol != self.state.protocol:
-            self._protocol(machine.protocol)
+            self._host.on_protocol(machine.protocol)
         self.state = State(machine.applied_index, machine.base, machine.digest, counts, machine.protocol)
         self.applied.advance(index)
         for verification in machine.verifications:
-            self._verify(verification, index)
-        self._settled(outcomes)
+            self._host.on_verify(verification, index)
+        self._host.settle(outcomes)
 
     def _until_it_works(self, index: int, term: int, payload: bytes) -> Outcomes:
         give_up = time.monotonic() + RETRY_FOR

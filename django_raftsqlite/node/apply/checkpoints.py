@@ -6,15 +6,18 @@ import logging
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 import apsw
 
-from ...sqlite.connections import Snapshot
 from ...sqlite.errors import ForeignWrite, LostWrite
 from ..group.lease import Turn
+from ..messages import Host
 from .old_readers import FAR_ABOVE, shown
 from .speculation import ScratchLane
+
+if TYPE_CHECKING:
+    from .applier import Applier
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -59,28 +62,15 @@ class Checkpoints:
     wait while current readers finish: for milliseconds, longer after each failure, and not at all while the same old
     reader is in the way. A transaction on scratch is run again after that, but only once: if it has filled the WAL
     again by then, its own changes exceed the limit.
-
-    ``oldest`` returns the oldest snapshot of this process, ``busy`` whether entries wait to be applied.
     """
 
-    def __init__(
-        self,
-        wal: WAL,
-        lane: ScratchLane,
-        limit: int,
-        *,
-        name: str,
-        oldest: Callable[[], Snapshot | None],
-        busy: Callable[[], bool],
-        clock: Callable[[], float] = time.monotonic,
-    ) -> None:
+    def __init__(self, wal: WAL, lane: ScratchLane, limit: int, *, name: str, host: Host, applier: Applier) -> None:
+        self._host = host
+        self._applier = applier
         self._wal = wal
         self._lane = lane
         self._limit = limit
         self._name = name
-        self._oldest = oldest
-        self._busy = busy
-        self._clock = clock
         self._since: float | None = None
         self._interrupted: Turn | None = None
         self._shrinks = False
@@ -96,7 +86,7 @@ class Checkpoints:
 
     def left(self) -> float | None:
         """Seconds until :meth:`tend` is to be called; None when the WAL need not be emptied."""
-        return None if self._since is None else max(self._next - self._clock(), 0.0)
+        return None if self._since is None else max(self._next - time.monotonic(), 0.0)
 
     def look(self) -> None:
         """Nothing is being applied: see whether the file is longer than it has to be, and whether it has everything.
@@ -105,7 +95,7 @@ class Checkpoints:
         """
         self._shrinks = self._wal.will_shrink()
         frames, written = self._wal.frames()
-        now = self._clock()
+        now = time.monotonic()
         if frames != self._frames:
             self._frames, self._quiet_since = frames, now
         elif written < frames and now - self._quiet_since >= QUIET:
@@ -117,7 +107,7 @@ class Checkpoints:
 
         Never raises for a fault of the disk.
         """
-        size, now = self._wal.wal_seen, self._clock()
+        size, now = self._wal.wal_seen, time.monotonic()
         if size <= self._limit and not self._shrinks:
             if self._since is not None:
                 self._below(size)
@@ -156,12 +146,12 @@ class Checkpoints:
         most = FAR_PATIENCE if size > FAR_ABOVE * self._limit else MOST_PATIENCE
         self._patience = min(2 * patience, most)
         with self._lane.apply():
-            began = self._clock()
+            began = time.monotonic()
 
             def keep_waiting() -> bool:
                 time.sleep(ASK_EVERY)
-                waited = self._clock() - began
-                return waited < (patience if self._busy() else max(patience, IDLE_PATIENCE))
+                waited = time.monotonic() - began
+                return waited < (patience if self._applier.busy else max(patience, IDLE_PATIENCE))
 
             return self._wal.empty_wal(keep_waiting)
 
@@ -170,7 +160,7 @@ class Checkpoints:
         return self._interrupted is not None and self._interrupted is self._lane.turn
 
     def _failed(self, since: float, size: int, problem: str | None) -> None:
-        now = self._clock()
+        now = time.monotonic()
         self._next = now + self._pause
         self._pause = min(2 * self._pause, max(PAUSES * self._patience, FIRST_PAUSE))
         if self._warned or size <= self._limit or (problem is None and now - since < WARN_AFTER):
@@ -188,8 +178,8 @@ class Checkpoints:
         if self._fills():
             assert self._interrupted is not None
             return f"the transaction at work changes more than that: {self._interrupted.what}"
-        oldest = self._oldest()
-        if oldest is not None and (age := self._clock() - oldest.since) >= WARN_AFTER:
+        oldest = self._host.oldest_snapshot()
+        if oldest is not None and (age := time.monotonic() - oldest.since) >= WARN_AFTER:
             return f"this process reads a state that is {age:.0f} s old: {shown(oldest.reader)}"
         return (
             "another process that reads the file (attached to this node, or any tool) keeps an old state of it, or "

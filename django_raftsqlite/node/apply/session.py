@@ -2,27 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import Protocol
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
 
 from ...exceptions import LeaseTimeout, OperationalError, Unavailable
 from ...sqlite.entry import Base, Outcome, Result, Seen, Statement, Status
 from ...sqlite.errors import NodeFault, StatementError
 from ..api import LeaseLost
 from ..group.lease import Turn, Turns
-from ..group.transactions import COMMITTED, ROLLED_BACK, UNKNOWN
+from ..group.transactions import COMMITTED, ROLLED_BACK, UNKNOWN, Transactions
 from ..requests import Request
 from .speculation import ScratchLane
+
+if TYPE_CHECKING:
+    from ..calls import Calls
 
 SQLITE_CONSTRAINT_FOREIGNKEY = 787
 
 _ENDS = {Status.DONE: COMMITTED, Status.REFUSED: UNKNOWN}
-
-
-class Execute(Protocol):
-    """Has a request applied; ``sent`` is called once it is on its way."""
-
-    def __call__(self, request: Request, *, timeout: float, sent: Callable[[], None]) -> Outcome: ...
 
 
 class LocalSession:
@@ -30,8 +27,6 @@ class LocalSession:
 
     Runs in its caller's thread; the lane keeps it apart from apply. It has the turn from the beginning until COMMIT
     is sent or it is rolled back: while its COMMIT is being replicated, the next transaction of the node works on top.
-    ``left`` begins to count the time that may pass until there is room for it on scratch; ``over`` is told how it
-    ended.
     """
 
     def __init__(
@@ -41,17 +36,15 @@ class LocalSession:
         turn: Turn,
         pragmas: Mapping[str, int],
         *,
-        execute: Execute,
-        left: Callable[[], Callable[[], float]],
-        over: Callable[[Turn, str], object],
+        calls: Calls,
+        transactions: Transactions,
     ) -> None:
+        self._calls = calls
+        self._transactions = transactions
         self._lane = lane
         self._turns = turns
         self._turn = turn
         self._pragmas = pragmas
-        self._execute = execute
-        self._left = left
-        self._tell_over = over
         self._sealed = False
         self._seen: Seen | None = None
         self._over = False
@@ -109,7 +102,7 @@ class LocalSession:
         self._over = True
         how = UNKNOWN
         try:
-            outcome = self._execute(request, timeout=timeout, sent=self._finish)
+            outcome = self._calls.commit(request, timeout=timeout, sent=self._finish)
             how = _ENDS.get(outcome.status, ROLLED_BACK)
             return outcome
         except LeaseLost:
@@ -122,7 +115,7 @@ class LocalSession:
         finally:
             self._lane.forget(request.id)  # where it was applied, that is known already
             self._finish()
-            self._tell_over(self._turn, how)
+            self._transactions.over(self._turn, how)
 
     def rollback(self) -> None:
         """See BackendSession."""
@@ -130,7 +123,7 @@ class LocalSession:
             self._over = True
             self._lane.leave(self._turn)
             self._finish()
-            self._tell_over(self._turn, ROLLED_BACK)
+            self._transactions.over(self._turn, ROLLED_BACK)
 
     def _check_foreign_keys(self) -> None:
         if self._over:
@@ -143,6 +136,6 @@ class LocalSession:
 
     def _enter(self) -> Base:
         try:
-            return self._lane.enter(self._turn, self._pragmas, self._left())
+            return self._lane.enter(self._turn, self._pragmas, self._calls.left_for_scratch())
         except NodeFault as fault:
             raise OperationalError(f"scratch cannot begin a transaction: {fault}") from fault

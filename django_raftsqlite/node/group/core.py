@@ -1,23 +1,24 @@
 """The node's part in the group: it sends its requests to the leader, and serves the others while it leads.
 
-Pure, like the sequencer: it gets the time and what arrived, and acts through a small port to the consensus layer, so
-that a simulation can drive it. Everything here runs on the node's loop thread.
+It acts through a small port to the consensus layer, so that a simulation can drive it. Everything here runs on the
+node's loop thread.
 """
 
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Any, Protocol
 
 from ...raft.config import RaftView
-from ...sqlite.entry import CLOCK_SINCE, NEWEST, ItemKind, RequestId
-from ..messages import Message, RaftPort
+from ...sqlite.entry import ItemKind, RequestId
+from ..messages import Host, Message, RaftPort
 from ..protocol import HELD
 from ..requests import Attempt, Requests
-from ..telemetry.clocks import Clocks
-from ..threads import Latch
+from ..telemetry.clocks import Clocks, LogTime, Patience
+from ..threads import Applied, Latch
 from .leader import Leader
 from .staleness import Staleness
 
@@ -106,11 +107,6 @@ class Claim:
 class Core:
     """Routes this node's requests, claims and read barriers to the leader; ``leader`` is what it does when it leads.
 
-    ``clock`` gives monotonic seconds, ``log_time`` the next entry's time in milliseconds, ``wall`` the wall clock
-    that is noted in it; ``patience`` is the clock of deadlines. ``applied`` gives the newest log index that is
-    applied here, ``progress`` what the others are told of this node, ``protocol`` the version of the protocol that
-    the group uses. ``room`` is false while apply lags so far behind that nothing new should enter the log.
-
     Exactly once: a request keeps its id for life and is sent again whenever the leader, or the session to it,
     is a new one; apply knows the ids. Owned by the loop thread.
     """
@@ -118,33 +114,26 @@ class Core:
     def __init__(
         self,
         address: str,
+        host: Host,
         raft: RaftPort,
         requests: Requests,
         lease: LeasePort,
         *,
         lease_timeout: float | None,
-        clock: Callable[[], float],
-        log_time: Callable[[], int],
-        progress: Callable[[], Message],
-        applied: Callable[[], int],
-        room: Callable[[], bool] = lambda: True,
-        patience: Callable[[], float] | None = None,
-        staleness: Staleness | None = None,
-        wall: Callable[[], int] = lambda: 0,
-        clocks: Clocks | None = None,
-        protocol: Callable[[], int] = lambda: NEWEST,
+        applied: Applied,
+        log_time: LogTime,
+        patience: Patience,
+        clocks: Clocks,
     ) -> None:
+        self._host = host
+        self._applied = applied
+        self._patience = patience
         self._address = address
         self._raft = raft
         self._requests = requests
         self._lease = lease
-        self._clock = clock
-        self._patience = patience or clock
-        self._progress = progress
-        self._applied = applied
-        self._protocol = protocol
-        self.staleness = staleness or Staleness(applied, clock)
-        self.clocks = clocks or Clocks(clock)
+        self.staleness = Staleness(applied)
+        self.clocks = clocks
         self._openings: list[Opening] = []
         self._claim: Claim | None = None
         self._waiting_barriers: list[Callable[[int | None], None]] = []
@@ -156,16 +145,7 @@ class Core:
         self._resent = 0.0
         self._session = 0  # grows whenever the leader or the session to it is a new one
         self._view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
-        self.leader = Leader(
-            raft,
-            self._answer,
-            lease_timeout=lease_timeout,
-            clock=clock,
-            patience=self._patience,
-            log_time=log_time,
-            room=room,
-            wall=lambda: wall() if protocol() >= CLOCK_SINCE else 0,
-        )
+        self.leader = Leader(host, raft, self, lease_timeout=lease_timeout, patience=patience, log_time=log_time)
         self.peers: dict[str, Message] = {}
         self.failed: str | None = None
         self.suspect: str | None = None
@@ -391,18 +371,18 @@ class Core:
 
     def tick(self) -> None:
         """Deadlines and repetitions; call it every 50 ms or so while somebody :attr:`waits`."""
-        now = self._clock()
+        now = time.monotonic()
         self.leader.tick()
         if now - self._resent >= RESEND_INTERVAL:
             self._resend()
         self._send_barriers()
         claim = self._claim
-        if claim is not None and claim.deferred is not None and self._applied() >= claim.deferred:
+        if claim is not None and claim.deferred is not None and self._applied.index >= claim.deferred:
             claim.sent_to = None
             self._send_claim()
         if now - self._gossiped >= GOSSIP_INTERVAL:
             self._gossiped = now
-            progress = {"type": "node.progress", **self._progress()}
+            progress = {"type": "node.progress", **self._host.progress()}
             self._lacking = progress.get("lacking") or ()
             for peer in self._view.connected:
                 self._raft.send(peer, {**progress, **self.clocks.stamp(peer)})
@@ -425,7 +405,7 @@ class Core:
 
     def heard(self) -> dict[str, Message]:
         """The latest reports of the members in reach."""
-        now = self._clock()
+        now = time.monotonic()
         return {
             peer: told
             for peer in self._view.connected
@@ -435,7 +415,7 @@ class Core:
     def told_by_leader(self, key: str) -> Any:
         """Return the leader's latest report, if it is another node; None if there is none."""
         told = self.peers.get(self._view.leader or "")
-        return told.get(key) if told is not None and self._clock() - told["heard"] < 3 * GOSSIP_INTERVAL else None
+        return told.get(key) if told is not None and time.monotonic() - told["heard"] < 3 * GOSSIP_INTERVAL else None
 
     def lacking(self) -> Collection[str]:
         """Without whose copy of the database nothing can be committed, as of the leader's latest word. Any thread."""
@@ -478,7 +458,7 @@ class Core:
                 "solo": request.solo,
                 "lease": request.lease,
                 "again": attempt.sent > 1,
-                "budget": max(attempt.deadline - self._patience(), 0.0),
+                "budget": max(attempt.deadline - self._patience.now(), 0.0),
             }
         )
         if not sent:
@@ -486,7 +466,7 @@ class Core:
             attempt.sent_to = None
 
     def _send_opening(self, opening: Opening) -> None:
-        budget = max(opening.deadline - self._patience(), 0.0)
+        budget = max(opening.deadline - self._patience.now(), 0.0)
         kind = opening.kind
         self._to_leader({"type": "node.submit", "id": b"", "kind": kind, "data": opening.origin, "budget": budget})
 
@@ -507,7 +487,7 @@ class Core:
             "who": who or claim.who,
             "nowait": claim.nowait,
         }
-        if self._protocol() >= HELD:
+        if self._host.protocol_used >= HELD:
             message["held"] = None if who is None else claim.held
         if not self._to_leader(message) and self._claim is claim:
             claim.sent_to = None
@@ -517,7 +497,7 @@ class Core:
             return
         self._flying_barriers, self._waiting_barriers = self._waiting_barriers, []
         self._barrier_number += 1
-        self._barrier_sent = self._clock()
+        self._barrier_sent = time.monotonic()
         self.staleness.asked()
         if not self._to_leader({"type": "node.barrier", "number": self._barrier_number}):
             self._land_barriers(None)
@@ -533,20 +513,21 @@ class Core:
         self._send_barriers()
 
     def _resend(self) -> None:
-        self._resent = self._clock()
+        self._resent = time.monotonic()
         # The leader refuses at the deadline: whoever waits a moment longer is still to hear of it.
         self._openings = [opening for opening in self._openings if not opening.decided]
         for opening in self._openings:
-            if opening.deadline > self._patience():
+            if opening.deadline > self._patience.now():
                 self._send_opening(opening)
         for attempt in self._requests.open():
             self._send_request(attempt)
         self._send_claim()
-        if self._flying_barriers and self._clock() - self._barrier_sent >= RESEND_INTERVAL:
+        if self._flying_barriers and time.monotonic() - self._barrier_sent >= RESEND_INTERVAL:
             self._land_barriers(None)
         self._send_barriers()
 
-    def _answer(self, source: str, message: Message) -> bool:
+    def answer(self, source: str, message: Message) -> bool:
+        """Send the leader's message to a member, which may be this one."""
         if source == self._address:
             self.on_message(source, message)
             return True
@@ -601,7 +582,7 @@ class Core:
     def _on_progress(self, peer: str, message: Message) -> None:
         _check_progress(message)
         self.clocks.receive(peer, message)
-        self.peers[peer] = {**message, "heard": self._clock(), "commit": self._raft.view.commit_index}
+        self.peers[peer] = {**message, "heard": time.monotonic(), "commit": self._raft.view.commit_index}
 
 
 _TOLD: dict[str, tuple[type, ...]] = {

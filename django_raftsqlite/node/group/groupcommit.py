@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
+from ...raft.driver import RaftDriver
 from ..requests import Attempt
+from .core import Core
+from .lease import Turns
 
 COMPANY = 0.006
 """Seconds for which a COMMIT may wait for those that follow it."""
@@ -25,15 +28,13 @@ class GroupCommit:
     and scratch is built again. The first COMMIT of a group waits :data:`COMPANY` seconds at most, or :data:`BEHIND`
     while the leader, which has one entry under way at a time, would not take it yet. If nobody waits for a turn, a
     COMMIT leaves at once, so a single client never waits. They leave in order, and before whatever follows a
-    :meth:`flush`.
-
-    ``leave`` passes COMMITs on, in order, without waiting for anything; ``more`` tells whether others wait for their
-    turn. Any thread.
+    :meth:`flush`. Any thread.
     """
 
-    def __init__(self, leave: Callable[[Sequence[Attempt]], object], more: Callable[[], bool]) -> None:
-        self._hand_on = leave
-        self._more = more
+    def __init__(self, driver: RaftDriver, core: Core, turns: Turns) -> None:
+        self._driver = driver
+        self._core = core
+        self._turns = turns
         self._mutex = threading.Lock()
         self._held: list[Attempt] = []
         self._before: Attempt | None = None
@@ -61,7 +62,7 @@ class GroupCommit:
             if not self._held:
                 self._until = now + (BEHIND if self._before is not None and not self._before.decided else COMPANY)
             self._held.append(attempt)
-            if self._more() and now < self._until and len(self._held) < MOST:
+            if len(self._turns) > 0 and now < self._until and len(self._held) < MOST:
                 return len(self._held) == 1
             self._leave()
             return False
@@ -81,4 +82,4 @@ class GroupCommit:
         if self._held:
             held, self._held = self._held, []
             self._before = held[-1]
-            self._hand_on(held)
+            self._driver.leave(self._core.submit, *held)

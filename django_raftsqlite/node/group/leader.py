@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Collection
+from typing import TYPE_CHECKING
 
 import msgpack
 
 from ...raft.config import RaftView
-from ...sqlite.entry import Entry, Item, ItemKind, encode_entry
-from ..messages import Message, RaftPort
+from ...sqlite.entry import CLOCK_SINCE, Entry, Item, ItemKind, encode_entry
+from ..messages import Host, Message, RaftPort
+from ..telemetry.clocks import LogTime, Patience
 from .sequencer import Lease, Refusal, Sequencer, Write
+
+if TYPE_CHECKING:
+    from .core import Core
 
 IDLE_VERSIONS = 10_000
 IDLE_MILLISECONDS = 3_600_000
@@ -37,30 +43,25 @@ class Leader:
     had under way, nothing but COMMITs enters the log and nobody is granted the lease: else what a transaction has
     read under it would change. It does not wait long: safety does not depend on it.
 
-    ``view`` is kept by the core, ``answer`` sends a message to a member, this one included. The other arguments are
-    the core's. ``stopped``: nothing enters the log any more; ``stuck``: nothing does before this node can apply the
-    next entry, or another one leads. Owned by the loop thread.
+    ``view`` is kept by the core. ``stopped``: nothing enters the log any more; ``stuck``: nothing does before this
+    node can apply the next entry, or another one leads. Owned by the loop thread.
     """
 
     def __init__(
         self,
+        host: Host,
         raft: RaftPort,
-        answer: Callable[[str, Message], bool],
+        core: Core,
         *,
         lease_timeout: float | None,
-        clock: Callable[[], float],
-        patience: Callable[[], float],
-        log_time: Callable[[], int],
-        room: Callable[[], bool],
-        wall: Callable[[], int] = lambda: 0,
+        patience: Patience,
+        log_time: LogTime,
     ) -> None:
-        self._raft = raft
-        self._answer = answer
-        self._clock = clock
+        self._host = host
+        self._core = core
         self._patience = patience
         self._log_time = log_time
-        self._room = room
-        self._wall = wall
+        self._raft = raft
         self._in_flight: dict[int, list[bytes]] = {}
         self._time = 0
         self._sending: tuple[bytes, float, float] | None = None  # a lease, its transaction's first and latest part
@@ -91,7 +92,7 @@ class Leader:
 
     def _wait_for(self, members: set[str]) -> None:
         self._untold |= members
-        self._wait_until = self._clock() + RECLAIM
+        self._wait_until = time.monotonic() + RECLAIM
 
     def on_events(self) -> None:
         """Several requests that came at once share an entry: they wait until all of them are here."""
@@ -107,11 +108,11 @@ class Leader:
     def tick(self) -> None:
         """Deadlines."""
         if self.view.role == "leader":
-            for refusal in self.sequencer.expire(self._clock(), self._patience(), self._blocked):
+            for refusal in self.sequencer.expire(time.monotonic(), self._patience.now(), self._blocked):
                 self._refuse(refusal)
             self.pump()
         else:
-            self._log_time()  # it goes on here as well, so that it does not leap when the next one leads
+            self._log_time.now()  # it goes on here as well, so that it does not leap when the next one leads
 
     def _blocked(self) -> str | None:
         """Why nobody's writes enter the log."""
@@ -172,7 +173,7 @@ class Leader:
     def long_commit(self) -> tuple[float, str] | None:
         """As the leader: since how many seconds the holder of the lease has been sending a large transaction, and who
         that is."""
-        holder, sending, now = self.sequencer.holder, self._sending, self._clock()
+        holder, sending, now = self.sequencer.holder, self._sending, time.monotonic()
         if holder is None or sending is None or sending[0] != holder.id or now - sending[2] > SENDING:
             return None
         return now - sending[1], holder.who
@@ -182,16 +183,17 @@ class Leader:
         self._arrived = False
         if self.view.role != "leader" or not self.view.established or self.stopped or not self.sequencer:
             return
-        waits = bool(self._untold) and self._clock() < self._wait_until
-        while not self._in_flight and self.stuck is None and self._room():
+        waits = bool(self._untold) and time.monotonic() < self._wait_until
+        while not self._in_flight and self.stuck is None and self._host.may_propose():
             batch, solo = self.sequencer.next_batch(commits_alone=waits)
             if not batch:
                 break
             batch = [write for write in batch if self._may_enter(write)]
             if not batch:
                 continue
-            self._time = max(self._time, self._log_time())
-            entry = encode_entry(Entry(self._time, tuple(write.item for write in batch), solo, self._wall()))
+            self._time = max(self._time, self._log_time.now())
+            wall = time.time_ns() // 1_000_000 if self._host.protocol_used >= CLOCK_SINCE else 0
+            entry = encode_entry(Entry(self._time, tuple(write.item for write in batch), solo, wall))
             place = self._raft.propose(entry)
             if place is None:
                 break  # no longer leading: the view will say so, and every node sends its own again
@@ -204,10 +206,10 @@ class Leader:
     def _pass_lease(self, *, grants: bool) -> None:
         # A leader that stood still may have been deposed meanwhile, and would grant what is another's to grant.
         grants = grants and self.sequencer.lease_is_next and self._raft.hears_a_quorum
-        while grants and (lease := self.sequencer.next_grant(self._clock())) is not None:
+        while grants and (lease := self.sequencer.next_grant(time.monotonic())) is not None:
             message = {"type": "node.granted", "lease": lease.id, "index": self._raft.view.last_index}
             self._raft.awaited_by(lease.source)
-            if not self._answer(lease.source, message):
+            if not self._core.answer(lease.source, message):
                 self.sequencer.release(lease.id)
         self._ask_back()
 
@@ -218,20 +220,22 @@ class Leader:
         return False
 
     def _ask_back(self) -> None:
-        holder = self.sequencer.wanted(self._clock())
+        holder = self.sequencer.wanted(time.monotonic())
         if holder is not None:
-            run = holder.run(self._clock())
+            run = holder.run(time.monotonic())
             nowait = any(waiting.nowait for waiting in self.sequencer.waiting())
-            self._answer(holder.source, {"type": "node.wanted", "lease": holder.id, "run": run, "nowait": nowait})
+            self._core.answer(
+                holder.source, {"type": "node.wanted", "lease": holder.id, "run": run, "nowait": nowait}
+            )
             self._tell_who_holds(holder)
 
     def _tell_who_holds(self, holder: Lease) -> None:
         for waiting in self.sequencer.waiting():
-            self._answer(waiting.source, {"type": "node.held", "who": holder.who})
+            self._core.answer(waiting.source, {"type": "node.held", "who": holder.who})
 
     def _refuse(self, refusal: Refusal) -> None:
         if refusal.source:
-            self._answer(
+            self._core.answer(
                 refusal.source,
                 {
                     "type": "node.refused",
@@ -253,7 +257,7 @@ class Leader:
             self.sequencer.submit(Write(bytes([kind]) + item.payload, item, False, "", float("inf")))
             self._arrived = True
             return
-        deadline = self._patience() + message["budget"]
+        deadline = self._patience.now() + message["budget"]
         if kind in {ItemKind.OPEN_ORIGIN, ItemKind.VERIFY, ItemKind.CLAIM_BACKUP}:
             self.sequencer.submit(Write(bytes([kind]) + item.payload, item, False, peer, deadline))
             self._arrived = True
@@ -270,7 +274,7 @@ class Leader:
         self._arrived = True
 
     def _on_part(self, lease: bytes) -> None:
-        now = self._clock()
+        now = time.monotonic()
         first = self._sending[1] if self._sending is not None and self._sending[0] == lease else now
         self._sending = lease, first, now
 
@@ -284,7 +288,7 @@ class Leader:
             self._refuse(refusal)
         holder = self.sequencer.holder
         if holder is not None and holder.asked and holder.source != peer:
-            self._answer(peer, {"type": "node.held", "who": holder.who})
+            self._core.answer(peer, {"type": "node.held", "who": holder.who})
         self.pump()
 
     def on_told(self, peer: str, message: Message) -> None:
@@ -305,7 +309,7 @@ class Leader:
 
     def on_touch(self, _peer: str, message: Message) -> None:
         """The holder's node is alive."""
-        if not self.sequencer.touch(message["lease"], message["who"], self._clock()):
+        if not self.sequencer.touch(message["lease"], message["who"], time.monotonic()):
             return
         if message["busy"]:
             for refusal in self.sequencer.busy():
@@ -319,7 +323,7 @@ class Leader:
 
         def answer(index: int | None) -> None:
             self._raft.awaited_by(peer)
-            self._answer(peer, {"type": "node.barrier_ok", "number": number, "index": index})
+            self._core.answer(peer, {"type": "node.barrier_ok", "number": number, "index": index})
 
         if self.view.role == "leader":
             self._raft.read_index(answer)

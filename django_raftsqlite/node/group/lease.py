@@ -12,6 +12,7 @@ from math import inf
 
 from ...exceptions import LeaseTimeout
 from ..api import NOBODY, UNLIMITED, Allowance, Author, Ended
+from ..messages import Host
 from ..threads import Applied, Latch
 
 MOMENT = 0.1
@@ -118,10 +119,6 @@ class Turns:
     leader. If none waits, it stays here until another node wants it. When others wait, a run ends after the time that
     the leader grants.
 
-    ``ask``, ``give_back`` and ``defer`` are called without waiting for anything: they pass to the loop thread in the
-    same order as COMMITs do. ``interrupt`` is called with a turn that was lost. ``term`` returns the newest term that
-    this member has heard of.
-
     Invariants: one holder at a time; a claim is out exactly while the lease is held or waited for; the lease never
     leaves before a COMMIT that was sent under it.
 
@@ -129,20 +126,8 @@ class Turns:
     threads, :meth:`end` for any; the other methods are the core's :class:`~.core.LeasePort`, for the loop thread.
     """
 
-    def __init__(
-        self,
-        *,
-        ask: Callable[[bytes, str, bool], object],
-        give_back: Callable[[bytes], object],
-        defer: Callable[[bytes, int], object] = lambda _claim, _index: None,
-        term: Callable[[], int] = lambda: 0,
-        interrupt: Callable[[Turn], object] = lambda _turn: None,
-    ) -> None:
-        self._ask = ask
-        self._give_back = give_back
-        self._defer = defer
-        self._present_term = term
-        self._interrupt = interrupt
+    def __init__(self, host: Host) -> None:
+        self._host = host
         self._mutex = threading.Lock()
         self._waiting: deque[Turn] = deque()
         self._holder: Turn | None = None
@@ -189,7 +174,7 @@ class Turns:
         its place, and what it would have told the transaction may come only later.
         """
         with self._mutex:
-            present = self._term == self._present_term()
+            present = self._term == self._host.term
             if self._holder is not turn or (present and self._index == index):
                 return True
             self._holder = None
@@ -226,7 +211,7 @@ class Turns:
             turn.lost, turn.moved = None, False
             self._waiting.appendleft(turn)
             if held and self._claim is not None and self._index is not None:
-                self._defer(self._claim, self._index)
+                self._host.defer_lease(self._claim, self._index)
                 self._index = self._ends = None
             self._next()
 
@@ -297,14 +282,14 @@ class Turns:
         if self._index is None and self._claim is None and self._waiting:
             first = self._waiting[0]
             self._claim = secrets.token_bytes(16)
-            self._ask(self._claim, str(first), all(turn.nowait for turn in self._waiting))
+            self._host.claim_lease(self._claim, str(first), all(turn.nowait for turn in self._waiting))
         elif self._index is None and self._claim is not None and not self._waiting:
             self._return()
 
     def _return(self) -> None:
         # Never past the loop's queue of calls, also when the loop itself wants it: a COMMIT may be waiting there.
         assert self._claim is not None
-        self._give_back(self._claim)
+        self._host.release_lease(self._claim)
         self._drop()
 
     def _drop(self) -> None:
@@ -384,7 +369,7 @@ class Turns:
 
     def _lose(self, turn: Turn, why: str) -> None:
         turn.lost = turn.lost or why
-        self._interrupt(turn)
+        self._host.interrupt(turn)
 
 
 def take_turn(turns: Turns, turn: Turn, applied: Applied, left: Callable[[], float]) -> int | Lost | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
@@ -68,10 +69,9 @@ class Membership:
     by the loop thread.
     """
 
-    def __init__(self, address: str, raft: MembersPort, *, clock: Callable[[], float]) -> None:
+    def __init__(self, address: str, raft: MembersPort) -> None:
         self._address = address
         self._raft = raft
-        self._clock = clock
         self._wishes: dict[bytes, Wish] = {}
         self._pending: dict[bytes, _Pending] = {}
 
@@ -94,7 +94,7 @@ class Membership:
         """Time passes; to be called every 50 ms or so while somebody :attr:`waits`."""
         if not self.waits:
             return
-        view, now = self._raft.view, self._clock()
+        view, now = self._raft.view, time.monotonic()
         for pending in list(self._pending.values()):
             if view.role != "leader" or view.term != pending.term:
                 del self._pending[pending.token]  # It is asked for again, from whoever leads then.

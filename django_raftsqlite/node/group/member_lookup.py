@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
-from typing import Protocol
 
 from ...raft.config import RaftView
+from ...raft.driver import RaftDriver
 from ..api import Discovery
 from ..threads import Worker
 
@@ -14,16 +13,6 @@ INTERVAL = 1.0
 """Seconds from the end of one look-up to the beginning of the next."""
 CLOSE_TIMEOUT = 1.0
 SHOWN = 8
-
-
-class Driver(Protocol):
-    """What this needs of RaftDriver."""
-
-    def call(self, fn: Callable[..., object], /, *args: object) -> bool:
-        """Run on the loop."""
-
-    def meet(self, named: frozenset[str], *, found: bool, search: str | None) -> None:
-        """See RaftDriver."""
 
 
 class Seeker:
@@ -36,20 +25,13 @@ class Seeker:
     Belongs to the loop's thread; lookups run in one of their own.
     """
 
-    def __init__(
-        self,
-        address: str,
-        discovery: Discovery,
-        driver: Driver,
-        clock: Callable[[], float] = time.monotonic,
-    ) -> None:
+    def __init__(self, address: str, discovery: Discovery, driver: RaftDriver) -> None:
         self._address = address
         self._discovery = discovery
         self._driver = driver
-        self._clock = clock
-        self._worker = Worker(f"raftsqlite look-ups {address}", driver.call)
+        self._worker = Worker(f"raftsqlite look-ups {address}", driver)
         self._looking = False
-        self._due = clock()
+        self._due = time.monotonic()
         self._named: frozenset[str] = frozenset()
 
     def start(self) -> None:
@@ -62,13 +44,13 @@ class Seeker:
 
     def tick(self, view: RaftView) -> None:
         """Begin a look-up where one is due."""
-        if view.waiting and not self._looking and self._clock() >= self._due:
+        if view.waiting and not self._looking and time.monotonic() >= self._due:
             self._looking = True
             self._worker.run(self._discovery.look, self._on_answer)
 
     def _on_answer(self, answer: frozenset[str] | Exception) -> None:
         self._looking = False
-        self._due = self._clock() + INTERVAL
+        self._due = time.monotonic() + INTERVAL
         if isinstance(answer, Exception):
             # Whoever was named before may still be there.
             problem = str(answer) or type(answer).__name__

@@ -5,8 +5,9 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
 from math import inf
+
+from ..threads import Applied
 
 KEPT = 64
 ASK_AT = 0.5
@@ -31,9 +32,8 @@ class Staleness:
     ``KEPT`` of them are kept, since a node that applies slowly may be asked about its age for long.
     """
 
-    def __init__(self, applied: Callable[[], int], clock: Callable[[], float] = moment) -> None:
+    def __init__(self, applied: Applied) -> None:
         self._applied = applied
-        self._clock = clock
         self._mutex = threading.Lock()
         self._question = -inf
         self._answers: deque[tuple[int, float]] = deque()
@@ -41,7 +41,7 @@ class Staleness:
 
     def asked(self) -> None:
         """The question is about to be sent."""
-        self._question = self._clock()
+        self._question = moment()
 
     def answered(self, index: int) -> None:
         """The leader was confirmed as such after the question, and had committed up to ``index`` then."""
@@ -56,7 +56,7 @@ class Staleness:
     def age(self) -> float:
         """Seconds: this node lacks nothing that was committed longer ago. Infinite while that is not known."""
         with self._mutex:
-            applied = self._applied()
+            applied = self._applied.index
             while self._answers and self._answers[0][0] <= applied:
                 self._as_of = self._answers.popleft()[1]
-            return self._clock() - self._as_of
+            return moment() - self._as_of

@@ -6,12 +6,13 @@ import os
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from ..api import Ended
-from ..messages import Message
+from ..messages import Message, RaftPort
 from ..threads import Latch
+from .core import Core
 from .lease import Turn, Turns
 
 PREFIX = "node.transactions_"
@@ -118,24 +119,14 @@ class Wish(Latch[Answer]):
 class Endings:
     """Asks all members in reach for a transaction that is to be ended, and answers them. Owned by the loop thread.
 
-    ``heard`` gives what the others said of themselves lately. Who tells nothing of transactions runs a release that
-    does not know these messages, and gets none.
+    A member that reports no transactions runs a release that does not know these messages, and gets none.
     """
 
-    def __init__(
-        self,
-        address: str,
-        transactions: Transactions,
-        *,
-        send: Callable[[str, Message], bool],
-        heard: Callable[[], Mapping[str, Message]],
-        members: Callable[[], Collection[str]],
-    ) -> None:
+    def __init__(self, address: str, transactions: Transactions, raft: RaftPort, core: Core) -> None:
+        self._raft = raft
+        self._core = core
         self._address = address
         self._transactions = transactions
-        self._send = send
-        self._heard = heard
-        self._members = members
         self._wishes: dict[bytes, Wish] = {}
 
     def ask(self, wish: Wish) -> None:
@@ -146,7 +137,7 @@ class Endings:
             return
         self._wishes[wish.token] = wish
         message = {"type": f"{PREFIX}end", "token": wish.token, "name": wish.name, "by": wish.by}
-        wish.asked = {peer for peer in tellers(self._heard()) if self._send(peer, dict(message))}
+        wish.asked = {peer for peer in tellers(self._core.heard()) if self._raft.send(peer, dict(message))}
         self._conclude(wish)
 
     def give_up(self, wish: Wish) -> None:
@@ -159,7 +150,7 @@ class Endings:
             case "end":
                 found = self._transactions.end(str(message["name"]), str(message["by"]))
                 done, text = (False, "") if found is None else found
-                self._send(
+                self._raft.send(
                     peer, {"type": f"{PREFIX}told", "token": bytes(message["token"]), "done": done, "text": text}
                 )
             case "told":
@@ -179,7 +170,7 @@ class Endings:
         if wish.asked:
             return
         self.give_up(wish)
-        silent = sorted({*self._members()} - {self._address, *tellers(self._heard())})
+        silent = sorted({*self._raft.view.members.by_address} - {self._address, *tellers(self._core.heard())})
         but = f"; not known of {', '.join(silent)}, which is away or runs an older release" if silent else ""
         wish.set(Answer(False, f"there is no transaction {wish.name}{but}"))
 

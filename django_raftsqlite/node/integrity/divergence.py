@@ -5,12 +5,13 @@ from __future__ import annotations
 import logging
 import time
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Mapping, Set
 from dataclasses import dataclass, field
 from typing import Any
 
 from ...raft.config import RaftView
-from ..messages import Message
+from ..messages import Host, Message, RaftPort
+from .suspect import Trust
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -73,28 +74,15 @@ class Divergence:
     of all voters have the same, the others learn that they are suspect, even if one of them is the leader. Without
     such a majority (two members; or three, of which one is away) nobody can know who is wrong. Guessing could destroy
     the only sound copy, and stopping both would turn a difference in one row into an outage. So both continue, and
-    both report it.
-
-    ``accused(reason, index)`` is called if this node is in the wrong, ``undecided(member, reason, index)`` if nobody
-    can know. Pure; loop thread.
+    both report it. Loop thread.
     """
 
-    def __init__(
-        self,
-        address: str,
-        digests: Digests,
-        *,
-        send: Callable[[str, Message], object],
-        accused: Callable[[str, int], object],
-        undecided: Callable[[str, str, int], object],
-        clock: Callable[[], float] = time.monotonic,
-    ) -> None:
+    def __init__(self, address: str, digests: Digests, *, host: Host, raft: RaftPort, trust: Trust) -> None:
+        self._host = host
+        self._raft = raft
+        self._trust = trust
         self._address = address
         self._digests = digests
-        self._send = send
-        self._accused = accused
-        self._undecided = undecided
-        self._clock = clock
         self._vote: Vote | None = None
         self._differing: dict[str, tuple[int, str]] = {}
 
@@ -109,7 +97,7 @@ class Divergence:
         if view.role != "leader" or not view.established:
             self._vote = None
             return
-        now = self._clock()
+        now = time.monotonic()
         vote = self._vote
         if vote is not None and now - vote.began > GIVE_UP:
             vote = self._vote = None
@@ -122,7 +110,7 @@ class Divergence:
                 vote.answers[self._address] = mine
             for peer in view.connected:
                 if peer not in vote.answers:
-                    self._send(peer, {"type": f"{PREFIX}ask", "index": vote.index})
+                    self._raft.send(peer, {"type": f"{PREFIX}ask", "index": vote.index})
             self._count(vote, view, heard)
 
     def on_message(self, peer: str, message: Message, view: RaftView, *, suspect: bool) -> None:
@@ -132,16 +120,16 @@ class Divergence:
             case "ask":
                 digest = self._digests.get(index)
                 if digest is not None and not suspect:
-                    self._send(peer, {"type": f"{PREFIX}answer", "index": index, "digest": digest})
+                    self._raft.send(peer, {"type": f"{PREFIX}answer", "index": index, "digest": digest})
             case "answer":
                 if self._vote is not None and self._vote.index == index:
                     self._vote.answers[peer] = bytes(message["digest"])
-                    self._vote.asked = min(self._vote.asked, self._clock() - ASK_EVERY)
+                    self._vote.asked = min(self._vote.asked, time.monotonic() - ASK_EVERY)
             case "accuse":
                 # It may be of before a resync.
                 mine = self._digests.get(index)
                 if peer == view.leader and mine is not None and mine != message["digest"]:
-                    self._accused(str(message["reason"]), index)
+                    self._host.distrust(str(message["reason"]), index)
             case "undecided":
                 mine = self._digests.get(index)
                 if peer == view.leader and mine is not None and mine != message["digest"]:
@@ -178,7 +166,7 @@ class Divergence:
                     if mine is not None and digest != mine:
                         self._differ(peer, vote.index)
                         message = {"type": f"{PREFIX}undecided", "index": vote.index, "digest": mine}
-                        self._send(peer, message)
+                        self._raft.send(peer, message)
             return
         agreeing = sorted(peer for peer, digest in vote.answers.items() if digest == right)
         for peer, digest in sorted(vote.answers.items()):
@@ -186,10 +174,12 @@ class Divergence:
                 continue
             reason = f"its content after log entry {vote.index} differs from that of {' and '.join(agreeing)}"
             if peer == self._address:
-                self._accused(reason, vote.index)
+                self._host.distrust(reason, vote.index)
             elif heard.get(peer, {}).get("suspect") is None:
                 logger.error("%s is suspect: %s", peer, reason)
-                self._send(peer, {"type": f"{PREFIX}accuse", "index": vote.index, "digest": right, "reason": reason})
+                self._raft.send(
+                    peer, {"type": f"{PREFIX}accuse", "index": vote.index, "digest": right, "reason": reason}
+                )
         if complete:
             self._vote = None
 
@@ -201,7 +191,7 @@ class Divergence:
             "of the two is wrong: more than half of the members would have to agree"
         )
         self._differing[peer] = index, reason
-        self._undecided(peer, reason, index)
+        self._trust.undecided(peer, reason, index)
 
 
 def _sound(told: Mapping[str, Any]) -> bool:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 from ...raft.config import RaftView
-from ..messages import Message
+from ..messages import Host, Message
 from .divergence import majority
 from .note import FileNote
+from .suspect import Trust
 from .verification import Verification
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -22,31 +23,19 @@ class Doubt:
     """Has the members compare their contents after somebody touched this node's file (see :class:`FileNote`).
 
     A program that reads the file of a killed node removes its -wal, just as one that writes to it does. Most of them
-    only read, so the node serves, and ``order``s a verification. If its content differs from that of a member whose
-    file nobody touched, or from the majority's, ``accused`` is called; ``undecided`` if all files were touched and
-    nobody can know. Loop thread.
+    only read, so the node serves, and orders a verification. If its content differs from that of a member whose
+    file nobody touched, or from the majority's, it becomes suspect. If all files were touched, nobody can know, and
+    that is reported. Loop thread.
     """
 
-    def __init__(
-        self,
-        address: str,
-        note: FileNote,
-        verification: Verification,
-        *,
-        order: Callable[[], object],
-        accused: Callable[[str, int], object],
-        undecided: Callable[[str, str, int], object],
-        clock: Callable[[], float] = time.monotonic,
-    ) -> None:
+    def __init__(self, address: str, note: FileNote, verification: Verification, *, host: Host, trust: Trust) -> None:
+        self._host = host
+        self._trust = trust
         self._address = address
         self._note = note
         self._verification = verification
-        self._order = order
-        self._accused = accused
-        self._undecided = undecided
         self._told = False
         self._warned = False
-        self._clock = clock
         self._next = 0.0
 
     def tick(self, view: RaftView, heard: Mapping[str, Message]) -> None:
@@ -58,9 +47,9 @@ class Doubt:
             self._warned = True
             logger.warning("node %s: %s; the members compare their contents", self._address, touched)
         if mine is None:
-            if view.leader is not None and self._clock() >= self._next:
-                self._next = self._clock() + ORDER_EVERY
-                self._order()
+            if view.leader is not None and time.monotonic() >= self._next:
+                self._next = time.monotonic() + ORDER_EVERY
+                self._host.order_verification()
             return
         if mine["digest"] is None:
             return
@@ -74,9 +63,9 @@ class Doubt:
             self._note.compared()
         elif right is not None or sure:
             than = ", ".join(sorted(sure or digests))
-            self._accused(f"{touched}, and its content differs from that of {than}", mine["index"])
+            self._host.distrust(f"{touched}, and its content differs from that of {than}", mine["index"])
         elif view.members.voters <= {*digests, self._address} and not self._told:
             self._told = True
             other = min(digests)
             reason = f"{touched}; so it was on {other}, the contents differ, and nobody can tell which is right"
-            self._undecided(other, reason, mine["index"])
+            self._trust.undecided(other, reason, mine["index"])

@@ -11,13 +11,14 @@ import logging
 import os
 import threading
 import time
-from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
 from ... import files
 from ...exceptions import Unavailable
 from ..api import NodeConfig
+from ..events import Events
+from ..messages import Host
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -143,28 +144,15 @@ class Trust:
     ``suspect`` is the reason, None while the file is sound. ``least`` is the lowest log index of a copy that may
     replace it, so that nobody reads an older state afterwards.
 
-    A node becomes suspect once, whoever finds out, on any thread. ``stop_applying`` is called; it is written down
-    (:class:`Mark`), so that no process of the node reads on; ``announce(reason)``, which must not wait, and the
-    observers (``tell``) are called. If there is no other member to copy from (``alone()``), or the mark cannot be
-    written, ``failed(reason)`` is called.
+    A node becomes suspect once, whoever finds out, on any thread. It stops applying; the suspicion is written down
+    (:class:`Mark`), so that no process of the node reads on; the host and the observers are told. If there is no
+    other member to copy from, or the mark cannot be written, the node fails.
     """
 
-    def __init__(
-        self,
-        config: NodeConfig,
-        *,
-        tell: Callable[[object], object],
-        alone: Callable[[], bool],
-        stop_applying: Callable[[], object],
-        announce: Callable[[str], object],
-        failed: Callable[[str], object],
-    ) -> None:
+    def __init__(self, config: NodeConfig, host: Host, events: Events) -> None:
+        self._host = host
+        self._events = events
         self._config = config
-        self._tell = tell
-        self._alone = alone
-        self._stop_applying = stop_applying
-        self._announce = announce
-        self._failed = failed
         self._mark = Mark(config.folder)
         self._mutex = threading.Lock()
         self._resynced: list[float] = []
@@ -189,19 +177,19 @@ class Trust:
         ``applied`` is up to where this process has applied; 0 where only the file says so.
         """
         config = self._config
-        if self._alone():
-            self._failed(reason)
+        if self._host.alone():
+            self._host.fail(reason)
             return
         with self._mutex:
             if self.suspect is not None:
                 return
             self.suspect = reason
             self.least = max(self.least, applied)
-        self._stop_applying()
+        self._host.stop_applying()
         try:
             self._mark.set(reason, self.least)
         except OSError as error:
-            self._failed(f"that this node is suspect ({reason}) could not be written down: {error}")
+            self._host.fail(f"that this node is suspect ({reason}) could not be written down: {error}")
             return
         logger.error(
             "node %s is suspect, and serves neither reads nor writes: %s",
@@ -209,15 +197,15 @@ class Trust:
             reason,
             extra={"raft_event": "node_suspect", "raft_node": config.address, "raft_index": index},
         )
-        self._announce(reason)
-        self._tell(Difference(config.address, config.address, reason, suspect=True, index=index))
+        self._host.on_suspect(reason)
+        self._events.tell(Difference(config.address, config.address, reason, suspect=True, index=index))
 
     def undecided(self, member: str, reason: str, index: int) -> None:
         """This node or ``member`` is in the wrong, and nobody can tell which."""
         node = self._config.address
         told = {"raft_event": "divergence_undecided", "raft_node": node, "raft_member": member, "raft_index": index}
         logger.error("node %s: %s", node, reason, extra=told)
-        self._tell(Difference(self._config.address, member, reason, suspect=False, index=index))
+        self._events.tell(Difference(self._config.address, member, reason, suspect=False, index=index))
 
     def wants_copy(self) -> bool:
         """Whether the node is to be healed by a sound member's content. Loop thread."""

@@ -6,16 +6,18 @@ import logging
 import os
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
 import apsw
 
 from ...raft.config import RaftView
+from ...raft.driver import RaftDriver
 from ...sqlite.connections import Connection
 from ...sqlite.content import Content, hash_content
-from ..messages import Message
+from ...sqlite.machine import StateMachine
+from ..messages import Host, Message
 from ..threads import Stopped, Worker
 from .divergence import majority
 
@@ -33,27 +35,18 @@ class Verification:
     An entry orders it, so that all members look at the same state: :meth:`begin` is called on the apply thread
     between two entries and only pins a snapshot; a low-priority thread does the rest. The result is part of what a
     member reports about itself (:attr:`latest`). If more than half of all members have the same content, those that
-    differ are notified: ``accused(reason, index)``.
+    differ become suspect.
 
     The digest of all changes finds what was decided differently; this finds what changed without a write, such as a
     damaged page.
     """
 
-    def __init__(
-        self,
-        address: str,
-        *,
-        name: str,
-        call: Callable[..., object],
-        send: Callable[[str, Message], object],
-        pin: Callable[[], Connection],
-        accused: Callable[[str, int], object],
-    ) -> None:
+    def __init__(self, address: str, host: Host, driver: RaftDriver, machine: StateMachine, *, name: str) -> None:
+        self._host = host
+        self._driver = driver
+        self._machine = machine
         self._address = address
-        self._send = send
-        self._pin = pin
-        self._accused = accused
-        self._worker = Worker(f"raftsqlite-verify {name}", call)
+        self._worker = Worker(f"raftsqlite-verify {name}", driver)
         self._started = False
         self._pinned: set[Connection] = set()
         self._newest = b""
@@ -67,7 +60,7 @@ class Verification:
         self._newest = verification
         self.latest = {"id": verification, "index": index, "digest": None, "problem": None}
         try:
-            connection = self._pin()
+            connection = self._machine.pin()
         except apsw.Error as error:
             self.latest = {**self.latest, "problem": f"the content could not be read: {error}"}
             return
@@ -125,10 +118,12 @@ class Verification:
             if problem:
                 reason += f" ({problem})"
             if member == self._address:
-                self._accused(reason, mine["index"])
+                self._host.distrust(reason, mine["index"])
             else:
                 logger.error("%s is suspect: %s", member, reason)
-                self._send(member, {"type": f"{PREFIX}wrong", "id": mine["id"], "digest": right, "reason": reason})
+                self._driver.send(
+                    member, {"type": f"{PREFIX}wrong", "id": mine["id"], "digest": right, "reason": reason}
+                )
 
     def on_message(self, peer: str, message: Message, view: RaftView) -> None:
         """The leader found that this node differs. Raises KeyError, TypeError or ValueError for a malformed one."""
@@ -136,7 +131,7 @@ class Verification:
         if peer != view.leader or mine is None or mine["id"] != message["id"]:
             return
         if mine["digest"] is not None and mine["digest"] != message["digest"]:
-            self._accused(str(message["reason"]), mine["index"])
+            self._host.distrust(str(message["reason"]), mine["index"])
 
     def forget(self) -> None:
         """The file holds another state now."""

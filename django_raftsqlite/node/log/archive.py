@@ -11,10 +11,14 @@ from itertools import dropwhile, takewhile, tee
 from typing import Any
 
 from ...raft.config import RaftView
+from ...raft.driver import RaftDriver
 from ...sqlite.tables import Archive
 from ..api import ArchiveConfig, ArchiveStore
+from ..apply.applier import Applier
+from ..group.core import Core
+from ..protocol import ARCHIVE, LEAVE_ARCHIVE
 from ..threads import Latch, Stopped, Worker
-from .archive_fetch import LogPort, Missing
+from .archive_fetch import Missing
 from .archive_history import parting
 from .archive_segments import (
     LARGEST,
@@ -52,45 +56,26 @@ class Archiver:
     are fetched from members that have them (``missing``). ``gap`` is the first index after entries that the archive
     lacks, because all logs in reach were cut before they were shipped.
 
-    The group's log gets an archive (``archive()``) by an entry of its own, which ``begin(name)`` requests. It gets
-    another one when the group is begun again from what was left of it (``raft recover``). So nothing is shipped
-    before everything is applied (``applied()``) that was committed when this node became leader. ``told()`` is the
-    leader's report, as :meth:`told` returns it.
+    The group's log gets an archive by an entry of its own. It gets another one when the group is begun again from
+    what was left of it (``raft recover``). So nothing is shipped before everything is applied that was committed when
+    this node became leader.
 
     The storage may also contain what a copy of this database wrote, which runs elsewhere. So segments that this node
     has not written are compared with its log: at the first look, and whenever one appears. If they differ, that
-    archive is left alone, and another one is requested: ``leave(former, name, last)``, with the last index that the
-    two have in common.
+    archive is left alone, and another one is requested, with the last index that the two have in common.
 
     Loop thread; everything that waits for the storage runs on a thread of its own.
     """
 
     def __init__(
-        self,
-        config: ArchiveConfig,
-        log: LogPort,
-        *,
-        name: str,
-        call: Callable[..., object],
-        missing: Missing,
-        archive: Callable[[], Archive | None],
-        begin: Callable[[bytes], object],
-        leave: Callable[[bytes, bytes, int], object],
-        told: Callable[[], Any],
-        applied: Callable[[], int],
-        clock: Callable[[], float] = time.monotonic,
+        self, config: ArchiveConfig, driver: RaftDriver, core: Core, applier: Applier, missing: Missing, *, name: str
     ) -> None:
+        self._driver = driver
+        self._core = core
+        self._applier = applier
         self._config = config
-        self._log = log
         self._missing = missing
-        self._archive = archive
-        self._begin = begin
-        self._leave = leave
-        self._call = call
-        self._leader_said = told
-        self._applied = applied
-        self._clock = clock
-        self._worker = Worker(f"raftsqlite-archive {name}", call)
+        self._worker = Worker(f"raftsqlite-archive {name}", driver)
         self._store: ArchiveStore | None = None
         self._term: int | None = None  # in which this node, as the leader, knows where to go on
         self._led: tuple[int, int] | None = None  # the term, and what was committed when it began to lead in it
@@ -120,7 +105,7 @@ class Archiver:
 
     def status(self, view: RaftView) -> dict[str, Any]:
         """For the node's status. ``behind`` counts the entries that are not archived yet."""
-        archive = self._archive()
+        archive = self._applier.archive
         return {
             "name": None if archive is None else archive.name.hex(),
             "begun": None if archive is None else archive.begun,
@@ -154,23 +139,25 @@ class Archiver:
             logger.exception("the log is not archived any more")
 
     def _tick(self, view: RaftView) -> None:
-        now, self._first = self._clock(), view.first_index
+        now, self._first = time.monotonic(), view.first_index
         if view.role != "leader" or not view.established:
             self._follow()
             return
         if self._led is None or self._led[0] != view.term:
             self._led = view.term, view.commit_index
-        if self._busy or now < self._due or self._applied() < self._led[1]:
+        if self._busy or now < self._due or self._applier.applied.index < self._led[1]:
             return
-        archive = self._archive()
+        archive = self._applier.archive
         if archive is None:
             self._due = now + self._config.interval
-            self._begin(os.urandom(16))
-        elif not self._log.hears_a_quorum:
+            if self._applier.state.protocol >= ARCHIVE:  # else it is asked for again
+                self._core.leader.begin_archive(os.urandom(16))
+        elif not self._driver.hears_a_quorum:
             return
         elif self._parted is not None and self._parted[0] == archive.name:
             self._due = now + self._config.interval
-            self._leave(archive.name, os.urandom(16), self._parted[1])
+            if self._applier.state.protocol >= LEAVE_ARCHIVE:
+                self._core.leader.leave_archive(archive.name, os.urandom(16), self._parted[1])
         elif self._term != view.term or self._name != archive.name:
             self._look(archive, view)
         else:
@@ -180,7 +167,7 @@ class Archiver:
         self._term, self._due, self._failures, self._sure = None, 0.0, 0, False
         self._parted, self._doubted = None, b""
         self._missing.drop()
-        said = self._leader_said()
+        said = self._core.told_by_leader("archive")
         if isinstance(said, dict) and said.get("sure"):
             self.archived, self.gap, self.problem = said["index"], said["gap"], said["problem"]
 
@@ -252,9 +239,9 @@ class Archiver:
 
         def look() -> None:
             start = max(first, self._first + 1)
-            answer.set(self._log.entries(start, last, LARGEST) if start <= last else ())
+            answer.set(self._driver.entries(start, last, LARGEST) if start <= last else ())
 
-        self._call(look)
+        self._driver.call(look)
         found = answer.wait(LOOK_TIMEOUT)
         if found is None:
             raise TimeoutError("this node's log could not be read in time")
@@ -267,7 +254,7 @@ class Archiver:
         """
         if self._doubted != archive.name:
             self._doubted, self._term = archive.name, None
-            self._due = self._clock() + max(self._config.interval, 2 * view.election_timeout)
+            self._due = time.monotonic() + max(self._config.interval, 2 * view.election_timeout)
             return
         self._parted, self._due = (archive.name, last), 0.0
         self.problem = (
@@ -289,7 +276,7 @@ class Archiver:
                 return
             entries = self._sending = found
         if not entries:
-            self._due = self._clock() + self._config.interval
+            self._due = time.monotonic() + self._config.interval
             return
         more = entries[-1][0] < view.commit_index
 
@@ -307,7 +294,7 @@ class Archiver:
             if self.gap is not None and name.first < self.gap:
                 self.gap = None  # an earlier leader's word, who was lost before anything was archived behind it
             if not more:
-                self._due = self._clock() + self._config.interval
+                self._due = time.monotonic() + self._config.interval
 
         self._run(ship, shipped)
 
@@ -327,7 +314,7 @@ class Archiver:
                 archived + 1,
                 view.first_index,
             )
-        return self._log.entries(first, view.commit_index, SEGMENT_BYTES)
+        return self._driver.entries(first, view.commit_index, SEGMENT_BYTES)
 
     def _keep(self, archive: Archive, name: SegmentName, data: bytes, committed: int) -> int | None:
         """Write a segment, and read it again. One of this name that is there already may be half of it.
@@ -374,7 +361,7 @@ class Archiver:
             elif not isinstance(result, Stopped):
                 self._failures += 1
                 wait = min(self._config.interval * 2 ** min(self._failures, 16), LONGEST_RETRY)
-                self._due = self._clock() + wait
+                self._due = time.monotonic() + wait
                 problem = f"the log cannot be archived: {result}"
                 if problem != self.problem:
                     logger.error("%s", problem)

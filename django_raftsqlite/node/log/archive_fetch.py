@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping, Sequence
-from typing import Protocol
+from collections.abc import Mapping, Sequence
 
 from ...raft.config import RaftView
+from ...raft.driver import RaftDriver
+from ..group.core import Core
 from ..messages import Message
 from .archive_segments import LogEntry
 
@@ -21,40 +22,19 @@ PATIENCE = 30.0
 """Seconds without a single entry after which they are given up; a member that was restarted is back by then."""
 
 
-class LogPort(Protocol):
-    """The Raft log, as :class:`~django_raftsqlite.raft.driver.RaftDriver` offers it. Loop thread."""
-
-    @property
-    def hears_a_quorum(self) -> bool: ...
-
-    def entries(self, first: int, last: int, size: int) -> Sequence[LogEntry]: ...
-
-
 class Missing:
     """Gets committed entries from other members, and answers their requests.
 
     A leader whose log begins with a copy that it took as a follower lacks entries that its predecessor had committed
     and not archived yet. The members that made up the majority have them, and keep them. Only committed entries are
     given away, so they are the same from any member. Only members that advertise the entries (:meth:`has`) are asked;
-    versions too old to know these messages never advertise any.
-
-    ``told`` returns each reachable member's latest report and when it came ("heard", by ``clock``). Loop thread.
+    versions too old to know these messages never advertise any. Loop thread.
     """
 
-    def __init__(
-        self,
-        log: LogPort,
-        *,
-        address: str,
-        send: Callable[[str, Message], bool],
-        told: Callable[[], Mapping[str, Message]],
-        clock: Callable[[], float] = time.monotonic,
-    ) -> None:
-        self._log = log
+    def __init__(self, address: str, driver: RaftDriver, core: Core) -> None:
+        self._driver = driver
+        self._core = core
         self._address = address
-        self._send = send
-        self._told = told
-        self._clock = clock
         self._wanted: tuple[int, int] | None = None
         self._since = 0.0
         self._asked: str | None = None
@@ -73,21 +53,21 @@ class Missing:
     def get(self, first: int, last: int, view: RaftView) -> Sequence[LogEntry] | None:
         """Entries from ``first`` up to ``last`` at most. Nothing while they may still come: ask again soon. None when
         nobody has them, or nobody gave them within PATIENCE."""
-        now = self._clock()
+        now = time.monotonic()
         if self._wanted is None or self._wanted[0] != first:
             self.drop()
             self._since = now
         self._wanted = first, last
         if self._found or now < self._waits_until:
             return self._found
-        told = self._told()
+        told = self._core.heard()
         holders = sorted(peer for peer, said in told.items() if _has(said, first))
         if now - self._since > PATIENCE or (not holders and self._all_heard(told, view)):
             return None
         if holders:
             # After who was asked last, so that one who does not answer is not in the way of another.
             peer = next((each for each in holders if each > (self._asked or "")), holders[0])
-            if self._send(peer, {"type": f"{PREFIX}want", "first": first, "last": last}):
+            if self._driver.send(peer, {"type": f"{PREFIX}want", "first": first, "last": last}):
                 self._waits_until = now + ANSWER
             self._asked = peer
         return ()
@@ -102,8 +82,8 @@ class Missing:
         match message["type"].removeprefix(PREFIX):
             case "want":
                 first, last = int(message["first"]), min(int(message["last"]), view.commit_index)
-                entries = self._log.entries(first, last, PIECE) if first > view.first_index else []
-                self._send(peer, {"type": f"{PREFIX}part", "first": first, "entries": entries})
+                entries = self._driver.entries(first, last, PIECE) if first > view.first_index else []
+                self._driver.send(peer, {"type": f"{PREFIX}part", "first": first, "entries": entries})
             case "part":
                 self._on_part(peer, int(message["first"]), message["entries"])
             case kind:

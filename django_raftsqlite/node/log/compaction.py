@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from ...raft.config import RaftView
-from ..threads import Stopped
+from ..apply.applier import Applier
+from ..threads import Stopped, Worker
+
+if TYPE_CHECKING:
+    from .retention import Upkeep
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -71,35 +75,24 @@ class Compaction:
     """Keeps the log at about ``entries`` entries and ``size`` bytes, which are there for members that lag a little.
 
     The database file is the snapshot that stands for what is cut (Raft paper section 7), so nothing is copied:
-    ``on_disk()`` fsyncs its WAL on a thread of its own and tells up to which index the file is on the disk, whatever
-    happens to the machine. ``held`` gives what members that lag need: it is not cut before the log is far larger than
+    the applier fsyncs its WAL on the worker's thread and tells up to which index the file is on the disk, whatever
+    happens to the machine. What members that lag need is not cut before the log is far larger than
     its limit, by as much as that is worth to them.
 
-    ``synced`` is the newest index that it told, None before it did.
-
-    Loop thread; ``run`` has a job done elsewhere, and its result handed to the loop.
+    ``synced`` is the newest index that it told, None before it did. Loop thread.
     """
 
     def __init__(
-        self,
-        log: LogPort,
-        *,
-        entries: int,
-        size: int,
-        run: Callable[[Callable[[], int], Callable[[int | Exception], object]], object],
-        on_disk: Callable[[], int],
-        held: Callable[[], Iterable[Hold]],
-        clock: Callable[[], float] = time.monotonic,
+        self, log: LogPort, *, entries: int, size: int, worker: Worker, applier: Applier, upkeep: Upkeep
     ) -> None:
+        self._worker = worker
+        self._applier = applier
+        self._upkeep = upkeep
         self._log = log
         self._entries = entries
         self._size = size
-        self._run = run
-        self._on_disk = on_disk
-        self._held = held
         self._problem = ""
-        self._clock = clock
-        self._next = self._cut = clock()
+        self._next = self._cut = time.monotonic()
         self._busy = False
         self._wishes: list[CutWish] = []
         self.synced: int | None = None
@@ -107,7 +100,7 @@ class Compaction:
     @property
     def synced_ago(self) -> float | None:
         """Seconds since ``synced`` was told."""
-        return None if self.synced is None else self._clock() - self._cut
+        return None if self.synced is None else time.monotonic() - self._cut
 
     def cut(self, wish: CutWish) -> None:
         """Cut everything that nobody in reach needs, whatever the log's size, at the next :meth:`tick` that finds
@@ -117,13 +110,13 @@ class Compaction:
 
     def tick(self, view: RaftView) -> None:
         """Look whether it is time to cut; to be called often."""
-        now = self._clock()
+        now = time.monotonic()
         if self._busy or view.role == "failed":
             return
         if self._wishes:
             wishes, self._wishes = self._wishes, []
             self._busy = True
-            self._run(self._on_disk, lambda result: self._grant(wishes, view.first_index, result))
+            self._worker.run(self._applier.sync, lambda result: self._grant(wishes, view.first_index, result))
             return
         if now < self._next:
             return
@@ -132,20 +125,20 @@ class Compaction:
         count, size = view.last_index - view.first_index, self._log.log_bytes
         if self._log.must_cut and view.commit_index > view.first_index:
             self._busy = True
-            self._run(self._on_disk, lambda result: self._synced(view.commit_index, result))
+            self._worker.run(self._applier.sync, lambda result: self._synced(view.commit_index, result))
             return
         if count <= slack * self._entries and size <= slack * self._size:
             return
         index = view.last_index - self._entries
         if size > self._size:
             index = max(index, self._log.index_beyond(size - self._size))
-        for hold in self._held():
+        for hold in self._upkeep.held():
             if hold.index >= view.first_index and size <= FAR * self._size + hold.worth:
                 index = min(index, hold.index)
         if index <= view.first_index:
             return
         self._busy = True
-        self._run(self._on_disk, lambda result: self._synced(index, result))
+        self._worker.run(self._applier.sync, lambda result: self._synced(index, result))
 
     def _grant(self, wishes: list[CutWish], first_index: int, result: int | Exception) -> None:
         told: Cut | Exception
@@ -154,7 +147,7 @@ class Compaction:
             self._synced(0, result)
         else:
             # Who lags is looked for when the file is on the disk: that may have taken long.
-            held = [hold.index for hold in self._held() if hold.index >= first_index]
+            held = [hold.index for hold in self._upkeep.held() if hold.index >= first_index]
             told = Cut(result, max(first_index, min([result, *held])))
             self._synced(told.first_index, result)
         for wish in wishes:
@@ -166,11 +159,11 @@ class Compaction:
             return
         if isinstance(result, Exception):
             # A disk that has lost something never gives another answer, and the node stops for that.
-            self._next = self._clock() + RETRY_AFTER
+            self._next = time.monotonic() + RETRY_AFTER
             if str(result) != self._problem:
                 self._problem = str(result)
                 logger.warning("the Raft log cannot be cut, since the database is not on the disk: %s", result)
             return
         self._problem = ""
-        self._cut, self.synced = self._clock(), result
+        self._cut, self.synced = time.monotonic(), result
         self._log.compact(min(index, result))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +15,9 @@ from ...sqlite.copying import Copied, copy_database, inspect_copy
 from ...sqlite.errors import NodeFault
 from ..api import NodeConfig
 from ..apply.applier import Applier
-from ..messages import Message
+from ..group.core import Core
+from ..integrity.suspect import Trust
+from ..messages import Host, Message
 from ..threads import Stopped, Worker
 from .archive import Archiver
 from .compaction import Compaction, CutWish, Hold
@@ -31,11 +33,8 @@ PREFIX = "node.snapshot_"
 class Upkeep:
     """The node's compaction, both ends of its snapshots, and the thread that waits for the disk in their stead.
 
-    ``peers`` gives what each reachable member said of itself lately. ``installed`` is called when the file holds
-    another node's state, with True where it was not to be relied on before; ``suspect`` tells whether it is not now:
-    then nothing is cut for it nor copied from it; nothing that ``archiver`` has yet to archive is cut. ``distrust``
-    makes it so, with a reason: where its pages are of another size than the group's, it can only be replaced as a
-    whole. ``least`` is the least index of a copy that may replace a suspect file.
+    While the file is suspect, nothing is cut for it or copied from it. Nothing is cut that ``archiver`` has yet to
+    archive.
 
     Loop thread, but for :meth:`start`, :meth:`stop` and :meth:`close`.
     """
@@ -43,63 +42,43 @@ class Upkeep:
     def __init__(
         self,
         config: NodeConfig,
+        host: Host,
         driver: RaftDriver,
+        core: Core,
         applier: Applier,
         *,
-        peers: Callable[[], Mapping[str, Message]],
-        installed: Callable[[bool], object],
-        suspect: Callable[[], bool],
-        distrust: Callable[[str], object],
-        least: Callable[[], int],
-        advance: Callable[[], object],
-        archiver: Archiver | None = None,
+        trust: Trust,
+        archiver: Archiver | None,
     ) -> None:
+        self._config = config
+        self._host = host
+        self._core = core
+        self._trust = trust
         self._driver = driver
         self._applier = applier
-        self._peers = peers
-        self._on_installed = installed
-        self._suspect = suspect
         self._archiver = archiver
-        self._least = least
         self._broken = False
-        self._worker = worker = Worker(f"raftsqlite-upkeep {config.name.name}", driver.call)
+        self._worker = worker = Worker(f"raftsqlite-upkeep {config.name.name}", driver)
         self._compaction = Compaction(
-            driver,
-            entries=config.log_entries,
-            size=config.log_bytes,
-            run=worker.run,
-            on_disk=applier.sync,
-            held=self._held,
+            driver, entries=config.log_entries, size=config.log_bytes, worker=worker, applier=applier, upkeep=self
         )
-
-        def make(path: Path, go_on: Callable[[], object]) -> Copied:
-            resyncs = applier.resyncs
-            copied = copy_database(config.name, path, config.mode, go_on)
-            applier.confirm(go_on, resyncs=resyncs)
-            return copied
-
         self._source = SnapshotSource(
             config.folder,
             rate=config.snapshot_rate,
             worker=worker,
-            send=driver.send,
-            make=make,
-            applied=lambda: applier.applied.index,
-            named=lambda: applier.state.at,
-            advance=advance,
-            members=driver.members_at,
-            terms=driver.terms_at,
+            driver=driver,
+            applier=applier,
+            leader=core.leader,
+            upkeep=self,
         )
         self._target = SnapshotTarget(
             config.folder,
             mode=config.mode,
             layout=applier.layout,
             worker=worker,
-            send=driver.send,
-            applied=lambda: max(driver.installable_from, least()) - 1,
-            install=self._install,
-            any_layout=lambda: driver.halted,
-            mismatched=distrust,
+            host=host,
+            driver=driver,
+            upkeep=self,
         )
 
     def start(self) -> None:
@@ -126,9 +105,9 @@ class Upkeep:
             logger.exception("the Raft log is not kept short any more, and no copies of the database are sent")
 
     def _tick(self, view: RaftView) -> None:
-        if not self._suspect():
+        if self._trust.suspect is None:
             self._compaction.tick(view)
-            self._source.tick(view, self._peers())
+            self._source.tick(view, self._core.heard())
         else:
             self._source.drop()
         self._target.tick(view)
@@ -177,12 +156,12 @@ class Upkeep:
             },
         }
 
-    def _held(self) -> list[Hold]:
+    def held(self) -> list[Hold]:
         """Return what others will ask for: entries after their position, or after the copy that they are taking."""
         held = [self._source.needed] if self._source.needed is not None else []
         if self._archiver is not None:
             held.append(self._archiver.hold(self._driver.view))
-        for told in self._peers().values():
+        for told in self._core.heard().values():
             receiving = told.get("receiving")
             if receiving is not None:
                 held.append(Hold(int(receiving["index"]), int(receiving["size"])))
@@ -190,9 +169,22 @@ class Upkeep:
                 held.append(Hold(int(told["applied"])))
         return held
 
-    def _install(
+    def make_copy(self, path: Path, go_on: Callable[[], object]) -> Copied:
+        """Copy the database for other members; ``go_on`` may raise to end that. The worker's thread."""
+        resyncs = self._applier.resyncs
+        copied = copy_database(self._config.name, path, self._config.mode, go_on)
+        self._applier.confirm(go_on, resyncs=resyncs)
+        return copied
+
+    @property
+    def useful_from(self) -> int:
+        """The lowest log index of a copy that this node can use."""
+        return max(self._driver.installable_from, self._trust.least)
+
+    def install(
         self, copy: Path, index: int, term: int, members: bytes, done: Callable[[Exception | None], None]
     ) -> None:
+        """Replace the file's content. ``done`` gets None, or the error (Stopped: the copy is no longer needed)."""
         resync = self._driver.halted
         try:
             found = inspect_copy(copy)
@@ -202,7 +194,7 @@ class Upkeep:
         if (found.index, found.term) != (index, term):
             done(NodeFault(f"it is of log index {found.index}, term {found.term}, not of {index}, term {term}"))
             return
-        if index < self._least() or not self._driver.begin_install(index, term, members):
+        if index < self._trust.least or not self._driver.begin_install(index, term, members):
             done(Stopped())
             return
 
@@ -210,7 +202,7 @@ class Upkeep:
             if error is None:
                 self._driver.installed(index, term)
                 self._target.layout = self._applier.layout
-                self._on_installed(resync)
+                self._host.on_installed(resync)
             else:
                 self._driver.install_failed()
             done(error)

@@ -15,13 +15,19 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ...raft.config import RaftView
+from ...raft.driver import RaftDriver
 from ...sqlite.copying import Copied
+from ..apply.applier import Applier
+from ..group.leader import Leader
 from ..messages import Message
 from ..threads import Stopped, Worker
 from .compaction import Hold
+
+if TYPE_CHECKING:
+    from .retention import Upkeep
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -77,10 +83,8 @@ class SnapshotSource:
     - Those that ask for one, from a certain index on. They still have the log, so no commit depends on them. That
       index may not be known to be committed yet, so they are served only by an established leader.
 
-    ``make(path, go_on)`` makes the copy. ``applied()`` returns an index that the file has reached. ``members(index)``
-    and ``terms(index)`` return what consensus needs to know there. ``named()`` returns the log index stored in the
-    database file, which a copy carries along. Raft's own entries do not change it; ``advance()`` proposes an entry
-    that does.
+    A copy carries the log index that is stored in the database file. Raft's own entries do not change that index, so
+    if it is too low, an entry is proposed that does.
 
     Loop thread; ``worker`` does what takes long.
     """
@@ -91,27 +95,19 @@ class SnapshotSource:
         *,
         rate: int,
         worker: Worker,
-        send: Callable[[str, Message], bool],
-        make: Callable[[Path, Callable[[], None]], Copied],
-        applied: Callable[[], int],
-        named: Callable[[], int],
-        advance: Callable[[], object],
-        members: Callable[[int], bytes],
-        terms: Callable[[int], bytes],
-        clock: Callable[[], float] = time.monotonic,
+        driver: RaftDriver,
+        applier: Applier,
+        leader: Leader,
+        upkeep: Upkeep,
     ) -> None:
+        self._driver = driver
+        self._applier = applier
+        self._leader = leader
+        self._upkeep = upkeep
         self._path = folder / NAME
         self._rate = rate
         self._worker = worker
-        self._send = send
-        self._make = make
-        self._applied = applied
-        self._named = named
-        self._advance = advance
         self._advanced = float("-inf")
-        self._members = members
-        self._terms = terms
-        self._clock = clock
         self._copy: Copy | None = None
         self._making: Hold | None = None
         self._not_before = 0.0
@@ -119,7 +115,7 @@ class SnapshotSource:
         self._receivers: dict[str, Receiver] = {}  # of those that lack something
         self._wanted: deque[tuple[str, int, int]] = deque()
         self._tokens = 0.0
-        self._refilled = clock()
+        self._refilled = time.monotonic()
         self.problem: str | None = None
         self.sent_bytes = 0
         self._path.unlink(missing_ok=True)
@@ -152,7 +148,7 @@ class SnapshotSource:
 
     def tick(self, view: RaftView, told: Mapping[str, Message]) -> None:
         """Time passes: copy, offer, send. ``told`` is what the others said of themselves lately."""
-        now = self._clock()
+        now = time.monotonic()
         self._wanted = deque(want for want in self._wanted if want[0] in view.connected)
         self._serve()
         wanting = told if view.established else ()
@@ -160,7 +156,7 @@ class SnapshotSource:
         lacking = (view.behind | wanted.keys()) & view.connected if view.role == "leader" else frozenset()
         self._receivers = {peer: self._receivers.get(peer) or Receiver(now) for peer in lacking}
         # Who wants more than there is keeps nobody else waiting.
-        applied = self._applied()
+        applied = self._applier.applied.index
         due = [
             peer
             for peer in lacking
@@ -178,30 +174,30 @@ class SnapshotSource:
             self._drop(copy)
             copy = None
         if copy is None:
-            if due and self._making is None and now >= self._not_before and self._applied() >= least:
-                if self._named() >= least:
+            if due and self._making is None and now >= self._not_before and self._applier.applied.index >= least:
+                if self._applier.state.at >= least:
                     self._begin(least, due, told)
                 elif now - self._advanced >= OFFER_EVERY:
                     self._advanced = now
-                    self._advance()
+                    self._leader.expire_parts()  # any entry would do
             return
         for peer in due:
             receiver = self._receivers[peer]
             if now - receiver.offered >= OFFER_EVERY:
                 receiver.offered = now
-                self._send(peer, self._offer(copy))
+                self._driver.send(peer, self._offer(copy))
 
     def on_want(self, peer: str, message: Message) -> None:
         """A member asks for a piece."""
         copy = self._copy
         if copy is None or message["id"] != copy.id:
-            self._send(peer, {"type": "node.snapshot_gone", "id": message["id"]})
+            self._driver.send(peer, {"type": "node.snapshot_gone", "id": message["id"]})
             return
         offset, length = int(message["offset"]), int(message["length"])
         if not (0 <= offset < copy.copied.size and 0 < length <= LARGEST_PART):
             raise ValueError("a piece that is not there")
         copy.takers.add(peer)
-        copy.used, copy.asked_for, self._retry = self._clock(), True, RETRY
+        copy.used, copy.asked_for, self._retry = time.monotonic(), True, RETRY
         self._wanted.append((peer, offset, length))
         self._serve()
 
@@ -217,12 +213,12 @@ class SnapshotSource:
         under_way = (told.get(peer, {}).get("receiving") or {} for peer in due)
         if all(receiving.get("index", 0) >= least for receiving in under_way):
             return
-        self._making = Hold(self._applied())
-        began = self._clock()
+        self._making = Hold(self._applier.applied.index)
+        began = time.monotonic()
 
         def make() -> Copy:
             self._path.unlink(missing_ok=True)
-            copied = self._make(self._path, self._go_on)
+            copied = self._upkeep.make_copy(self._path, self._go_on)
             descriptor = os.open(self._path, os.O_RDONLY | os.O_CLOEXEC)
             try:
                 return Copy(digest_of(descriptor, self._go_on), copied, descriptor, 0.0)
@@ -232,7 +228,7 @@ class SnapshotSource:
 
         def made(result: Copy | Exception) -> None:
             self._making = None
-            now = self._clock()
+            now = time.monotonic()
             if isinstance(result, Copy):
                 result.used, self._copy, self.problem = now, result, None
                 copied = result.copied
@@ -285,12 +281,12 @@ class SnapshotSource:
             "size": copied.size,
             "page_size": copied.layout.page_size,
             "encoding": copied.layout.encoding,
-            "members": self._members(copied.index),
-            "terms": self._terms(copied.index),
+            "members": self._driver.members_at(copied.index),
+            "terms": self._driver.terms_at(copied.index),
         }
 
     def _serve(self) -> None:
-        now = self._clock()
+        now = time.monotonic()
         most = max(self._rate / 10, LARGEST_PART)
         self._tokens = min(self._tokens + (now - self._refilled) * self._rate, most)
         self._refilled = now
@@ -306,7 +302,9 @@ class SnapshotSource:
                 logger.error("the copy of the database cannot be read: %s", data)
                 if self._copy is copy:
                     self._drop(copy)
-            elif self._send(peer, {"type": "node.snapshot_part", "id": copy.id, "offset": offset, "data": data}):
+            elif self._driver.send(
+                peer, {"type": "node.snapshot_part", "id": copy.id, "offset": offset, "data": data}
+            ):
                 self.sent_bytes += len(data)
                 receiver = self._receivers.get(peer)
                 if receiver is not None:

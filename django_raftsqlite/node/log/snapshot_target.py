@@ -6,17 +6,20 @@ import logging
 import os
 import time
 from collections import deque
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ...raft.config import RaftView
+from ...raft.driver import RaftDriver
 from ...sqlite.copying import Layout, NoSpace, need_space
-from ..messages import Message
+from ..messages import Host, Message
 from ..threads import Stopped, Worker
 from .snapshot_source import LARGEST_PART, PART, digest_of
+
+if TYPE_CHECKING:
+    from .retention import Upkeep
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -66,9 +69,8 @@ class SnapshotTarget:
     requested and not written yet is limited by a window, which follows how long pieces queue on their way, so that
     other messages do not (as LEDBAT does, RFC 6817).
 
-    A copy is useful if it is newer than the index ``applied()``. It must have the ``layout`` of the state machine's
-    file unless ``any_layout()``; otherwise ``mismatched`` is called. ``install(path, index, term, members, done)``
-    replaces the file's content and calls ``done`` with None, or with the error (Stopped: it is no longer needed).
+    A copy must have the ``layout`` of the state machine's file, unless that is to be replaced as a whole. If it has
+    another one, the node becomes suspect, so that the file will be.
 
     Loop thread; ``worker`` does what takes long.
     """
@@ -80,23 +82,17 @@ class SnapshotTarget:
         mode: int,
         layout: Layout,
         worker: Worker,
-        send: Callable[[str, Message], bool],
-        applied: Callable[[], int],
-        install: Callable[[Path, int, int, bytes, Callable[[Exception | None], None]], None],
-        any_layout: Callable[[], bool] = lambda: False,
-        mismatched: Callable[[str], object] = lambda _: None,
-        clock: Callable[[], float] = time.monotonic,
+        host: Host,
+        driver: RaftDriver,
+        upkeep: Upkeep,
     ) -> None:
+        self._host = host
+        self._driver = driver
+        self._upkeep = upkeep
         self._folder = folder
         self._mode = mode
         self.layout = layout
-        self._any_layout = any_layout
-        self._mismatched = mismatched
         self._worker = worker
-        self._send = send
-        self._applied = applied
-        self._install = install
-        self._clock = clock
         self._transfer: Transfer | None = None
         self.problem: str | None = None
         self.received_bytes = 0
@@ -126,28 +122,28 @@ class SnapshotTarget:
         """The leader has a copy, and finds that this member needs one."""
         index, transfer = int(message["index"]), self._transfer
         members = bytes(message["members"])
-        if peer != view.leader or index <= self._applied() or not members:
+        if peer != view.leader or index < self._upkeep.useful_from or not members:
             return
         members += bytes(message.get("terms", b""))  # which the first release does not send
         if transfer is not None:
             if transfer.id == message["id"]:
                 transfer.source = peer
                 return
-            if transfer.phase != "receiving" or self._clock() - transfer.heard < STALL:
+            if transfer.phase != "receiving" or time.monotonic() - transfer.heard < STALL:
                 return
             self._end(transfer, keep=False)
         layout = Layout(int(message["page_size"]), str(message["encoding"]))
-        if layout != self.layout and not self._any_layout():
+        if layout != self.layout and not self._driver.halted:
             self._tell(
                 f"{peer} sends a copy with pages of {layout.page_size} bytes in {layout.encoding}, and this node's "
                 f"file has pages of {self.layout.page_size} bytes in {self.layout.encoding}: it cannot be taken"
             )
-            self._mismatched(str(self.problem))
+            self._host.distrust(str(self.problem))
             return
         id_, size = bytes(message["id"]), int(message["size"])
         path = self._folder / f"snapshot-{id_.hex()[:32]}.part"
         self._transfer = transfer = Transfer(
-            id_, index, int(message["term"]), size, peer, members, path, self._clock()
+            id_, index, int(message["term"]), size, peer, members, path, time.monotonic()
         )
         self._open(transfer)
 
@@ -161,7 +157,7 @@ class SnapshotTarget:
             return  # asked for in an earlier session, or twice
         if offset + len(data) > transfer.size:
             raise ValueError("a piece beyond the end")
-        transfer.heard = self._clock()
+        transfer.heard = time.monotonic()
         transfer.received += len(data)
         self.received_bytes += len(data)
         self._measure(transfer, offset)
@@ -180,13 +176,13 @@ class SnapshotTarget:
         transfer = self._transfer
         if transfer is None or transfer.phase != "receiving":
             return
-        now = self._clock()
+        now = time.monotonic()
         if transfer.source not in view.connected:
             transfer.linked = False
         elif not transfer.linked or now - transfer.heard > STALL:
             transfer.linked = True
             self._ask_again(transfer)
-        if transfer.index <= self._applied():
+        if transfer.index < self._upkeep.useful_from:
             self._end(transfer, keep=False)  # it got on by the log
         elif now - transfer.heard > GIVE_UP:
             self._end(transfer, keep=True)
@@ -215,7 +211,7 @@ class SnapshotTarget:
                 return
             transfer.descriptor, there = result
             transfer.received = transfer.written = transfer.asked = transfer.synced = there
-            transfer.phase, transfer.heard, self.problem = "receiving", self._clock(), None
+            transfer.phase, transfer.heard, self.problem = "receiving", time.monotonic(), None
             logger.info(
                 "taking a copy of the database at log index %d from %s (%.1f MiB, %.1f of them are here)",
                 transfer.index,
@@ -241,13 +237,13 @@ class SnapshotTarget:
         while transfer.asked < transfer.size and transfer.asked - transfer.written + piece <= transfer.window:
             length = min(piece, transfer.size - transfer.asked)
             want = {"type": "node.snapshot_want", "id": transfer.id, "offset": transfer.asked, "length": length}
-            if not self._send(transfer.source, want):
+            if not self._driver.send(transfer.source, want):
                 return
-            transfer.questions.append((transfer.asked, self._clock()))
+            transfer.questions.append((transfer.asked, time.monotonic()))
             transfer.asked += length
 
     def _ask_again(self, transfer: Transfer) -> None:
-        transfer.heard = self._clock()
+        transfer.heard = time.monotonic()
         transfer.asked = transfer.received
         transfer.questions.clear()
         transfer.window = FIRST_UNDER_WAY
@@ -257,7 +253,7 @@ class SnapshotTarget:
         while transfer.questions and transfer.questions[0][0] < offset:
             transfer.questions.popleft()
         if transfer.questions and transfer.questions[0][0] == offset:
-            took = self._clock() - transfer.questions.popleft()[1]
+            took = time.monotonic() - transfer.questions.popleft()[1]
             transfer.quickest = min(transfer.quickest, took)
             if took - transfer.quickest > QUEUEING:
                 transfer.window = max(transfer.window // 2, PART)
@@ -303,7 +299,7 @@ class SnapshotTarget:
                 self._end(transfer, keep=False)
             else:
                 transfer.phase = "installing"
-                self._install(
+                self._upkeep.install(
                     transfer.path,
                     transfer.index,
                     transfer.term,

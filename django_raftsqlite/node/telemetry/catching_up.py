@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from ..messages import Message
@@ -31,14 +31,13 @@ class Point(NamedTuple):
 class CatchingUp:
     """Looks at what the members tell of themselves, once a second. Owned by the loop thread."""
 
-    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
-        self._clock = clock
+    def __init__(self) -> None:
         self._next = 0.0
         self._seen: dict[str, deque[Point]] = {}
 
     def tick(self, told: Mapping[str, Message], commit_index: int) -> None:
         """Time passes. ``told`` is what the members in reach say, this one included."""
-        now = self._clock()
+        now = time.monotonic()
         if now < self._next:
             return
         self._next = now + EVERY

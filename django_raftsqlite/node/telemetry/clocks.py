@@ -28,17 +28,15 @@ class Clocks:
     reckoned with: it has in it how busy both nodes are.
     """
 
-    def __init__(self, clock: Callable[[], float] = time.monotonic, wall: Callable[[], float] | None = None) -> None:
-        self._clock = clock
-        self._wall = wall or _wall
+    def __init__(self) -> None:
         self._heard: dict[str, tuple[float, float]] = {}  # what it said last, and when that came
         self.round_trips: dict[str, float] = {}
         self.offsets: dict[str, float] = {}
 
     def stamp(self, peer: str) -> Message:
         """Return what a message to ``peer`` carries."""
-        now = self._clock()
-        stamp: Message = {"ping": now, "time": self._wall()}
+        now = time.monotonic()
+        stamp: Message = {"ping": now, "time": time.time()}
         heard = self._heard.get(peer)
         if heard is not None and now - heard[1] < FORGOTTEN:
             stamp["pong"] = [heard[0], now - heard[1]]
@@ -46,7 +44,7 @@ class Clocks:
 
     def receive(self, peer: str, message: Message) -> None:
         """A message of ``peer``; one without a stamp says nothing. Raises TypeError or ValueError for a bad stamp."""
-        now = self._clock()
+        now = time.monotonic()
         if "ping" not in message:
             return
         self._heard[peer] = float(message["ping"]), now
@@ -54,7 +52,7 @@ class Clocks:
             return
         sent, held = message["pong"]
         trip = max(now - float(sent) - float(held), 0.0)
-        offset = float(message["time"]) + trip / 2 - self._wall()
+        offset = float(message["time"]) + trip / 2 - time.time()
         before = self.round_trips.get(peer)
         share = 1.0 if before is None else WEIGHT
         self.round_trips[peer] = trip * share + (before or 0.0) * (1.0 - share)
@@ -66,10 +64,6 @@ class Clocks:
             known.pop(peer, None)
 
 
-def _wall() -> float:
-    return time.time()
-
-
 class LogTime:
     """The time in log entries, by which unused origins and parts of transactions expire.
 
@@ -78,9 +72,8 @@ class LogTime:
     time of the newest applied entry.
     """
 
-    def __init__(self, applied: Callable[[], int], clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, applied: Callable[[], int]) -> None:
         self._applied = applied
-        self._clock = clock
         self._ahead = applied() - self._elapsed()
 
     def now(self) -> int:
@@ -90,7 +83,7 @@ class LogTime:
         return elapsed + self._ahead
 
     def _elapsed(self) -> int:
-        return int(self._clock() * 1000)
+        return int(time.monotonic() * 1000)
 
 
 class Patience:
@@ -103,18 +96,17 @@ class Patience:
     that was busy to the next one the clock stands, too: the thread that calls it may have stood still itself.
     """
 
-    def __init__(self, limit: float, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, limit: float) -> None:
         self._limit = limit
-        self._clock = clock
         self._spell = 0.0
         # The last tick, for how long the clock had stood by then, and for how long it may go on to. In one piece, for
         # other threads.
-        self._state = clock(), 0.0, 0.0
+        self._state = time.monotonic(), 0.0, 0.0
 
     def now(self) -> float:
         """Seconds; comparable with each other only."""
         ticked, stood, left = self._state
-        now = self._clock()
+        now = time.monotonic()
         return now - stood - min(now - ticked, left)
 
     def until(self, deadline: float) -> Callable[[], float]:
@@ -124,7 +116,7 @@ class Patience:
     def tick(self, *, busy: bool) -> None:
         """Time has passed since the last call; ``busy``: with a long statement."""
         ticked, stood, _ = self._state
-        now = self._clock()
+        now = time.monotonic()
         granted = min(now - ticked, self._limit - self._spell) if busy else 0.0
         self._spell = self._spell + granted if busy else 0.0
         self._state = now, stood + granted, self._limit - self._spell if busy else 0.0

@@ -9,7 +9,7 @@ import threading
 import time
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ...exceptions import CommitOutcomeUnknown, LeaseTimeout, Unavailable
@@ -164,27 +164,22 @@ def end_of(result: Outcome | BaseException) -> str | None:
 class Recent:
     """The latest POINTS points, each of EVERY seconds. :meth:`tick` belongs to the loop thread, :meth:`plain` to any.
 
-    ``version`` gives the newest version of the database, which grows by one with each transaction that the group
-    commits; ``commit`` is the histogram of this node's own.
+    ``commit`` is the histogram of this node's own transactions.
     """
 
-    def __init__(
-        self, commit: Histogram, version: Callable[[], int], clock: Callable[[], float] = time.monotonic
-    ) -> None:
+    def __init__(self, commit: Histogram) -> None:
         self._commit = commit
-        self._version = version
-        self._clock = clock
         self._points: tuple[dict[str, Any], ...] = ()  # never changed, but replaced: any thread may look at it
-        self._began = clock()
+        self._began = time.monotonic()
         self._seen: tuple[int, list[int]] | None = None
 
-    def tick(self) -> None:
-        """Time passes; to be called often."""
-        now, seen = self._clock(), self._seen
+    def tick(self, version: int) -> None:
+        """Time passes; to be called often. The database's ``version`` grows by one with each commit of the group."""
+        now, seen = time.monotonic(), self._seen
         passed = now - self._began
         if seen is not None and passed < EVERY:
             return
-        version, counts = self._version(), list(self._commit.counts)
+        counts = list(self._commit.counts)
         self._began, self._seen = now, (version, counts)
         if seen is None:  # what was before it began is not part of a point
             return
@@ -204,7 +199,7 @@ class Recent:
     def plain(self) -> list[dict[str, Any]]:
         """The points, oldest first: ``ago`` (seconds since its end), ``seconds`` (its length), ``writes`` (committed
         by the group), ``commits`` (by this node), and their ``p50`` and ``p99`` (seconds, or None)."""
-        now = self._clock()
+        now = time.monotonic()
         return [
             {"ago": round(now - point["at"], 1), **{key: point[key] for key in point if key != "at"}}
             for point in self._points

@@ -40,15 +40,14 @@ _CHANGES = {Role.VOTER: "promoted", Role.LEARNER: "learner", Role.NEWCOMER: "rea
 class Space:
     """How large this node's files are, and how much room is left for them; looks every LOOK_EVERY seconds at most."""
 
-    def __init__(self, path: Path, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, path: Path) -> None:
         self._path = path
-        self._clock = clock
         self._next = 0.0
         self._known: dict[str, int] = {}
 
     def plain(self) -> dict[str, int]:
         """``{"database": bytes, "wal": bytes, "free": bytes}``; what cannot be found out is missing."""
-        now = self._clock()
+        now = time.monotonic()
         if now >= self._next:
             self._next = now + LOOK_EVERY
             self._known = self._look()
@@ -93,15 +92,14 @@ class LastBackup:
     The nodes tell each other, so that all know of the newest backup. That is for people, and nothing relies on it.
     """
 
-    def __init__(self, folder: Path, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._clock = clock
         self._next = 0.0
         self._known: dict[str, Any] | None = None
 
     def __call__(self) -> dict[str, Any] | None:
         """Return what this node's own note says; see :func:`read_last_backup`."""
-        now = self._clock()
+        now = time.monotonic()
         if now >= self._next:
             self._next = now + LOOK_EVERY
             self._known = read_last_backup(self._folder)
@@ -117,34 +115,23 @@ def newest(known: Iterable[Any]) -> dict[str, Any] | None:
 class Measures:
     """The one place where a node's parts leave what they measure; nothing depends on it.
 
-    ``figures`` and ``clocks`` are written by those parts. ``version`` and ``applied`` give the newest version and
-    log index that are applied here. Loop thread, but for :meth:`plain`.
+    ``figures`` and ``clocks`` are written by those parts. Loop thread, but for :meth:`plain`.
     """
 
-    def __init__(
-        self,
-        config: NodeConfig,
-        events: Events,
-        *,
-        version: Callable[[], int],
-        applied: Callable[[], int],
-        clock: Callable[[], float] = time.monotonic,
-    ) -> None:
+    def __init__(self, config: NodeConfig, events: Events) -> None:
+        self._events = events
         self._address = config.address
-        self._tell = events.tell
-        self._applied = applied
-        self._clock = clock
         self._space = Space(config.name)
         self._backup = LastBackup(config.folder)
         self._view: RaftView | None = None
         self._leader: str | None = None
         self._led: tuple[str, int] | None = None  # the latest leader that was known, and its term
-        self._since = clock()
+        self._since = time.monotonic()
         self._ready_at: int | None = None
         self._ready = False
         self.figures = Figures()
         self.clocks = Clocks()
-        self.recent = Recent(self.figures.commit, version)
+        self.recent = Recent(self.figures.commit)
 
     def on_view(self, view: RaftView) -> None:
         """The member's place in the group changed."""
@@ -152,7 +139,7 @@ class Measures:
         if view.role in {"candidate", "leader"} and (before is None or view.term != before.term):
             self.figures.elections += 1
         if view.leader != self._leader:
-            self._leader, self._since = view.leader, self._clock()
+            self._leader, self._since = view.leader, time.monotonic()
         if view.leader is None or self._led == (view.leader, view.term):
             return
         previous, self._led = self._led, (view.leader, view.term)
@@ -172,17 +159,20 @@ class Measures:
                 "raft_term": view.term,
             },
         )
-        self._tell(LeaderChanged(self._address, view.leader, former, view.term))
+        self._events.tell(LeaderChanged(self._address, view.leader, former, view.term))
 
-    def tick(self, ask: Callable[[Callable[[int | None], None]], object]) -> None:
-        """Time passes. ``ask`` is a read barrier: it tells what is to be applied before the node is ready."""
-        self.recent.tick()
+    def tick(self, ask: Callable[[Callable[[int | None], None]], object], *, version: int, applied: int) -> None:
+        """Time passes. ``ask`` is a read barrier: it tells what is to be applied before the node is ready.
+
+        ``version`` and ``applied`` are the newest version and log index that are applied here.
+        """
+        self.recent.tick(version)
         if self._ready or self._view is None or self._view.leader is None:
             return
         if self._ready_at is None:
             self._ready_at = -1
             ask(self._answered)
-        elif 0 <= self._ready_at <= self._applied():
+        elif 0 <= self._ready_at <= applied:
             self._ready = True
             logger.info(
                 "node %s has caught up with its group at log index %d",
@@ -190,7 +180,7 @@ class Measures:
                 self._ready_at,
                 extra={"raft_event": "node_ready", "raft_node": self._address, "raft_index": self._ready_at},
             )
-            self._tell(NodeReady(self._address, self._view.leader, self._ready_at))
+            self._events.tell(NodeReady(self._address, self._view.leader, self._ready_at))
 
     def on_members(self, before: Members | None, members: Members) -> None:
         """The group's members are others, by an entry that is committed."""
@@ -212,7 +202,7 @@ class Measures:
                         "raft_index": members.index,
                     },
                 )
-                self._tell(MemberChanged(self._address, address, change, members.index))
+                self._events.tell(MemberChanged(self._address, address, change, members.index))
 
     def _answered(self, index: int | None) -> None:
         self._ready_at = index
@@ -228,7 +218,7 @@ class Measures:
 
     def status(self, told: Iterable[Message]) -> dict[str, Any]:
         """Return this part of the node's status; ``told`` is what the others reported."""
-        seconds = round(self._clock() - self._since, 3)
+        seconds = round(time.monotonic() - self._since, 3)
         return {
             "ready": self._ready,
             "last_backup": newest([self._backup(), *(each.get("backup") for each in told)]),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -147,28 +148,30 @@ def test_two_names_of_one_time_zone_are_no_difference() -> None:
     assert compared({**HERE, "tz": "Etc/Universal"}) == []
 
 
+def machine(*schema_uses: str) -> SimpleNamespace:
+    return SimpleNamespace(borrowed=frozenset(schema_uses), borrowed_by_writes=frozenset())
+
+
 def test_what_a_write_has_used_is_known_to_the_next_process(tmp_path: Path) -> None:
     """It may be an upgrade's restart; what the schema uses is in the schema."""
     config = NodeConfig(name=tmp_path / "db.sqlite3", address="a:1", peers=("a:1",))
     config.folder.mkdir()
-    writes: frozenset[str] = frozenset()
-    agreement = Agreement(config, schema=lambda: frozenset({"sin"}), writes=lambda: writes)
+    used = machine("sin")
+    agreement = Agreement(config, used)
     agreement.tick()
     assert not list(config.folder.iterdir())
-    writes = frozenset({"exp"})
+    used.borrowed_by_writes = frozenset({"exp"})
     assert agreement.uses() == {"sin", "exp"}
     agreement.tick()
-    after = Agreement(config, schema=frozenset, writes=frozenset)
+    after = Agreement(config, machine())
     assert after.uses() == {"exp"}
     (file,) = config.folder.iterdir()
     file.write_text("{")
-    assert Agreement(config, schema=frozenset, writes=frozenset).uses() == set()
+    assert Agreement(config, machine()).uses() == set()
 
 
 def test_what_connected_members_compute_otherwise_is_known(tmp_path: Path) -> None:
-    agreement = Agreement(
-        NodeConfig(name=tmp_path / "db.sqlite3", address="a:1", peers=("a:1",)), schema=frozenset, writes=frozenset
-    )
+    agreement = Agreement(NodeConfig(name=tmp_path / "db.sqlite3", address="a:1", peers=("a:1",)), machine())
     mathematics = HERE["mathematics"].replace(" sin:", " sin:0")
     here = hello("a:1", HERE)
     list(agreement.compare(here, hello("b:1", {**HERE, "mathematics": mathematics, "local time": "other"})))

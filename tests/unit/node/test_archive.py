@@ -8,6 +8,7 @@ import io
 import itertools
 import random
 from collections.abc import Callable, Iterable, Sequence
+from types import SimpleNamespace
 from typing import IO, Any
 
 import pytest
@@ -30,9 +31,12 @@ from django_raftsqlite.node.log.archive_segments import (
 )
 from django_raftsqlite.node.log.compaction import Hold
 from django_raftsqlite.node.messages import Message
+from django_raftsqlite.node.threads import Applied
 from django_raftsqlite.raft.config import RaftView
 from django_raftsqlite.raft.members import Members
+from django_raftsqlite.sqlite.entry import NEWEST
 from django_raftsqlite.sqlite.tables import Archive
+from tests.support.clocks import Clock
 
 NAME = b"a" * 16
 BEGUN = 2
@@ -120,37 +124,46 @@ class FakeLog:
 
 
 class Member:
-    """An archiver whose jobs run when they are asked for."""
+    """An archiver whose jobs run when they are asked for. This stands in for its driver and its applier."""
 
-    def __init__(self, store: MemoryStore, log: FakeLog, clock: Callable[[], float]) -> None:
+    def __init__(self, store: MemoryStore, log: FakeLog) -> None:
         self.log = log
         self.jobs: list[Callable[[], None]] = []
-        self.begun: Archive | None = Archive(NAME, BEGUN)
+        self.archive: Archive | None = Archive(NAME, BEGUN)
         self.asked: list[bytes] = []
         self.left: list[tuple[bytes, bytes, int]] = []
         self.said: Any = None
-        self.applied: int | None = None
+        self.applied_up_to: int | None = None
         self.role, self.term = "leader", 1
         self.group: tuple[str, ...] = ()
         self.heard: dict[str, Message] = {}
         self.sent: list[tuple[str, Message]] = []
-        self.missing = Missing(log, address="me", send=self._send, told=lambda: self.heard, clock=clock)
+        self.state = SimpleNamespace(protocol=NEWEST)
+        leader = SimpleNamespace(
+            begin_archive=self.asked.append, leave_archive=lambda *asked: self.left.append(asked)
+        )
+        core = SimpleNamespace(leader=leader, heard=lambda: self.heard, told_by_leader=lambda _key: self.said)
+        self.missing = Missing("me", self, core)
         self.archiver = Archiver(
-            ArchiveConfig(lambda: store, 10.0, 1000),
-            log,
-            name="test",
-            missing=self.missing,
-            call=lambda function, *arguments: function(*arguments),
-            archive=lambda: self.begun,
-            begin=self.asked.append,
-            leave=lambda *asked: self.left.append(asked),
-            told=lambda: self.said,
-            applied=lambda: log.size if self.applied is None else self.applied,
-            clock=clock,
+            ArchiveConfig(lambda: store, 10.0, 1000), self, core, self, self.missing, name="test"
         )
         self.archiver._worker.run = self._later  # type: ignore[method-assign]
 
-    def _send(self, peer: str, message: Message) -> bool:
+    @property
+    def applied(self) -> Applied:
+        return Applied(self.log.size if self.applied_up_to is None else self.applied_up_to)
+
+    @property
+    def hears_a_quorum(self) -> bool:
+        return self.log.hears_a_quorum
+
+    def entries(self, first: int, last: int, size: int) -> Sequence[LogEntry]:
+        return self.log.entries(first, last, size)
+
+    def call(self, function: Callable[[], object]) -> None:
+        function()
+
+    def send(self, peer: str, message: Message) -> bool:
         self.sent.append((peer, message))
         return True
 
@@ -190,16 +203,9 @@ class Member:
                 self.jobs.pop(0)()
 
 
-class Clock:
-    now = 0.0
-
-    def __call__(self) -> float:
-        return self.now
-
-
 @pytest.fixture
 def clock() -> Clock:
-    return Clock()
+    return Clock(Archiver, Missing, now=0.0)
 
 
 @pytest.fixture
@@ -209,7 +215,7 @@ def store() -> MemoryStore:
 
 @pytest.fixture
 def member(store: MemoryStore, clock: Clock) -> Member:
-    return Member(store, FakeLog(), clock)
+    return Member(store, FakeLog())
 
 
 def covers(store: MemoryStore, last: int) -> bool:
@@ -260,7 +266,7 @@ def test_a_full_folder_is_not_listed_again_for_each_segment(
 
 def test_a_group_without_an_archive_asks_for_one(member: Member, store: MemoryStore, clock: Clock) -> None:
     """Again after an interval, since the entry may be lost; nothing is shipped before it is applied."""
-    member.begun = None
+    member.archive = None
     member.log.add(3)
     member.tick(times=3)
     clock.now += 11
@@ -297,7 +303,7 @@ def test_the_next_leader_goes_on_where_the_one_before_ended(member: Member, stor
     """It looks into the storage, not at what it was told."""
     member.log.add(10)
     member.tick(times=2)
-    other = Member(store, member.log, clock)
+    other = Member(store, member.log)
     other.term = 2
     other.said = {"index": 4, "gap": None, "problem": None, "sure": True}
     member.log.add(10)
@@ -313,7 +319,7 @@ def test_a_segment_that_was_half_written_is_written_again(member: Member, store:
     assert "the link broke" in str(member.archiver.problem)
     assert len(store.files) == 1
     store.cut = False
-    other = Member(store, member.log, clock)
+    other = Member(store, member.log)
     other.term = 2
     other.tick(times=2)
     assert covers(store, 10)
@@ -359,7 +365,7 @@ def test_what_was_cut_before_it_was_shipped_is_a_gap_that_is_told(member: Member
     member.tick(times=2)
     member.log.add(20)
     member.log.first = 18
-    other = Member(store, member.log, lambda: 0.0)
+    other = Member(store, member.log)
     other.tick(times=3)
     assert [(name.first, name.last) for name in store.segments()] == [(2, 10), (19, 30)]
     assert other.archiver.status(other.view())["gap"] == 19
@@ -374,11 +380,11 @@ def test_a_log_that_is_begun_anew_has_an_archive_of_its_own(member: Member, stor
     before = dict(store.files)
     log = FakeLog()
     log.add(12)
-    other = Member(store, log, clock)
-    other.applied = 11
+    other = Member(store, log)
+    other.applied_up_to = 11
     other.tick(times=3)
     assert store.files == before
-    other.applied, other.begun = 12, Archive(b"b" * 16, 12)
+    other.applied_up_to, other.archive = 12, Archive(b"b" * 16, 12)
     other.tick(times=3)
     log.add(3)
     clock.now += 11
@@ -397,7 +403,7 @@ def test_two_leaders_at_once_do_no_harm(member: Member, store: MemoryStore, cloc
     member.archiver.tick(member.view())
     late = member.jobs.pop(0)
     member.log.add(2)
-    other = Member(store, member.log, clock)
+    other = Member(store, member.log)
     other.term = 2
     other.tick(times=2)
     late()
@@ -413,7 +419,7 @@ def test_leaders_that_die_anywhere_leave_no_gap_and_nothing_twice(clock: Clock) 
     rng = random.Random(seed)
     for _ in range(50):
         store, log = MemoryStore(), FakeLog()
-        member = Member(store, log, clock)
+        member = Member(store, log)
         for term in range(2, 40):
             log.add(rng.randrange(30))
             store.cut = rng.random() < 0.2
@@ -421,10 +427,10 @@ def test_leaders_that_die_anywhere_leave_no_gap_and_nothing_twice(clock: Clock) 
             member.tick(times=rng.randrange(4))
             clock.now += rng.choice([1, 11, 61])
             if rng.random() < 0.5:
-                member = Member(store, log, clock)
+                member = Member(store, log)
                 member.term = term
         store.cut, store.fail = False, 0
-        member = Member(store, log, clock)
+        member = Member(store, log)
         member.term = 100
         member.tick(times=100)
         assert covers(store, log.size), store.segments()
@@ -441,7 +447,7 @@ class TestEntriesThatOnlyOthersHave:
         log = FakeLog()
         log.add(30)
         log.first = 18
-        leader = Member(store, log, clock)
+        leader = Member(store, log)
         leader.group = ("me", "one", "other")
         leader.term = 2
         leader.tick(times=2)
@@ -458,7 +464,7 @@ class TestEntriesThatOnlyOthersHave:
         log = FakeLog()
         log.add(30)
         log.first = first
-        return Member(store, log, clock)
+        return Member(store, log)
 
     def test_are_got_from_a_member_that_says_it_has_them(
         self, leader: Member, store: MemoryStore, clock: Clock
@@ -637,7 +643,7 @@ class TestCopiesOfTheDatabase:
         member.log.add(10)
         member.tick(times=2)
         assert covers(store, 10)
-        return Member(store, member.log.copy(), clock)
+        return Member(store, member.log.copy())
 
     def goes_on_beside(self, member: Member, store: MemoryStore, clock: Clock, last: int) -> None:
         """It asks for another archive until it has one, and writes into that alone."""
@@ -649,7 +655,7 @@ class TestCopiesOfTheDatabase:
         assert {(former, known) for former, _, known in member.left} == {(NAME, last)}
         assert "a copy of this database" in str(member.archiver.status(member.view())["problem"])
         assert store.files == before
-        member.begun = Archive(b"b" * 16, member.log.size, NAME)
+        member.archive = Archive(b"b" * 16, member.log.size, NAME)
         clock.now += 11
         member.tick(times=3)
         assert {name: store.files[name] for name in before} == before
@@ -668,7 +674,7 @@ class TestCopiesOfTheDatabase:
             copy.tick(times=3)
         assert not copy.left
         member.log.add(12)
-        again = Member(store, member.log, clock)
+        again = Member(store, member.log)
         again.term = 2
         again.tick()
         self.goes_on_beside(again, store, clock, 10)
@@ -712,7 +718,7 @@ class TestCopiesOfTheDatabase:
         """An old image of the machine: what was archived since may be all that is left of it."""
         image = FakeLog()
         image.add(6)
-        again = Member(store, image, clock)
+        again = Member(store, image)
         member.log.add(10)
         member.tick(times=2)
         again.tick()

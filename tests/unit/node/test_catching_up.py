@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from django_raftsqlite.node.telemetry.catching_up import CatchingUp
+from tests.support.clocks import set_time
 
 
 class Observer:
@@ -14,7 +15,8 @@ class Observer:
 
     def __init__(self) -> None:
         self.now = 0.0
-        self.catching_up = CatchingUp(lambda: self.now)
+        set_time(CatchingUp, monotonic=lambda: self.now)
+        self.catching_up = CatchingUp()
 
     def sees(self, applied: int, committed: int, receiving: dict[str, Any] | None = None) -> None:
         self.now += 1.0

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
 import apsw
 import pytest
@@ -19,6 +20,7 @@ from django_raftsqlite.node.apply.speculation import ScratchLane
 from django_raftsqlite.node.group.lease import Turn
 from django_raftsqlite.sqlite.connections import Snapshot, open_reader
 from django_raftsqlite.sqlite.scratch import Scratch
+from tests.support.clocks import set_time
 from tests.support.nodes import eventually
 from tests.unit.sqlite.replay import REGISTRARS, Replica, open_origin, statement
 
@@ -38,14 +40,14 @@ class Rig:
         self.oldest: Snapshot | None = None
         self.offset = 0.0
         self.busy = True
+        set_time(Checkpoints, monotonic=self.clock)
         self.checkpoints = Checkpoints(
             self.replica.machine,
             self.lane,
             LIMIT,
             name="db.sqlite3",
-            oldest=lambda: self.oldest,
-            busy=lambda: self.busy,
-            clock=self.clock,
+            host=SimpleNamespace(oldest_snapshot=lambda: self.oldest),
+            applier=self,
         )
 
     def clock(self) -> float:

@@ -7,46 +7,37 @@ import random
 import pytest
 
 from django_raftsqlite.node.telemetry.clocks import FORGOTTEN, Clocks, LogTime, Patience
-
-
-class Clock:
-    def __init__(self) -> None:
-        self.now = 1000.0
-
-    def __call__(self) -> float:
-        return self.now
-
+from tests.support.clocks import Clock, set_time
 
 # The other members
 
 
 def test_the_round_trip_and_the_offset_of_a_clock_are_measured_by_what_is_said_anyway() -> None:
     """Here, what is sent takes 30 ms there and 30 ms back, and waits for 0.4 s; the other clock is 5 s ahead."""
-    here, there = Clock(), Clock()
-    there.now += 77777.0  # monotonic clocks of two machines have nothing in common
-    mine = Clocks(here, wall=lambda: here.now)
-    other = Clocks(there, wall=lambda: here.now + 5.0)
+    mine, other = Clocks(), Clocks()
 
-    def passes(seconds: float) -> None:
-        here.now += seconds
-        there.now += seconds
+    def here(now: float) -> Clocks:
+        set_time(Clocks, monotonic=lambda: now, time=lambda: now)
+        return mine
 
-    for _ in range(3):
-        said = mine.stamp("b")
-        passes(0.03)
-        other.receive("a", said)
-        passes(0.4)
-        answer = other.stamp("a")
-        passes(0.03)
-        mine.receive("b", answer)
+    def there(now: float) -> Clocks:
+        # Monotonic clocks of two machines have nothing in common.
+        set_time(Clocks, monotonic=lambda: now + 77777.0, time=lambda: now + 5.0)
+        return other
+
+    for began in (1000.0, 1000.46, 1000.92):
+        said = here(began).stamp("b")
+        there(began + 0.03).receive("a", said)
+        answer = there(began + 0.43).stamp("a")
+        here(began + 0.46).receive("b", answer)
     assert mine.round_trips["b"] == pytest.approx(0.06)
     assert mine.offsets["b"] == pytest.approx(5.0)
     assert other.offsets["a"] == pytest.approx(-5.0)
 
 
 def test_what_was_heard_long_ago_or_in_another_session_is_not_answered() -> None:
-    clock = Clock()
-    clocks = Clocks(clock)
+    clock = Clock(Clocks)
+    clocks = Clocks()
     clocks.receive("b", {"ping": 1.0, "time": 0.0})
     assert "pong" in clocks.stamp("b")
     clock.now += FORGOTTEN
@@ -69,11 +60,11 @@ class Log:
     """The time of the newest entry that is applied, and log time as a member keeps it."""
 
     def __init__(self) -> None:
-        self.clock = Clock()
+        self.clock = Clock(LogTime)
         self.applied = 0
 
     def time(self) -> LogTime:
-        return LogTime(lambda: self.applied, self.clock)
+        return LogTime(lambda: self.applied)
 
 
 def test_log_time_goes_on_from_the_newest_entry_as_fast_as_time_passes() -> None:
@@ -110,8 +101,8 @@ def run(patience: Patience, clock: Clock, seconds: float, *, busy: bool, every: 
 
 def test_a_deadline_comes_when_it_should_while_nothing_takes_long() -> None:
     """The clock is the ordinary one."""
-    clock = Clock()
-    patience = Patience(60.0, clock)
+    clock = Clock(Patience)
+    patience = Patience(60.0)
     began = patience.now()
     run(patience, clock, 5.0, busy=False)
     assert patience.now() - began == pytest.approx(5.0)
@@ -119,8 +110,8 @@ def test_a_deadline_comes_when_it_should_while_nothing_takes_long() -> None:
 
 def test_a_deadline_does_not_come_nearer_while_a_long_statement_is_applied() -> None:
     """And goes on from where it was when that is done."""
-    clock = Clock()
-    patience = Patience(60.0, clock)
+    clock = Clock(Patience)
+    patience = Patience(60.0)
     deadline = patience.now() + 5.0
     run(patience, clock, 2.0, busy=False)
     run(patience, clock, 30.0, busy=True)
@@ -131,8 +122,8 @@ def test_a_deadline_does_not_come_nearer_while_a_long_statement_is_applied() -> 
 
 def test_a_statement_that_never_ends_puts_a_deadline_off_by_the_limit_and_no_more() -> None:
     """Every wait has an end."""
-    clock = Clock()
-    patience = Patience(10.0, clock)
+    clock = Clock(Patience)
+    patience = Patience(10.0)
     deadline = patience.now() + 5.0
     run(patience, clock, 14.9, busy=True)
     assert patience.now() < deadline
@@ -142,8 +133,8 @@ def test_a_statement_that_never_ends_puts_a_deadline_off_by_the_limit_and_no_mor
 
 def test_each_long_statement_has_the_limit_anew() -> None:
     """They are told apart by a moment in between in which none was."""
-    clock = Clock()
-    patience = Patience(10.0, clock)
+    clock = Clock(Patience)
+    patience = Patience(10.0)
     began = patience.now()
     for _ in range(3):
         run(patience, clock, 10.0, busy=True)
@@ -153,8 +144,8 @@ def test_each_long_statement_has_the_limit_anew() -> None:
 
 def test_a_deadline_does_not_pass_while_the_thread_that_tells_the_time_stands_still_itself() -> None:
     """As long as the limit allows: what was busy when it was last told is so until it is told again."""
-    clock = Clock()
-    patience = Patience(10.0, clock)
+    clock = Clock(Patience)
+    patience = Patience(10.0)
     deadline = patience.now() + 1.0
     run(patience, clock, 2.0, busy=True)
     clock.now += 5.0
@@ -169,8 +160,8 @@ def test_a_deadline_does_not_pass_while_the_thread_that_tells_the_time_stands_st
 def test_patience_never_runs_faster_than_time_nor_stands_longer_than_the_limit(seed: int) -> None:
     """Whatever comes, however irregularly it is told."""
     print("seed", seed)
-    draw, clock = random.Random(seed), Clock()
-    patience = Patience(2.0, clock)
+    draw, clock = random.Random(seed), Clock(Patience)
+    patience = Patience(2.0)
     for _ in range(200):
         busy, ticks = draw.random() < 0.5, draw.randrange(1, 100)
         before, then = patience.now(), clock.now

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from django_raftsqlite.node.log.compaction import CUT_EVERY, LOOK_EVERY, RETRY_AFTER, Compaction, Cut, Hold
 from django_raftsqlite.raft.config import RaftView
+from tests.support.clocks import set_time
 
 
 class Log:
@@ -21,14 +23,16 @@ class Log:
         self.held: list[int | Hold] = []
         self.cuts: list[int] = []
         self.jobs: list[tuple[Callable[[], int], Callable[[Any], object]]] = []
+        set_time(Compaction, monotonic=lambda: self.now)
         self.compaction = Compaction(
             self,
             entries=1000,
             size=1_000_000,
-            run=lambda job, done: self.jobs.append((job, done)),
-            on_disk=lambda: self.on_disk,
-            held=lambda: [hold if isinstance(hold, Hold) else Hold(hold) for hold in self.held],
-            clock=lambda: self.now,
+            worker=SimpleNamespace(run=lambda job, done: self.jobs.append((job, done))),
+            applier=SimpleNamespace(sync=lambda: self.on_disk),
+            upkeep=SimpleNamespace(
+                held=lambda: [hold if isinstance(hold, Hold) else Hold(hold) for hold in self.held]
+            ),
         )
 
     @property
@@ -216,7 +220,7 @@ def test_a_wish_on_a_disk_that_fails_is_told_so(log: Log, monkeypatch: pytest.Mo
     def fails() -> int:
         raise OSError(5, "Input/output error")
 
-    monkeypatch.setattr(log.compaction, "_on_disk", fails)
+    monkeypatch.setattr(log.compaction._applier, "sync", fails)
     told = log.wish()
     log.tick()
     log.disk_answers()

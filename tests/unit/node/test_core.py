@@ -6,18 +6,23 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 from math import inf
+from types import SimpleNamespace
 
 import msgpack
 
 from django_raftsqlite.node.exactly_once import Origin
 from django_raftsqlite.node.group.core import Core, Opening, Refused
-from django_raftsqlite.node.group.leader import RECLAIM
+from django_raftsqlite.node.group.leader import RECLAIM, Leader
 from django_raftsqlite.node.group.lease import Lost, Turn, Turns
+from django_raftsqlite.node.group.staleness import Staleness
 from django_raftsqlite.node.messages import Message
 from django_raftsqlite.node.requests import Attempt, Request, Requests
+from django_raftsqlite.node.telemetry.clocks import Clocks, LogTime, Patience
+from django_raftsqlite.node.threads import Applied
 from django_raftsqlite.raft.config import RaftView
 from django_raftsqlite.sqlite.entry import ItemKind, decode_entry
 from django_raftsqlite.sqlite.parts import Encoded, decode_part
+from tests.support.clocks import set_time
 
 MEMBERS = ("n1", "n2", "n3")
 
@@ -27,7 +32,9 @@ WALL = 1_700_000_000_000
 
 
 class Port:
-    """One member's consensus layer, reduced to what the core asks of it."""
+    """One member's host and consensus layer, reduced to what the core and the turns ask of them."""
+
+    term = 0
 
     def __init__(self, group: Group, address: str) -> None:
         self.group = group
@@ -36,6 +43,28 @@ class Port:
         self.reads: list[Callable[[int | None], None]] = []
         self.hears_a_quorum = True
         self.awaited: dict[str, int] = {}
+
+    @property
+    def protocol_used(self) -> int:
+        return self.group.protocol
+
+    def progress(self) -> Message:
+        return {}
+
+    def may_propose(self) -> bool:
+        return True
+
+    def claim_lease(self, claim: bytes, who: str, nowait: bool) -> None:
+        self.group.calls.append(partial(self.group.cores[self.address].claim, claim, who, nowait=nowait))
+
+    def release_lease(self, claim: bytes) -> None:
+        self.group.calls.append(partial(self.group.cores[self.address].release, claim))
+
+    def defer_lease(self, claim: bytes, index: int) -> None:
+        self.group.calls.append(partial(self.group.cores[self.address].defer, claim, index))
+
+    def interrupt(self, turn: Turn) -> None:
+        pass
 
     def awaited_by(self, peer: str) -> None:
         self.awaited[peer] = len(self.group.log)
@@ -68,37 +97,29 @@ class Group:
         self.protocol = 2
         self.wire: deque[tuple[str, str, Message]] = deque()
         self.cut: set[frozenset[str]] = set()
-        self.applied = dict.fromkeys(MEMBERS, 0)
+        self.applied = {a: Applied(0) for a in MEMBERS}
         self.ports = {a: Port(self, a) for a in MEMBERS}
         self.requests = {a: Requests() for a in MEMBERS}
         self.origins = {a: Origin() for a in MEMBERS}
         self.calls: deque[Callable[[], object]] = deque()
-        self.turns = {a: self.turns_of(a) for a in MEMBERS}
+        self.turns = {a: Turns(self.ports[a]) for a in MEMBERS}
+        set_time(Core, Leader, Patience, monotonic=lambda: self.now, time_ns=lambda: WALL * 1_000_000)
+        set_time(Staleness, clock_gettime=lambda _: self.now)
         self.cores = {
             a: Core(
                 a,
                 self.ports[a],
+                self.ports[a],
                 self.requests[a],
                 self.turns[a],
                 lease_timeout=lease_timeout,
-                clock=lambda: self.now,
-                log_time=lambda: int(self.now * 1000),
-                progress=dict,
-                applied=partial(self.applied.__getitem__, a),
-                wall=lambda: WALL,
-                protocol=lambda: self.protocol,
+                applied=self.applied[a],
+                log_time=LogTime(lambda: int(self.now * 1000)),
+                patience=Patience(0.0),
+                clocks=Clocks(),
             )
             for a in MEMBERS
         }
-
-    def turns_of(self, address: str) -> Turns:
-        return Turns(
-            ask=lambda claim, who, nowait: self.calls.append(
-                lambda: self.cores[address].claim(claim, who, nowait=nowait)
-            ),
-            give_back=lambda claim: self.calls.append(lambda: self.cores[address].release(claim)),
-            defer=lambda claim, index: self.calls.append(lambda: self.cores[address].defer(claim, index)),
-        )
 
     def take(self, address: str, what: str, *, nowait: bool = False) -> Turn:
         """A transaction of a member queues for its turn."""
@@ -695,7 +716,7 @@ def test_a_read_that_the_leader_confirmed_tells_how_old_the_state_is() -> None:
     group.ports["n1"].reads.pop()(7)
     group.deliver()
     assert core.staleness.age() == inf
-    group.applied["n2"] = 7
+    group.applied["n2"].advance(7)
     assert core.staleness.age() == 2
 
 
@@ -986,7 +1007,7 @@ def test_what_waits_at_the_leader_is_not_refused_while_its_patience_stands_still
     group = Group()
     stood = 0.0
     for core in group.cores.values():
-        core.leader._patience = lambda: group.now - stood
+        core.leader._patience = SimpleNamespace(now=lambda: group.now - stood)
     group.elect("n1")
     group.take_granted("n2", "UPDATE for ever")
     waits = group.request("n1", b"waits")
@@ -1041,7 +1062,7 @@ def test_a_lease_that_a_node_cannot_use_yet_goes_to_the_next_and_comes_back_when
     group.cores["n2"].tick()
     group.deliver()
     assert not slow.decided and group.turns["n2"].holder is None, "it has not applied it yet"
-    group.applied["n2"] = 2
+    group.applied["n2"].advance(2)
     group.cores["n2"].tick()
     group.deliver()
     assert slow.wait(0) == 2 and group.turns["n2"].holder is slow
@@ -1058,7 +1079,7 @@ def test_a_node_that_defers_does_not_ask_for_the_lease_twice() -> None:
     second = group.take("n2", "second")
     group.deliver()
     assert len(group.cores["n1"].leader.sequencer) == 1
-    group.applied["n2"] = 1
+    group.applied["n2"].advance(1)
     group.cores["n2"].tick()
     group.deliver()
     assert slow.wait(0) == 1 and not second.decided
@@ -1078,7 +1099,7 @@ def test_who_gives_up_while_it_is_deferred_leaves_the_queue() -> None:
     group.turns["n2"].leave(slow)
     group.deliver()
     assert len(group.cores["n1"].leader.sequencer) == 0
-    group.applied["n2"] = 1
+    group.applied["n2"].advance(1)
     group.cores["n2"].tick()
     assert not group.wire or all(message["type"] == "node.progress" for _, _, message in group.wire)
 

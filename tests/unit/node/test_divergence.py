@@ -8,6 +8,7 @@ import threading
 import time
 from collections import deque
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -18,6 +19,7 @@ from django_raftsqlite.node.integrity.divergence import Digests, Divergence, maj
 from django_raftsqlite.node.integrity.suspect import NAME, Mark
 from django_raftsqlite.raft.config import RaftView
 from django_raftsqlite.raft.members import Members
+from tests.support.clocks import set_time
 
 A, B, C = "abc"
 
@@ -35,13 +37,12 @@ class Member:
         self.divergence = Divergence(
             address,
             self.digests,
-            send=lambda peer, message: group.wire.append((address, peer, message)),
-            accused=self._accused,
-            undecided=lambda member, _reason, _index: self.undecided.append(member),
-            clock=lambda: group.now,
+            raft=SimpleNamespace(send=lambda peer, message: group.wire.append((address, peer, message))),
+            host=self,
+            trust=SimpleNamespace(undecided=lambda member, _reason, _index: self.undecided.append(member)),
         )
 
-    def _accused(self, reason: str, _index: int) -> None:
+    def distrust(self, reason: str, _index: int) -> None:
         self.suspect = reason
 
     def apply(self, index: int, digest: bytes) -> None:
@@ -57,6 +58,7 @@ class Group:
 
     def __init__(self, addresses: str) -> None:
         self.now = 0.0
+        set_time(Divergence, monotonic=lambda: self.now)
         self.wire: deque[tuple[str, str, dict[str, Any]]] = deque()
         self.members = {address: Member(self, address) for address in addresses}
         self.leader = addresses[0]

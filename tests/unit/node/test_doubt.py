@@ -10,6 +10,7 @@ import pytest
 from django_raftsqlite.node.integrity.doubt import ORDER_EVERY, Doubt
 from django_raftsqlite.raft.config import RaftView
 from django_raftsqlite.raft.members import Members
+from tests.support.clocks import set_time
 
 
 class Node:
@@ -22,21 +23,23 @@ class Node:
         self.accused: list[str] = []
         self.undecided: list[str] = []
         self.now = 1.0
+        set_time(Doubt, monotonic=lambda: self.now)
         note: Any = self
         self.doubt = Doubt(
             "a",
             note,
             self.verification,  # type: ignore[arg-type]
-            order=self._order,
-            accused=lambda reason, _index: self.accused.append(reason),
-            undecided=lambda member, _reason, _index: self.undecided.append(member),
-            clock=lambda: self.now,
+            host=self,
+            trust=SimpleNamespace(undecided=lambda member, _reason, _index: self.undecided.append(member)),
         )
         self.view = RaftView(
             "follower", 1, "b", 0, 0, frozenset(), {}, members=Members.founders(list(members) if members else ["a"])
         )
 
-    def _order(self) -> None:
+    def distrust(self, reason: str, _index: int) -> None:
+        self.accused.append(reason)
+
+    def order_verification(self) -> None:
         self.ordered += 1
 
     def compared(self) -> None:

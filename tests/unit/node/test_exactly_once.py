@@ -9,13 +9,7 @@ import pytest
 from django_raftsqlite.node.exactly_once import IDLE, Origin
 from django_raftsqlite.node.requests import Request
 from django_raftsqlite.sqlite.parts import Encoded
-
-
-class Clock:
-    now = 0.0
-
-    def __call__(self) -> float:
-        return self.now
+from tests.support.clocks import Clock
 
 
 def create(origin: Origin) -> Request:
@@ -85,8 +79,8 @@ def test_the_word_that_an_old_origin_was_opened_says_nothing_about_the_new_one()
 
 
 def test_after_a_long_idle_time_a_process_goes_on_under_a_new_origin_and_has_the_old_one_closed() -> None:
-    clock = Clock()
-    origin = Origin(clock)
+    clock = Clock(Origin)
+    origin = Origin()
     origin.mark_opened(origin.id)
     origin.forget(create(origin))
     clock.now += IDLE
@@ -98,15 +92,15 @@ def test_after_a_long_idle_time_a_process_goes_on_under_a_new_origin_and_has_the
 
 
 def test_an_origin_that_was_never_opened_needs_no_closing() -> None:
-    clock = Clock()
-    origin = Origin(clock)
+    clock = Clock(Origin)
+    origin = Origin()
     clock.now += IDLE + 1
     assert origin.renew_if_idle() is None
 
 
 def test_an_origin_with_an_open_request_is_not_idle() -> None:
-    clock = Clock()
-    origin = Origin(clock)
+    clock = Clock(Origin)
+    origin = Origin()
     create(origin)
     old = origin.id
     clock.now += 10 * IDLE

@@ -21,16 +21,9 @@ from django_raftsqlite.node.telemetry.figures import (
     quantile,
 )
 from django_raftsqlite.sqlite.entry import Outcome, Status
+from tests.support.clocks import Clock
 
 DEADLINE = 20.0
-
-
-class Clock:
-    def __init__(self) -> None:
-        self.now = 1000.0
-
-    def __call__(self) -> float:
-        return self.now
 
 
 # Figures
@@ -93,36 +86,35 @@ def test_each_end_of_a_write_has_a_name(result: Any, end: str | None) -> None:
 
 
 def test_a_point_has_what_happened_since_the_one_before() -> None:
-    clock, commit, version = Clock(), Histogram((1.0, 2.0)), [100]
+    clock, commit, version = Clock(Recent), Histogram((1.0, 2.0)), 100
     commit.observe(0.5)
-    recent = Recent(commit, lambda: version[0], clock)
-    recent.tick()
+    recent = Recent(commit)
+    recent.tick(version)
     assert recent.plain() == [], "what was before it began is not part of a point"
-    version[0] += 7
+    version += 7
     commit.observe(1.5)
     clock.now += EVERY
-    recent.tick()
-    recent.tick()
+    recent.tick(version)
+    recent.tick(version)
     clock.now += 1.0
     assert recent.plain() == [{"ago": 1.0, "seconds": EVERY, "writes": 7, "commits": 1, "p50": 1.5, "p99": 1.99}]
 
 
 def test_a_restored_database_with_a_lower_version_gives_no_negative_rate() -> None:
-    clock, version = Clock(), [100]
-    recent = Recent(Histogram((1.0,)), lambda: version[0], clock)
-    recent.tick()
-    version[0] = 3
+    clock, version = Clock(Recent), 100
+    recent = Recent(Histogram((1.0,)))
+    recent.tick(version)
+    version = 3
     clock.now += EVERY
-    recent.tick()
+    recent.tick(version)
     assert [point["writes"] for point in recent.plain()] == [0]
 
 
 def test_no_more_than_the_latest_points_are_kept() -> None:
-    clock, version = Clock(), [0]
-    recent = Recent(Histogram((1.0,)), lambda: version[0], clock)
-    for _ in range(POINTS + 10):
-        version[0] += 1
-        recent.tick()
+    clock = Clock(Recent)
+    recent = Recent(Histogram((1.0,)))
+    for version in range(POINTS + 10):
+        recent.tick(version)
         clock.now += EVERY
     assert len(recent.plain()) == POINTS
     assert recent.plain()[-1]["ago"] == EVERY

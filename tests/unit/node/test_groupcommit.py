@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
 from django_raftsqlite.node.exactly_once import Origin
@@ -21,7 +23,12 @@ class Node:
         self.sent: list[list[Attempt]] = []
         self._origin = Origin()
         monkeypatch.setattr(groupcommit.time, "monotonic", lambda: self.now)
-        self.commits = GroupCommit(lambda attempts: self.sent.append(list(attempts)), lambda: self.waiting > 0)
+        driver = SimpleNamespace(leave=lambda function, *arguments: function(*arguments))
+        core = SimpleNamespace(submit=lambda *attempts: self.sent.append(list(attempts)))
+        self.commits = GroupCommit(driver, core, self)
+
+    def __len__(self) -> int:
+        return self.waiting
 
     def attempt(self) -> Attempt:
         request = self._origin.create(lambda *_: Encoded([b"tx"], 2, b""), solo=False, lease=b"l" * 16)

@@ -14,22 +14,27 @@ import pytest
 from django_raftsqlite.exceptions import LeaseTimeout
 from django_raftsqlite.node.group import lease
 from django_raftsqlite.node.group.lease import MOMENT, Behind, Lost, Turn, Turns, take_turn
+from django_raftsqlite.node.messages import Host
 from django_raftsqlite.node.threads import Applied
 
 
-class Leader:
+class Leader(Host):
     """What the turns say to the leader, and its answers."""
+
+    term = 1
 
     def __init__(self) -> None:
         self.asked: list[bytes] = []
         self.given_back: list[bytes] = []
         self.nowait: list[bool] = []
-        self.term = 1
-        self.turns = Turns(ask=self._ask, give_back=self.given_back.append, term=lambda: self.term)
+        self.turns = Turns(self)
 
-    def _ask(self, claim: bytes, who: str, nowait: bool) -> None:
+    def claim_lease(self, claim: bytes, who: str, nowait: bool) -> None:
         self.asked.append(claim)
         self.nowait.append(nowait)
+
+    def release_lease(self, claim: bytes) -> None:
+        self.given_back.append(claim)
 
     def grant(self, index: int = 7) -> bool:
         return self.turns.granted(self.asked[-1], index, self.term)
@@ -281,20 +286,22 @@ def test_a_turn_that_waits_again_keeps_its_place_and_begins_with_what_the_next_l
 FOREVER = 1000.0
 
 
-class PromptLeader:
+class PromptLeader(Host):
     """Grants the lease from the next index of ``indexes`` on, at once, and says that others wait."""
+
+    term = 0
 
     def __init__(self, indexes: list[int], *, contested: bool = True) -> None:
         self.indexes = indexes
         self.contested = contested
         self.deferred: list[int] = []
         self.told = threading.Event()
-        self.turns = Turns(ask=self._ask, give_back=lambda _: None, defer=self._defer)
+        self.turns = Turns(self)
 
-    def _ask(self, claim: bytes, _who: str, _nowait: bool) -> None:
+    def claim_lease(self, claim: bytes, _who: str, _nowait: bool) -> None:
         self._offer(claim)
 
-    def _defer(self, claim: bytes, index: int) -> None:
+    def defer_lease(self, claim: bytes, index: int) -> None:
         self.deferred.append(index)
         self._offer(claim)
 
@@ -353,17 +360,16 @@ def test_nothing_is_lent_when_nobody_wants_it() -> None:
     assert leader.deferred == [] and next(ends, None) is None, "it waited for as long as it could"
 
 
-def test_a_turn_that_is_refused_or_does_not_come_is_told() -> None:
-    asked: list[bytes] = []
-    turns = Turns(ask=lambda claim, _who, _nowait: asked.append(claim), give_back=lambda _: None)
+def test_a_turn_that_is_refused_or_does_not_come_is_told(leader: Leader) -> None:
+    turns = leader.turns
     assert take_turn(turns, turn("first"), Applied(7), lambda: 0.0) is None
-    turns.refused(asked[0], "failed", "its disk is full")
-    refusing = Turns(
-        ask=lambda claim, _who, _nowait: threading.Thread(
-            target=lambda: refusing.refused(claim, "failed", "its disk is full")
-        ).start(),
-        give_back=lambda _: None,
-    )
+    turns.refused(leader.asked[0], "failed", "its disk is full")
+
+    class Refusing(Host):
+        def claim_lease(self, claim: bytes, who: str, nowait: bool) -> None:
+            threading.Thread(target=lambda: refusing.refused(claim, "failed", "its disk is full")).start()
+
+    refusing = Turns(Refusing())
     lost = take_turn(refusing, turn("first"), Applied(7), lambda: FOREVER)
     assert isinstance(lost, Lost) and lost.reason == "failed"
 
@@ -371,6 +377,6 @@ def test_a_turn_that_is_refused_or_does_not_come_is_told() -> None:
 def test_who_is_deferred_until_the_time_is_up_is_told_that_its_node_is_behind() -> None:
     leader, applied = PromptLeader([8]), Applied(7)
     over = threading.Event()
-    leader.turns._defer = lambda _claim, _index: over.set()
+    leader.defer_lease = lambda _claim, _index: over.set()
     with pytest.raises(Behind):
         take_turn(leader.turns, turn("first"), applied, lambda: 0.0 if over.is_set() else FOREVER)

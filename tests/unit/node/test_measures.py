@@ -21,6 +21,7 @@ from django_raftsqlite.node.telemetry.measures import (
 )
 from django_raftsqlite.raft.config import RaftView
 from django_raftsqlite.raft.members import Member, Members, Role
+from tests.support.clocks import Clock
 
 
 class Node:
@@ -36,13 +37,13 @@ class Node:
                 self.told.append(event)
 
         config = NodeConfig(name=tmp_path / "x.sqlite3", address="a", peers=("a", "b", "c"))
-        self.measures = Measures(config, Told((), name="x"), version=lambda: 0, applied=lambda: self.applied)
+        self.measures = Measures(config, Told((), name="x"))
 
     def view(self, leader: str | None, term: int, role: str = "follower") -> None:
         self.measures.on_view(RaftView(role, term, leader, 0, 0, frozenset(), {}))
 
     def tick(self) -> None:
-        self.measures.tick(self.asked.append)
+        self.measures.tick(self.asked.append, version=0, applied=self.applied)
 
 
 def test_a_change_of_leader_is_told_once_and_not_when_the_same_one_is_elected_again(tmp_path: Path) -> None:
@@ -121,12 +122,12 @@ def test_a_note_that_cannot_be_read_is_none(tmp_path: Path, text: str) -> None:
 
 
 def test_the_note_is_looked_at_now_and_then(tmp_path: Path) -> None:
-    now = [100.0]
-    last = LastBackup(tmp_path, lambda: now[0])
+    clock = Clock(LastBackup)
+    last = LastBackup(tmp_path)
     assert last() is None
     (tmp_path / LAST_BACKUP).write_text(json.dumps(NOTE))
     assert last() is None
-    now[0] += LOOK_EVERY
+    clock.now += LOOK_EVERY
     assert last() is not None
 
 

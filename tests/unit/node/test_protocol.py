@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from django_raftsqlite.node.protocol import Protocol, in_words
 from django_raftsqlite.raft.config import RaftView
+from django_raftsqlite.raft.members import Members
 
 MEMBERS = ("a:1", "b:1", "c:1")
 
@@ -21,16 +23,17 @@ class Leader:
         self.used = 1
         self.raised: list[int] = []
         self.members = members
-        self.protocol = Protocol(
-            "a:1",
-            speaks,
-            used=lambda: self.used,
-            members=lambda: self.members,
-            heard=lambda: self.heard,
-            raise_to=self.raise_to,
-        )
+        self.protocol = Protocol("a:1", speaks, self, self, SimpleNamespace(heard=lambda: self.heard, leader=self))
 
-    def raise_to(self, version: int, confirm: Callable[[], bool]) -> None:
+    @property
+    def protocol_used(self) -> int:
+        return self.used
+
+    @property
+    def view(self) -> SimpleNamespace:
+        return SimpleNamespace(members=Members.founders(self.members))
+
+    def use_protocol(self, version: int, confirm: Callable[[], bool]) -> None:
         self.raised.append(version)
         self.confirm = confirm
 

@@ -7,6 +7,7 @@ import random
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -15,9 +16,10 @@ from django_raftsqlite.node.log import snapshot_target
 from django_raftsqlite.node.log.snapshot_source import KEPT, PART, RETRY, TAKEN_KEPT, SnapshotSource
 from django_raftsqlite.node.log.snapshot_target import GIVE_UP, SnapshotTarget
 from django_raftsqlite.node.messages import Message
-from django_raftsqlite.node.threads import Worker
+from django_raftsqlite.node.threads import Applied, Worker
 from django_raftsqlite.raft.config import RaftView
 from django_raftsqlite.sqlite.copying import Copied, Layout, NoSpace
+from tests.support.clocks import set_time
 
 LAYOUT = Layout(4096, "UTF-8")
 SIZE = 20 * PART + 1234
@@ -43,18 +45,16 @@ class World:
         self.advanced = 0
         self._wire: list[tuple[float, str, str, Message]] = []
         (folder / "leader").mkdir()
+        set_time(SnapshotSource, SnapshotTarget, monotonic=lambda: self.now)
+        leader = Parts(self, "leader")
         self.source = SnapshotSource(
             folder / "leader",
             rate=rate,
             worker=Inline(),
-            send=lambda peer, message: self._post("leader", peer, message),
-            make=self._make,
-            members=lambda _index: b"1 \x90",
-            terms=lambda _index: b"\x90",
-            applied=lambda: self.index,
-            named=lambda: self.index - self.of_rafts_own,
-            advance=self._advance,
-            clock=lambda: self.now,
+            driver=leader,
+            applier=leader,
+            leader=SimpleNamespace(expire_parts=self._advance),
+            upkeep=SimpleNamespace(make_copy=self._make),
         )
         self.folder = folder
         self.lacking = [f"member{number}" for number in range(count)]
@@ -68,22 +68,9 @@ class World:
     def start(self, name: str) -> None:
         """The member's process, from what is on its disk."""
 
-        def install(
-            path: Path, index: int, term: int, _members: bytes, done: Callable[[Exception | None], None]
-        ) -> None:
-            self.installed.append((name, index, term, path.read_bytes()))
-            self.applied[name] = index
-            done(None)
-
+        parts = Parts(self, name)
         self.targets[name] = SnapshotTarget(
-            self.folder / name,
-            mode=0o600,
-            layout=LAYOUT,
-            worker=Inline(),
-            send=lambda peer, message: self._post(name, peer, message),
-            applied=lambda: self.applied[name],
-            install=install,
-            clock=lambda: self.now,
+            self.folder / name, mode=0o600, layout=LAYOUT, worker=Inline(), host=parts, driver=parts, upkeep=parts
         )
 
     def _make(self, path: Path, go_on: Callable[[], None]) -> Copied:
@@ -171,11 +158,50 @@ class World:
             target.close()
 
 
+class Parts:
+    """The rest of one member's node, as far as the two ends of a transfer use it."""
+
+    halted = False
+
+    def __init__(self, world: World, name: str) -> None:
+        self.world = world
+        self.name = name
+
+    @property
+    def applied(self) -> Applied:
+        return Applied(self.world.index)
+
+    @property
+    def state(self) -> SimpleNamespace:
+        return SimpleNamespace(at=self.world.index - self.world.of_rafts_own)
+
+    @property
+    def useful_from(self) -> int:
+        return self.world.applied[self.name] + 1
+
+    def send(self, peer: str, message: Message) -> bool:
+        return self.world._post(self.name, peer, message)
+
+    def members_at(self, _index: int) -> bytes:
+        return b"1 \x90"
+
+    def terms_at(self, _index: int) -> bytes:
+        return b"\x90"
+
+    def distrust(self, _reason: str) -> None:
+        pass
+
+    def install(self, path: Path, index: int, term: int, _members: bytes, done: Callable[[None], None]) -> None:
+        self.world.installed.append((self.name, index, term, path.read_bytes()))
+        self.world.applied[self.name] = index
+        done(None)
+
+
 class Inline(Worker):
     """Does its jobs at once."""
 
     def __init__(self) -> None:
-        super().__init__("inline", lambda *_: None)
+        super().__init__("inline", None)
 
     def run(self, job: Callable[[], Any], done: Callable[[Any], object]) -> None:
         try:

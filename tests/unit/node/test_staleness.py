@@ -5,6 +5,8 @@ from __future__ import annotations
 from math import inf
 
 from django_raftsqlite.node.group.staleness import KEPT, Staleness, moment
+from django_raftsqlite.node.threads import Applied
+from tests.support.clocks import set_time
 
 
 class Node:
@@ -12,8 +14,9 @@ class Node:
 
     def __init__(self) -> None:
         self.now = 100.0
-        self.applied = 0
-        self.staleness = Staleness(lambda: self.applied, lambda: self.now)
+        self.applied = Applied(0)
+        set_time(Staleness, clock_gettime=lambda _: self.now)
+        self.staleness = Staleness(self.applied)
 
     def asks(self) -> None:
         self.staleness.asked()
@@ -52,9 +55,9 @@ def test_an_answer_counts_once_it_is_applied() -> None:
     node.asks()
     node.now += 1
     node.hears(8)
-    node.applied = 7
+    node.applied.jump(7)
     assert node.age == 11
-    node.applied = 8
+    node.applied.jump(8)
     assert node.age == 1
 
 
@@ -64,9 +67,9 @@ def test_of_several_answers_the_newest_that_is_applied_counts() -> None:
         node.asks()
         node.hears(index)
         node.now += 1
-    node.applied = 6
+    node.applied.jump(6)
     assert node.age == 2
-    node.applied = 20
+    node.applied.jump(20)
     assert node.age == 1
 
 
@@ -88,9 +91,9 @@ def test_the_answers_of_a_node_that_applies_nothing_are_bounded_and_the_oldest_a
         node.hears(index)
         node.now += 1
     assert len(node.staleness._answers) == KEPT
-    node.applied = 1
+    node.applied.jump(1)
     assert node.age == 10 * KEPT
-    node.applied = 10 * KEPT
+    node.applied.jump(10 * KEPT)
     assert node.age == 1
 
 
@@ -102,7 +105,7 @@ def test_an_index_that_went_back_is_believed() -> None:
     node.now += 5
     node.asks()
     node.hears(3)
-    node.applied = 3
+    node.applied.jump(3)
     assert node.age == 0
 
 

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from django_raftsqlite.node.api import Author, Ended, Moved
 from django_raftsqlite.node.group.lease import Turn, Turns
 from django_raftsqlite.node.group.transactions import COMMITTED, REMEMBERED, ROLLED_BACK, Transactions
+from django_raftsqlite.node.messages import Host
 
 
 @pytest.fixture
 def turns() -> Turns:
-    return Turns(ask=lambda *_: None, give_back=lambda _: None)
+    return Turns(Mock(Host, term=0))
 
 
 @pytest.fixture

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator
+from types import SimpleNamespace
 
 import pytest
 
@@ -18,7 +19,7 @@ async def _nothing() -> None:
 
 @pytest.fixture
 def thread() -> Iterator[LoopThread]:
-    made = LoopThread("a loop", opened=_nothing, closed=_nothing, after_calls=lambda: None)
+    made = LoopThread("a loop", SimpleNamespace(on_start=_nothing, on_stop=_nothing, settle=lambda: None))
     made.start()
     yield made
     made.stop(_nothing)

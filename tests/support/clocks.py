@@ -1,0 +1,41 @@
+"""A clock that a test moves by hand, in place of the machine's."""
+
+from __future__ import annotations
+
+import sys
+import threading
+import time
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+patches = pytest.MonkeyPatch()
+"""Undone after each test by tests/unit/node/conftest.py."""
+
+
+class _Time:
+    """The module ``time``. Other threads, such as those of a node that an earlier test started, get the real one."""
+
+    def __init__(self, **functions: Callable[..., float]) -> None:
+        self._functions = functions
+        self._thread = threading.get_ident()
+
+    def __getattr__(self, name: str) -> Any:
+        if name in self._functions and threading.get_ident() == self._thread:
+            return self._functions[name]
+        return getattr(time, name)
+
+
+def set_time(*classes: type, **functions: Callable[..., float]) -> None:
+    """Replace these functions of ``time`` in the modules of these classes."""
+    for each in classes:
+        patches.setattr(sys.modules[each.__module__], "time", _Time(**functions))
+
+
+class Clock:
+    """``time.monotonic()`` returns ``now`` in the modules of these classes."""
+
+    def __init__(self, *classes: type, now: float = 1000.0) -> None:
+        self.now = now
+        set_time(*classes, monotonic=lambda: self.now)
