@@ -31,6 +31,7 @@ class Machines:
         self.group.start()
         self.group.leader()
         write(self.group.nodes[0], "CREATE TABLE t(a)")
+        self.group.settle()
 
     def move(self, number: int, **other: str) -> None:
         """Start a node again, on another machine."""
