@@ -11,26 +11,22 @@ from typing import Any
 import pytest
 
 patches = pytest.MonkeyPatch()
-"""Undone after each test by tests/unit/node/conftest.py."""
+"""Undone after each test by tests/conftest.py."""
 
 
-class _Time:
+class _Time(threading.local):
     """The module ``time``. Other threads, such as those of a node that an earlier test started, get the real one."""
 
-    def __init__(self, **functions: Callable[..., float]) -> None:
-        self._functions = functions
-        self._thread = threading.get_ident()
-
     def __getattr__(self, name: str) -> Any:
-        if name in self._functions and threading.get_ident() == self._thread:
-            return self._functions[name]
         return getattr(time, name)
 
 
 def set_time(*classes: type, **functions: Callable[..., float]) -> None:
     """Replace these functions of ``time`` in the modules of these classes."""
+    replaced = _Time()
+    vars(replaced).update(functions)
     for each in classes:
-        patches.setattr(sys.modules[each.__module__], "time", _Time(**functions))
+        patches.setattr(sys.modules[each.__module__], "time", replaced)
 
 
 class Clock:

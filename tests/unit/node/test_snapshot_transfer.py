@@ -16,7 +16,7 @@ from django_raftsqlite.node.log import snapshot_target
 from django_raftsqlite.node.log.snapshot_source import KEPT, PART, RETRY, TAKEN_KEPT, SnapshotSource
 from django_raftsqlite.node.log.snapshot_target import GIVE_UP, SnapshotTarget
 from django_raftsqlite.node.messages import Message
-from django_raftsqlite.node.threads import Applied, Worker
+from django_raftsqlite.node.threads import Worker
 from django_raftsqlite.raft.config import RaftView
 from django_raftsqlite.sqlite.copying import Copied, Layout, NoSpace
 from tests.support.clocks import set_time
@@ -168,8 +168,8 @@ class Parts:
         self.name = name
 
     @property
-    def applied(self) -> Applied:
-        return Applied(self.world.index)
+    def applied(self) -> SimpleNamespace:
+        return SimpleNamespace(index=self.world.index)
 
     @property
     def state(self) -> SimpleNamespace:
