@@ -57,9 +57,10 @@ package: $(INSTALLED)  ## Wheel and sdist into dist/, checked; the wheel is inst
 	$(BIN)/python -m twine check --strict dist/*
 	$(BIN)/python -m tests.package dist
 
-bench: $(INSTALLED)  ## sqlite3, PostgreSQL with two standbys, one node and three nodes, side by side; then the cache, beside Redis.
+bench: $(INSTALLED)  ## sqlite3, PostgreSQL with two standbys, one node and three nodes, side by side; then cache and notices, beside Redis.
 	$(BIN)/python -m benchmarks.bench
 	$(BIN)/python -m benchmarks.cache
+	$(BIN)/python -m benchmarks.notices
 
 bench-snapshots: $(INSTALLED)  ## A node that was away catches up under load: MEBIBYTES=1024 TRANSACTIONS=200000.
 	$(BIN)/python -m benchmarks.snapshots --mebibytes $(or $(MEBIBYTES),1024) --transactions $(or $(TRANSACTIONS),200000)
@@ -103,7 +104,7 @@ bench-backups: $(INSTALLED)  ## Peak memory of a backup and of its restore: MEBI
 http-clients: $(INSTALLED)  ## The test suites of rqlite's clients that PyPI has, against the HTTP API of three nodes. Needs the ports 4001, 4003, 4005 and 1234.
 	$(BIN)/python -m tests.http_clients
 
-third-party: $(INSTALLED)  ## The tests of Django REST framework, django-filter and django-tasks-db, on sqlite3 and on this backend.
+third-party: $(INSTALLED)  ## The tests of Django REST framework, django-filter and four task packages, on sqlite3 and on this backend. Needs Python 3.12, too.
 	$(BIN)/python -m tests.django_suite.third_party
 
 clean:

@@ -261,6 +261,25 @@ class Namespace:
             batches.send([(f"{sql} AND expires <= raftsqlite_time()", over)], using=self.using)
 
 
+def to_json(values: Mapping[str, Any]) -> str:
+    """Keys with their values as one JSON object. Raises ValueError for bytes, which JSON cannot hold."""
+    for key, value in values.items():
+        if isinstance(value, bytes):
+            raise ValueError(f"the value of {key!r} is binary, which JSON cannot hold: read that key by itself")
+    return json.dumps(values, ensure_ascii=False)
+
+
+def from_json(data: bytes) -> dict[str, Any]:
+    """The inverse of :func:`to_json`. Raises ValueError."""
+    try:
+        values = json.loads(data)
+    except (ValueError, RecursionError) as error:
+        raise ValueError(f"expected a JSON object of keys and values: {error}") from error
+    if not isinstance(values, dict):
+        raise ValueError('expected a JSON object of keys and values, such as {"mode": "fast"}')
+    return values
+
+
 def _parts(items: Iterable[T]) -> Iterator[list[T]]:
     """At most AT_ONCE of them at a time."""
     left = iter(items)

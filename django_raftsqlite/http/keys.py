@@ -7,14 +7,16 @@ from collections.abc import Mapping
 from typing import Any
 
 from django.db import DataError, Error
-from django.http import HttpRequest, HttpResponse, JsonResponse
+from django.http import HttpRequest, HttpResponse, JsonResponse, QueryDict
 
 from ..consistency import reads
-from ..keys import Entry, Namespace
+from ..keys import Entry, Namespace, from_json, to_json
 from .parsing import BadRequest
 
 JSON = "application/json"
 BYTES = "application/octet-stream"
+MOST_KEYS = 50
+"""That one request reads, since each may have a mebibyte."""
 
 
 def answer_key(alias: str, path: str, request: HttpRequest, body: bytes, ttl: float | None) -> HttpResponse:
@@ -23,13 +25,13 @@ def answer_key(alias: str, path: str, request: HttpRequest, body: bytes, ttl: fl
     Raises BadRequest, and the driver's errors.
     """
     name, _, key = path.partition("/")
-    if not name or (not key and request.method != "GET"):
+    if not name or (not key and request.method not in {"GET", "PUT"}):
         raise BadRequest("the path must be /keys/NAMESPACE/KEY")
     try:
         namespace = Namespace(name, using=alias)
         if request.method == "GET":
             with reads("local", using=alias):
-                return _read(namespace, key, request.GET.dict())
+                return _read(namespace, key, request.GET)
         if request.method == "POST":
             return JsonResponse(namespace.incr(key, _step(request), ttl=ttl), safe=False)
         return _write(namespace, key, request, body, ttl)
@@ -39,7 +41,11 @@ def answer_key(alias: str, path: str, request: HttpRequest, body: bytes, ttl: fl
         raise (error.__cause__ or error) from None
 
 
-def _read(namespace: Namespace, key: str, query: Mapping[str, str]) -> HttpResponse:
+def _read(namespace: Namespace, key: str, query: QueryDict) -> HttpResponse:
+    if not key and (keys := query.getlist("key")):
+        if len(keys) > MOST_KEYS:
+            raise BadRequest(f"a request may read {MOST_KEYS} keys at most, not {len(keys)}")
+        return HttpResponse(to_json(namespace.get_many(keys)), content_type=JSON)
     if not key:
         return JsonResponse(namespace.keys(query.get("prefix", ""), after=query.get("after", "")), safe=False)
     entry = namespace.entry(key)
@@ -48,6 +54,11 @@ def _read(namespace: Namespace, key: str, query: Mapping[str, str]) -> HttpRespo
 
 def _write(namespace: Namespace, key: str, request: HttpRequest, body: bytes, ttl: float | None) -> HttpResponse:
     version = _version(request.headers)
+    if not key:
+        if version is not None:
+            raise BadRequest("If-Match and If-None-Match need a single key: /keys/NAMESPACE/KEY")
+        namespace.set_many(from_json(body), ttl=ttl)
+        return HttpResponse(status=204)
     if request.method == "DELETE":
         done: int | bool | None = namespace.delete(key, version=version)
     else:

@@ -12,42 +12,61 @@ from typing import Any
 from django.core.management.base import CommandError, OutputWrapper
 from django.db import Error
 
-from django_raftsqlite.keys import LARGEST_VALUE, Namespace
+from django_raftsqlite.keys import LARGEST_VALUE, Entry, Namespace, from_json, to_json
 
 
 def add_keys(verbs: Any) -> list[ArgumentParser]:
     """Describe the sub-command; its own sub-commands."""
     keys: ArgumentParser = verbs.add_parser("keys", help="read and write keys of a namespace: see docs/keys.md")
-    deeds = keys.add_subparsers(dest="deed", required=True, metavar="get|set|delete|list")
+    deeds = keys.add_subparsers(dest="deed", required=True, metavar="ACTION")
     get = deeds.add_parser("get", help="print the value of a key; exit status 1 if there is none")
     put = deeds.add_parser("set", help="write the value of a key")
     delete = deeds.add_parser("delete", help="remove a key; exit status 1 if there is none")
     listing = deeds.add_parser("list", help="print the keys of a namespace, one per line")
-    for deed in (get, put, delete, listing):
+    incr = deeds.add_parser("incr", help="add to a counter, and print the sum")
+    version = deeds.add_parser("version", help="print the version of a key, for --if-version")
+    get_many = deeds.add_parser("get-many", help="print several keys with their values, as a JSON object")
+    set_many = deeds.add_parser("set-many", help="write all keys of the JSON object on standard input, or none")
+    parsers = [get, put, delete, listing, incr, version, get_many, set_many]
+    for deed in parsers:
         deed.add_argument("namespace", metavar="NAMESPACE", help="the name of the namespace")
-    for deed in (get, put, delete):
+    for deed in (get, put, delete, incr, version):
         deed.add_argument("key", metavar="KEY", help="the key")
     listing.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help="only keys that begin with it")
     put.add_argument("value", metavar="VALUE", nargs="?", help="the value, as text; default: standard input")
     put.add_argument("--json", action="store_true", help="parse the value as JSON: 5, true, [1, 2] or {...}")
-    put.add_argument("--ttl", type=float, metavar="SECONDS", help="how long the key lives; default: forever")
-    return [get, put, delete, listing]
+    incr.add_argument("by", metavar="BY", type=int, nargs="?", default=1, help="what to add; default: 1")
+    get_many.add_argument("keys", metavar="KEY", nargs="+", help="the keys")
+    for deed in (put, incr, set_many):
+        deed.add_argument("--ttl", type=float, metavar="SECONDS", help="how long the key lives; default: forever")
+    for deed in (put, delete):
+        deed.add_argument(
+            "--if-version",
+            type=int,
+            metavar="VERSION",
+            help="only if the key still has this version (0: if it does not exist); otherwise exit status 1",
+        )
+    return parsers
 
 
 def run_keys(database: str, options: Mapping[str, Any], out: OutputWrapper) -> None:
-    """Do it. Raises CommandError: with the status 1 for a key that there is not, 2 for all else."""
+    """Run the action. Raises CommandError: status 1 for a missing key or another version, 2 for anything else."""
     try:
         namespace = Namespace(options["namespace"], using=database)
         _DEEDS[options["deed"]](namespace, options, out)
-    except (Error, TypeError, ValueError) as error:
+    except (Error, OverflowError, TypeError, ValueError) as error:
         raise CommandError(str(error), returncode=2) from error
 
 
-def _get(namespace: Namespace, options: Mapping[str, Any], out: OutputWrapper) -> None:
+def _entry(namespace: Namespace, options: Mapping[str, Any]) -> Entry:
     entry = namespace.entry(options["key"])
     if entry is None:
         raise _missing(options)
-    value = entry.value
+    return entry
+
+
+def _get(namespace: Namespace, options: Mapping[str, Any], out: OutputWrapper) -> None:
+    value = _entry(namespace, options).value
     if isinstance(value, bytes):
         out.flush()
         getattr(out, "buffer", sys.stdout.buffer).write(value)
@@ -56,12 +75,17 @@ def _get(namespace: Namespace, options: Mapping[str, Any], out: OutputWrapper) -
     out.write(text, ending="\n" if out.isatty() else "")
 
 
+def _standard_input() -> bytes:
+    value = sys.stdin.buffer.read(LARGEST_VALUE + 1)
+    if len(value) > LARGEST_VALUE:
+        raise CommandError(f"standard input exceeds the limit of {LARGEST_VALUE} bytes", returncode=2)
+    return value
+
+
 def _set(namespace: Namespace, options: Mapping[str, Any], _out: OutputWrapper) -> None:
     value: Any = options["value"]
     if value is None:
-        value = sys.stdin.buffer.read(LARGEST_VALUE + 1)
-        if len(value) > LARGEST_VALUE:
-            raise CommandError(f"standard input exceeds the limit of {LARGEST_VALUE} bytes", returncode=2)
+        value = _standard_input()
         with suppress(UnicodeDecodeError):  # then it is kept as bytes
             value = value.decode()
     if options["json"]:
@@ -69,11 +93,28 @@ def _set(namespace: Namespace, options: Mapping[str, Any], _out: OutputWrapper) 
             value = json.loads(value)
         except ValueError as error:
             raise CommandError(f"--json: the value is not valid JSON: {error}", returncode=2) from error
-    namespace.set(options["key"], value, ttl=options["ttl"])
+    if namespace.set(options["key"], value, ttl=options["ttl"], version=options["if_version"]) is None:
+        raise _missing(options)
+
+
+def _incr(namespace: Namespace, options: Mapping[str, Any], out: OutputWrapper) -> None:
+    out.write(str(namespace.incr(options["key"], options["by"], ttl=options["ttl"])))
+
+
+def _version(namespace: Namespace, options: Mapping[str, Any], out: OutputWrapper) -> None:
+    out.write(str(_entry(namespace, options).version))
+
+
+def _get_many(namespace: Namespace, options: Mapping[str, Any], out: OutputWrapper) -> None:
+    out.write(to_json(namespace.get_many(options["keys"])))
+
+
+def _set_many(namespace: Namespace, options: Mapping[str, Any], _out: OutputWrapper) -> None:
+    namespace.set_many(from_json(_standard_input()), ttl=options["ttl"])
 
 
 def _delete(namespace: Namespace, options: Mapping[str, Any], _out: OutputWrapper) -> None:
-    if not namespace.delete(options["key"]):
+    if not namespace.delete(options["key"], version=options["if_version"]):
         raise _missing(options)
 
 
@@ -85,7 +126,18 @@ def _list(namespace: Namespace, options: Mapping[str, Any], out: OutputWrapper) 
 
 
 def _missing(options: Mapping[str, Any]) -> CommandError:
+    if options.get("if_version") is not None:
+        return CommandError(f"the key {options['key']!r} does not have version {options['if_version']}", returncode=1)
     return CommandError(f"there is no key {options['key']!r} in {options['namespace']!r}", returncode=1)
 
 
-_DEEDS = {"get": _get, "set": _set, "delete": _delete, "list": _list}
+_DEEDS = {
+    "get": _get,
+    "set": _set,
+    "delete": _delete,
+    "list": _list,
+    "incr": _incr,
+    "version": _version,
+    "get-many": _get_many,
+    "set-many": _set_many,
+}

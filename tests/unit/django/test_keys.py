@@ -341,6 +341,19 @@ def test_the_command_reads_and_writes(
     assert capfdbinary.readouterr().out == b"\xff\x00"
 
 
+def test_the_command_counts_compares_versions_and_takes_many_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    given(monkeypatch, '{"a": 1, "b": "é"}'.encode("utf-16"))
+    raft_keys("set-many", "settings")
+    assert raft_keys("incr", "settings", "a", "-5") == "-4\n"
+    version = raft_keys("version", "settings", "b").strip()
+    raft_keys("set", "settings", "b", "new", "--if-version", version)
+    for words in (["set", "settings", "b", "late"], ["delete", "settings", "b"]):
+        with pytest.raises(CommandError, match="does not have version") as caught:
+            raft_keys(*words, "--if-version", version)
+        assert caught.value.returncode == 1
+    assert json.loads(raft_keys("get-many", "settings", "a", "b", "c")) == {"a": -4, "b": "new"}
+
+
 def test_the_command_lists_page_by_page(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Namespace.keys, "__kwdefaults__", {"after": "", "limit": 2})
     space.set_many(dict.fromkeys("abcde", 1))

@@ -42,6 +42,17 @@ def test_a_value_comes_back_as_it_was_sent(api: Api, kind: str, body: bytes, val
     assert client.ask("GET", "/keys/site/a/b").status == client.ask("DELETE", "/keys/site/a/b").status == 404
 
 
+def test_many_keys_are_written_and_read_at_once(api: Api) -> None:
+    client = Client(api)
+    assert client.ask("PUT", "/keys/many/", b'{"a": 1, "b": [true]}').status == 204
+    for body in (b"[1]", b"{", b'{"a": 2, "%s": 3}' % (b"k" * 2000)):
+        assert client.ask("PUT", "/keys/many/", body).status == 400
+    assert client.ask("GET", "/keys/many/?key=a&key=b&key=c").json == {"a": 1, "b": [True]}
+    assert client.ask("GET", "/keys/many/?" + "key=a&" * 51).status == 400
+    Namespace("many").set("a", b"\xff")
+    assert b"binary" in client.ask("GET", "/keys/many/?key=a").body
+
+
 def test_a_key_is_changed_only_if_nobody_else_has(api: Api) -> None:
     client = Client(api)
     first = client.ask("PUT", "/keys/site/plan?ttl=60", b"1", If_None_Match="*").headers["ETag"]
