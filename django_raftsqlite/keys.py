@@ -164,7 +164,7 @@ class Namespace:
     def incr(self, key: str, by: int = 1, *, ttl: float | timedelta | None = None) -> int:
         """Add to a number, and return the sum. A key that there is not begins at 0, and lives for ``ttl``.
 
-        Raises DataError where the value is no integer, or the sum is beyond 64 bits.
+        Raises DataError where the value is not an integer, or the sum is beyond 64 bits.
         """
         row = _row(key, by)
         if row["is_json"] or not isinstance(by, int):

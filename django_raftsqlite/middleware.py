@@ -165,7 +165,7 @@ class SessionConsistencyMiddleware:
 
     def _stream_within(self, response: StreamingHttpResponse, session: UserSession) -> None:
         """Keep the session active while a body is streamed, which happens after the middleware has returned."""
-        if getattr(response, "file_to_stream", None) is not None:  # a file, which the server may send by itself
+        if getattr(response, "file_to_stream", None) is not None:  # a file, which the server may send on its own
             return
         content = response.streaming_content
         if response.is_async:

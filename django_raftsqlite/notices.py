@@ -91,7 +91,7 @@ class Notice(NamedTuple):
 
 
 def listen(*channels: str, after: str | None = None, using: str = DEFAULT_DB_ALIAS) -> Listener:
-    """Notices on these channels from now on, or behind the ``place`` of an earlier one; sync or async, for ever.
+    """Notices on these channels from now on, or behind the ``place`` of an earlier one; sync or async, forever.
 
     Each listener gets each notice once, in the order in which they were committed.
     """

@@ -26,7 +26,7 @@ divergence_detected = Signal()
 """Sent when a node's content is found to differ from what the group decided.
 
 Arguments: ``node`` (the node that says so), ``member`` (the one that differs), ``suspect`` (bool: whether ``member``
-stops serving; else nobody can tell which of ``node`` and ``member`` is wrong, and both go on), ``reason`` (str),
+stops serving; else nobody can tell which of ``node`` and ``member`` is wrong, and both continue), ``reason`` (str),
 ``index`` (the log index at which it was found, or None where it was not by comparison). A suspect node's own database
 can be neither read nor written by a receiver.
 """

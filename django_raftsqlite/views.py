@@ -28,7 +28,7 @@ def livez(_request: HttpRequest) -> HttpResponse:
 @require_safe
 @never_cache
 def readyz(request: HttpRequest) -> HttpResponse:
-    """200 when the nodes of all aliases (or ``?database=``) are ready, else 503 and why, in a few words.
+    """200 when the nodes of all aliases (or ``?database=``) are ready, otherwise 503 and why, in a few words.
 
     ``?leader``, ``?max_lag=ENTRIES`` and ``?sync`` (``?sync=SECONDS``): see :class:`~.status.Demands`.
     """

@@ -21,7 +21,7 @@ logger = logging.getLogger("django_raftsqlite.cache")
 class Lock:
     """Keeps others from doing the same at the same time, as long as the work takes less than ``timeout`` seconds.
 
-    A context manager, sync or async: it waits ``blocking_timeout`` seconds (None: for ever) for its turn, and then
+    A context manager, sync or async: it waits ``blocking_timeout`` seconds (None: forever) for its turn, and then
     raises OperationalError. The entry ends after ``timeout``, whether the holder is done or not, so that the lock of
     a machine that died is free again. So it saves work that is done twice; it does not protect data. Nothing keeps
     a holder from writing whose time was over: that is what ``select_for_update()`` is for.

@@ -156,7 +156,7 @@ class Share:
         return self._changes.get((space, key)) or self._changes.get((space, None))
 
     def _now(self) -> int:
-        """The log time, which goes on from that of the newest entry that a read has seen."""
+        """The log time, which continues from that of the newest entry that a read has seen."""
         if self._time is None:
             self._newest = max(self._newest, self.store.time())
             self._time = LogTime(lambda: self._newest)

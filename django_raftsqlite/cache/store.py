@@ -125,7 +125,7 @@ class NodeStore:
         self._usage.wrote()
 
     def awaits_protocol(self) -> bool:
-        """See Store. Who is alone need not wait for others to speak it."""
+        """See Store. A member that is alone need not wait for others to speak it."""
         return self._config.closed and self._config.protocols[1] >= GROUPS_SINCE
 
     def note(self, what: str, count: int = 1) -> None:

@@ -21,7 +21,7 @@ class Cursor:
     """One statement at a time and its rows.
 
     Used by one thread at a time; several cursors of a Connection may be used by several threads. ``description``
-    stays until the next execute, also when there were no rows. ``rowcount`` is -1 unless the statement was an
+    stays until the next execute, even when there were no rows. ``rowcount`` is -1 unless the statement was an
     INSERT, UPDATE, DELETE or REPLACE, and is known at once with RETURNING.
     """
 

@@ -85,7 +85,7 @@ class Executor:
                 self._committed()
 
     def _note_unknown(self, error: BaseException) -> None:
-        # What is no error of the driver's own interrupted it: KeyboardInterrupt, a timeout's signal.
+        # What is not an error of the driver's own interrupted it: KeyboardInterrupt, a timeout's signal.
         if isinstance(error, CommitOutcomeUnknown) or not isinstance(error, Error):
             self._committed()
 
@@ -163,7 +163,7 @@ class Executor:
             transaction.write(self._pragmas, reason=sql, nowait=classified.nowait)
         if transaction.session is not None:
             if self._reads is not None:
-                self._reads()  # scratch is as new as any level demands, but who asks is to know of the read
+                self._reads()  # scratch is as new as any level demands, but the caller is to know of the read
             return _answer(self._execute_in(transaction, sql, parameters, classified, writes=False))
         reader = transaction.reader
         if reader is None:

@@ -56,7 +56,7 @@ def _literal(value: SQLiteValue) -> str | None:
     if value is None:
         return "NULL"
     if isinstance(value, int):
-        # The least one is no literal: SQLite reads "-" and a number that is too large for an integer.
+        # The least one is not a literal: SQLite reads "-" and a number that is too large for an integer.
         return f"{int(value):d}" if value > -(2**63) else None
     if isinstance(value, str) and "\0" not in value:
         return "'" + value.replace("'", "''") + "'"

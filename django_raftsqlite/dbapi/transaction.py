@@ -128,7 +128,7 @@ class Transaction:
             raise conflict
         reader.reads("a transaction that has not written")
         reader.connection.execute("BEGIN")
-        # As a half-read SELECT does: what is no part of the transaction must run elsewhere.
+        # As a half-read SELECT does: what is not part of the transaction must run elsewhere.
         reader.open += 1
         self.reader = reader
         self._readers.holds(self)
@@ -153,7 +153,7 @@ class Transaction:
         if reader is None:
             return
         self._readers.holds(None)
-        # SQLite may have ended it already. COMMIT, not ROLLBACK: SELECTs that are still being read go on.
+        # SQLite may have ended it already. COMMIT, not ROLLBACK: SELECTs that are still being read continue.
         if reader.connection.in_transaction:
             reader.connection.execute("ROLLBACK" if undo else "COMMIT")
         reader.open -= 1

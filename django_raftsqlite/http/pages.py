@@ -13,7 +13,7 @@ def why_foreign(request: HttpRequest) -> str | None:
     """Why a request may be a page's of another site; None where it is not.
 
     A page may have its own name point to this machine (DNS rebinding). So a name counts only if the project has it
-    in ALLOWED_HOSTS, where `"*"` does not help; an address is no name.
+    in ALLOWED_HOSTS, where `"*"` does not help; an address is not a name.
     """
     host = request.META.get("HTTP_HOST")
     if host is not None and not _is_ours(host):

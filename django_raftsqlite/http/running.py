@@ -134,7 +134,7 @@ class Runner:
         return told
 
     def run(self, units: Sequence[Unit], *, tables: bool) -> list[Told]:
-        """Run reads and writes. ``tables``: reads return their rows, else only what a write does.
+        """Run reads and writes. ``tables``: reads return their rows, otherwise only what a write does.
 
         Raises StaleRead, and what an outage of the group raises when nothing was written.
         """

@@ -23,7 +23,7 @@ def application(api: Api) -> Callable[[dict[str, Any], Callable[..., Any]], Iter
         start_response(f"{response.status_code} {response.reason_phrase}", list(response.items()))
         file = getattr(response, "file_to_stream", None)
         if file is not None and "wsgi.file_wrapper" in environ:
-            # The server sends it by itself, however slow the client is.
+            # The server sends it on its own, however slow the client is.
             file.close = response.close
             wrapped: Iterable[bytes] = environ["wsgi.file_wrapper"](file)
             return wrapped
@@ -56,7 +56,7 @@ def make_server(api: Api, host: str, port: int, *, loads: bool) -> Any:
     """
     from waitress.server import create_server  # noqa: PLC0415 - an optional extra
 
-    logging.getLogger("waitress.queue").setLevel(logging.ERROR)  # that all threads are busy is no news
+    logging.getLogger("waitress.queue").setLevel(logging.ERROR)  # that all threads are busy is not news
     return create_server(
         application(api),
         host=host,

@@ -24,7 +24,7 @@ class Program:
 
 
 class Child:
-    """A program while it runs, in a process group of its own; it ends with this process, also after kill -9.
+    """A program while it runs, in a process group of its own; it ends with this process, even after kill -9.
 
     Owned by one thread. ``output`` is the non-blocking end of its standard output and error.
     """

@@ -51,7 +51,7 @@ def plan_cluster(
     """Lay out ``nodes`` nodes with consecutive ports, and make their folders in ``directory``.
 
     Every alias is a group of its own, with its own range of Raft ports. An address is a member's identity and
-    membership is fixed, so a folder keeps the shape it was made with. Raises ClusterError.
+    a folder keeps the shape it was made with. Raises ClusterError.
     """
     if nodes < 1:
         raise ClusterError(f"--nodes is {nodes}: write a number from 1, best 3 or 5")

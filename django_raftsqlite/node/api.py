@@ -235,7 +235,7 @@ class WriteSession(Protocol):
 
         They are applied only if the locks that ``fences`` names are held; raises LockLost otherwise.
         An open deferred foreign key raises StatementError (SQLITE_CONSTRAINT_FOREIGNKEY) and leaves the
-        session open; so does Moved. Else the session is over; raises LeaseLost (its base is gone: surely not
+        session open; so does Moved. Otherwise the session is over; raises LeaseLost (its base is gone: surely not
         committed), Unavailable, LeaseTimeout (surely not committed) or CommitOutcomeUnknown. A host that ends
         meanwhile is replaced: never raises HostLost.
         """
@@ -291,7 +291,7 @@ class Node(Protocol):
         """
 
     def ask_lock(self, wish: Wish, *, timeout: float, claim: bytes | None = None) -> tuple[int, str]:
-        """Have the group decide on a wish; the token (0: the lock is not held by who asks), and whose turn it is.
+        """Have the group decide on a wish; the token (0: the lock is not held by the caller), and whose turn it is.
 
         It waits for no other write, but for the transaction that has the write lease, unless ``claim`` is that one's:
         then it is run again. Raises as :meth:`submit` does, and NotSupportedError while a member does not speak the
@@ -388,7 +388,7 @@ class BackendSession(Protocol):
         """Have the request, whose ``lease`` is this session's claim, executed; as :meth:`Backend.execute`.
 
         An open deferred foreign key raises StatementError (SQLITE_CONSTRAINT_FOREIGNKEY) before anything is sent,
-        and leaves the session open; so does Moved. Else the session is over.
+        and leaves the session open; so does Moved. Otherwise the session is over.
         """
 
     def rollback(self) -> None:

@@ -398,7 +398,7 @@ class HostedNode(Calls):
         self._divergence.tick(view, heard, suspect=self.suspect is not None)
         self._verification.tick(view, heard)
         self._doubt.tick(view, heard)
-        self._log_time.now()  # it goes on from the newest entry's time, also where the next one comes in an hour
+        self._log_time.now()  # it continues from the newest entry's time, also where the next one comes in an hour
         now = time.monotonic()
         in_the_way = self._lane.limit(wanted=self._turns.wanted)
         holder = self._turns.holder

@@ -88,7 +88,7 @@ class Admission:
         if self.estranged and not self._config.readmit:
             self._tell('this node\'s disk is not the one that the group knows, and OPTIONS["readmit"] is off')
             return None
-        # One that seeks may be new to the group that it has found: then it is none that comes back.
+        # A node that found the group through DNS may never have been a member, so it must not claim to return.
         again = self.estranged and not self._config.seeks
         return {"type": "join", "again": again, "learner": self._config.learner}
 
@@ -129,7 +129,7 @@ class Admission:
         ``id``.
         """
         if message["id"] == self._log.member_id:
-            return  # It is one: only its session began before that, and is about to begin anew.
+            return  # It is one: only its session began before that, and is about to begin again.
         index, other = message["index"], bool(message["id"])
         estranged = int(self._log.get_meta(_ESTRANGED) or b"0")
         members = self._log.members
@@ -170,7 +170,7 @@ class Admission:
         return Members.founders(self._config.peers)
 
     def meet(self, named: frozenset[str], search: str | None) -> None:
-        """While it waits: these are said to be members, and ``search`` is what is amiss with that."""
+        """Store a lookup's addresses until this node is admitted; ``search`` says why they are unusable, if so."""
         if search is not None and search != self.search:
             logger.warning("%s", search)
         self.named, self.search = named, search

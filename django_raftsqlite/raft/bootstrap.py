@@ -71,7 +71,7 @@ def note_decision(log: RaftLog, index: int) -> None:
 
 
 def decided(log: RaftLog, applied: int) -> int:
-    """The entry that was noted so, if the state machine has ``applied`` it; else 0."""
+    """The entry that was noted so, if the state machine has ``applied`` it; otherwise 0."""
     index = int(log.get_meta(_DECIDED) or b"0")
     return index if applied >= index else 0
 

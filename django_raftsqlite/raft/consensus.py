@@ -49,7 +49,7 @@ def _place(index: int, term: int | None) -> bytes:
 
 
 _NOBODY = MemberNode("")
-"""Makes pysyncobj's arithmetic right while this member is no voter; see :meth:`Consensus._follow_members`."""
+"""Makes pysyncobj's arithmetic right while this member is not a voter; see :meth:`Consensus._follow_members`."""
 
 
 def find_mismatch(log: RaftLog, applied: int, applied_term: int | None) -> str | None:
@@ -274,7 +274,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
 
     @property
     def next_step(self) -> float:
-        """When this member acts by itself: a leader sends heartbeats, others stand for election."""
+        """When this member acts on its own: a leader sends heartbeats, others stand for election."""
         if not self.is_leader:
             return self.election_deadline
         return float(self._SyncObj__newAppendEntriesTime) if self._progress else inf

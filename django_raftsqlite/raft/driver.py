@@ -141,7 +141,7 @@ class RaftDriver:
         return 0 if replica is None else replica.term
 
     def propose(self, payload: bytes) -> tuple[int, int] | None:
-        """Append an entry if this member leads: its (index, term), else None.
+        """Append an entry if this member leads: its (index, term), otherwise None.
 
         It is committed when ``on_commit`` gets this index with this term; if the index comes with another term it
         never will be. Raises ValueError for a payload that is empty or above MAX_ENTRY.

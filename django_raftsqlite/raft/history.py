@@ -67,7 +67,7 @@ def parting(log: RaftLog, told: str) -> tuple[int, int] | None:
     ours |= log.checksums([index for index in theirs if index > log.first_index])
     same, differing = [log.first_index], []
     for index, (term, checksum) in theirs.items():
-        # Of what was cut, and is no milestone, the term is known.
+        # Of what was cut, and is not a milestone, the term is known.
         here = ours.get(index) or (log.milestones.term_at(index) if index < log.first_index else None, checksum)
         if here == (term, checksum):
             same.append(index)

@@ -236,7 +236,7 @@ class Membership:
             if member is not None and not member.id and peer not in peers.strangers:
                 continue  # It is about to be written down.
             if members.recognises(peer, peers.id_of(peer)):
-                continue  # Its session began as a stranger's, and is about to begin anew.
+                continue  # Its session began as a stranger's, and is about to begin again.
             self._noticed[peer] = members.index
             known_as = b"" if member is None else member.id or bytes(ID_BYTES)
             self._outbox.send(peer, {"type": "not_member", "index": members.index, "id": known_as})

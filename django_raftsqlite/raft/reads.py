@@ -83,7 +83,7 @@ class ReadIndex:
             done(None)
 
     def confirm(self) -> None:
-        """Look whether the round is confirmed; also when a majority has become another one."""
+        """Look whether the round is confirmed; even when a majority has become another one."""
         if self._round and self._quorum(self._echoed):
             confirmed, self._round = self._round, []
             for done in confirmed:

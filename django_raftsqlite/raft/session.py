@@ -101,7 +101,7 @@ class Session(asyncio.Protocol):
         if context is None:
             self._greet(None)
         else:
-            # Else bytes could arrive before TLS takes the connection over, and be taken for plain ones.
+            # Otherwise bytes could arrive before TLS takes the connection over, and be taken for plain ones.
             self._transport.pause_reading()
             self._tls_task = self._loop.create_task(self._secure(self._transport, context))
 

@@ -11,12 +11,12 @@
   ``errors`` tells a statement's error from a fault of the node. What nothing can replace, ``computing`` gives a name,
   so that nodes can compare it. ``digest`` and ``content`` are for comparing what they hold;
   ``inserts`` is a shorter way to the digest of one new row.
-  ``patterns`` searches by regular expressions that may take for ever, in the process of ``matcher``.
+  ``patterns`` searches by regular expressions that may take forever, in the process of ``matcher``.
 - Where a transaction runs before it is replicated: ``scratch``.
 - The database file: ``connections`` opens it, ``readers`` lends read-only connections, ``watch`` notices other
   programs, ``wal`` looks at its write-ahead log, ``whole`` is how a stopped node leaves it, and ``forking`` keeps
   forked children away from it. ``room`` finds room for its temporary files.
 - For people who decide about an entry that cannot be applied: ``summary`` says what it asks for.
 - Another file in its place: ``copying`` makes and reads copies, for members that lag. ``restoring`` is for a
-  restore, which replaces all tables of the group but our own, and ``recognition`` for what is no database.
+  restore, which replaces all tables of the group but our own, and ``recognition`` for what is not a database.
 """

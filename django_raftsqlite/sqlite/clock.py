@@ -1,4 +1,4 @@
-"""The clock and the randomness of the statement being run: the entry's while replaying, else real ones."""
+"""The clock and the randomness of the statement being run: the entry's while replaying, otherwise real ones."""
 
 from __future__ import annotations
 

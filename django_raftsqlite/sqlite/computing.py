@@ -106,7 +106,7 @@ _PRAGMAS: Final = (
     "query_only",
     "short_column_names",
 )
-"""What else a connection may be told, and no transaction sets anew (:data:`~.pragmas.STATE`)."""
+"""What else a connection may be told, and no transaction sets again (:data:`~.pragmas.STATE`)."""
 
 _NO_LIMITS_OF_STATEMENTS: Final = frozenset({"ATTACHED", "WORKER_THREADS"})
 

@@ -21,7 +21,7 @@ BYTES_AT_ONCE = 128 * 1024
 LONGEST_PAUSE = 0.02
 """Seconds; else a pause is as long as the work before it: others have the processor half of the time at least."""
 _STEPS = 100_000
-"""Of SQLite's virtual machine, between two looks at whether to go on."""
+"""Of SQLite's virtual machine, between two looks at whether to continue."""
 
 
 class Content(NamedTuple):

@@ -19,7 +19,7 @@ from .connections import Connection, open_reader
 from .tables import load_state
 
 PAGES_AT_ONCE = 512
-"""Copied between two looks at whether to go on; the interpreter is free meanwhile."""
+"""Copied between two looks at whether to continue; the interpreter is free meanwhile."""
 SYNC_BYTES = 4 * 1024 * 1024
 """Written between two fsyncs, so that no other fsync of the disk waits for all of it at the end."""
 LONGEST_PAUSE = 0.1
@@ -164,7 +164,7 @@ def put_in_place(copy: Path, path: Path, mode: int, go_on: Callable[[], object])
 
 def open_copy(path: Path) -> Connection:
     """A connection to a copy, which nobody writes to. Raises apsw.Error."""
-    # Immutable: else SQLite would make a WAL beside it, since the copied header says so.
+    # Immutable: otherwise SQLite would make a WAL beside it, since the copied header says so.
     with forking.opening:
         return Connection(
             f"file:{urllib.parse.quote(str(path))}?immutable=1",

@@ -166,7 +166,7 @@ class Recorder:
             self._look_again_after(self._steps * 2)
         else:
             self.look()
-        return False  # go on
+        return False  # continue
 
     def _watch_no_more(self) -> None:
         if self._limit is not None:

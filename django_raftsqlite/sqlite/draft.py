@@ -65,7 +65,7 @@ class Draft:
         assert origin is not None
         if whole.sequence < origin.low_water:
             return Outcome(Status.REFUSED, message="it is part of a transaction that was given up")
-        if ledger.outcome(whole) is None:  # else it would stay for ever
+        if ledger.outcome(whole) is None:  # else it would stay forever
             self.parts.store(part, state.time)
         ledger.heard_of(part.request, part.low_water, state.version, state.time)
         return Outcome(Status.DONE)

@@ -55,7 +55,7 @@ def run(connection: Connection, statement: Statement) -> Result:
         # To the end: SQLite runs a statement only as far as its rows are asked for.
         rows = cursor.fetchall()
     except BaseException:
-        cursor.close(True)  # else the statement goes on for as long as anybody keeps the traceback
+        cursor.close(True)  # else the statement continues for as long as anybody keeps the traceback
         raise
     finally:
         clock.leave()

@@ -21,7 +21,7 @@ _MAX_INTEGER = (1 << 63) - 1
 _MAX_LENGTH = 1_000_000_000  # SQLITE_MAX_LENGTH
 _OURS = frozenset({"rand", "uuidv4", "uuidv7"})
 _TOO_BIG = apsw.zeroblob(_MAX_LENGTH + 1)
-"""What SQLite refuses by itself, as it does any value above its limit: "string or blob too big"."""
+"""What SQLite refuses on its own, as it does any value above its limit: "string or blob too big"."""
 
 
 class FunctionRegistry:
@@ -244,7 +244,7 @@ def _randomblob(size: Any) -> bytes:
     try:
         wanted = int(size or 0)
     except (ValueError, OverflowError):
-        wanted = 0  # as sqlite3_value_int64() reads what is no number
+        wanted = 0  # as sqlite3_value_int64() reads what is not a number
     if wanted > _MAX_LENGTH:
         raise apsw.TooBigError("string or blob too big")
     return clock.generator().randbytes(max(1, wanted))

@@ -72,7 +72,7 @@ class Parted(NamedTuple):
 
 @dataclass(slots=True)
 class Encoded:
-    """A transaction as its author sends it: whole when there is one piece, else in parts."""
+    """A transaction as its author sends it: whole when there is one piece, otherwise in parts."""
 
     pieces: list[bytes]
     size: int
@@ -274,7 +274,7 @@ class PartTable:
         digest, size = hashlib.sha256(), 0
         for number, (checksum, data) in enumerate(self._rows(parted)):
             if checksum != _checksum(data):
-                # Unlike a missing part, this is no property of the log: other nodes find what was stored.
+                # Unlike a missing part, this is not a property of the log: other nodes find what was stored.
                 raise NodeFault(f"part {number} of a transaction is not what this node stored: its file is damaged")
             digest.update(data)
             size += len(data)

@@ -42,7 +42,7 @@ class ReaderPool:
         maximum_idle: int = 16,
         permit: Callable[[], int] = lambda: 0,
     ) -> None:
-        """``permit`` raises where the file must not be read at present; else it gives the file's generation."""
+        """``permit`` raises where the file must not be read at present; otherwise it gives the file's generation."""
         self.permit = permit
         self.schema = KnownSchema()
         self._path = path

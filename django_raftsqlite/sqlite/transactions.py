@@ -235,7 +235,7 @@ class Runner:
             self._recorder.stop()
 
     def _one_row(self, run: Callable[[], Decision], transaction: Transaction) -> Decision | None:
-        """As :meth:`_bounded`, if it is an INSERT of one row; else None, and nothing is changed."""
+        """As :meth:`_bounded`, if it is an INSERT of one row; otherwise None, and nothing is changed."""
         statements = transaction.statements
         if not isinstance(statements, tuple) or len(statements) != 1 or transaction.groups or transaction.base:
             return None

@@ -25,7 +25,7 @@ _PIECE = 1024 * 1024
 
 _HEADER = Struct(">8x I 4x 8s")  # page size, salts
 _HEADER_BYTES = 32
-_FRAME = Struct(">4x I 8s")  # size of the database after a commit, else 0; salts
+_FRAME = Struct(">4x I 8s")  # size of the database after a commit, otherwise 0; salts
 _FRAME_BYTES = 24
 _CHECKED_HEADER = Struct(">I 4x I 4x 8s")  # magic, page size, salts
 _SUMS = Struct(">2I")

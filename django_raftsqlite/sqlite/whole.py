@@ -14,7 +14,7 @@ from .connections import IN_WAL_MODE, Connection, keep_wal, open_beneath, open_p
 from .tables import load_state
 
 HEADER_BYTES = 100
-_COUNTED = Struct(">24x I 12x I")  # changes, and those of the schema; a copy by SQLite's backup API begins anew
+_COUNTED = Struct(">24x I 12x I")  # changes, and those of the schema; a copy by SQLite's backup API begins again
 
 
 class Whole(NamedTuple):

@@ -75,7 +75,7 @@ class SnapshotWatch:
             drain_before=now - self._old, end_before=now - 2 * self._old, far_above=size > FAR_ABOVE * self._limit
         ):
             logger.warning(
-                "ended what was read since %.0f s and kept the WAL of %s from being reset: %s",
+                "ended a read that was open for %.0f s and kept the WAL of %s from being reset: %s",
                 now - ended.since,
                 self._path,
                 shown(ended.reader),

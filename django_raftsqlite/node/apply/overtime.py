@@ -13,7 +13,7 @@ _ASK_AFTER = 1.0
 _LET_GO_AFTER = 1.0
 """Seconds after which a statement that was interrupted is taken to be within one call that nothing interrupts."""
 _ENDLESS = re.compile(r"\b(?:SELECT|REGEXP|UPDATE\b.*\bFROM)\b", re.IGNORECASE | re.DOTALL)
-"""What a statement has that may run for ever by itself. Without it, it goes through a table."""
+"""What a statement has that may run forever on its own. Without it, it goes through a table."""
 
 
 class Running:

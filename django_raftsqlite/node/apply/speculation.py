@@ -80,7 +80,7 @@ class ScratchLane:
     def enter(self, turn: Turn, pragmas: Mapping[str, int], left: Callable[[], float]) -> Base:
         """Begin, or begin again, on top of all that is committed or on its way; what this state is called.
 
-        Raises LeaseLost, also when no seconds are ``left`` while it waits for a COMMIT on which nothing can be based,
+        Raises LeaseLost, even when no seconds are ``left`` while it waits for a COMMIT on which nothing can be based,
         or for what is being applied; NodeFault.
         """
         with self._mutex_in_time(turn, left):
@@ -281,7 +281,7 @@ class ScratchLane:
     # Under the mutex --------------------------------------------------------------------------------------
 
     def _stack_unless_interrupted(self, pragmas: Mapping[str, int]) -> Base | None:
-        # Who interrupts is waiting for the mutex, has it next, and tells when it is done.
+        # A thread that interrupts is waiting for the mutex, has it next, and tells when it is done.
         try:
             return self._stack(pragmas)
         except apsw.InterruptError:

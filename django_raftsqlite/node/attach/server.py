@@ -28,7 +28,7 @@ logger = logging.getLogger("django_raftsqlite.node")
 
 HELLO_TIMEOUT = 2.0
 LONGEST_WAIT = 30 * 86400.0
-"""Seconds. The thread of a request that waits for longer would outlive its process for ever."""
+"""Seconds. The thread of a request that waits for longer would outlive its process forever."""
 _LAST = -1
 
 

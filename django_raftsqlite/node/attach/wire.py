@@ -96,7 +96,7 @@ def connect(folder: Path, timeout: float) -> socket.socket:
 
 
 def peer_pid(client: socket.socket) -> int | None:
-    """The process that listened, also when it never answers (SO_PEERCRED, unix(7)); None where it cannot be told."""
+    """The process that listened, even when it never answers (SO_PEERCRED, unix(7)); None where it cannot be told."""
     if not hasattr(socket, "SO_PEERCRED"):
         return None
     try:

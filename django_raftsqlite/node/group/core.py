@@ -105,10 +105,10 @@ class Claim:
 
 
 class Core:
-    """Routes this node's requests, claims and read barriers to the leader; ``leader`` is what it does when it leads.
+    """Routes this node's requests, claims and read barriers to the leader; ``leader`` serves them when it leads.
 
-    Exactly once: a request keeps its id for life and is sent again whenever the leader, or the session to it,
-    is a new one; apply knows the ids. Owned by the loop thread.
+    Exactly once: a request keeps its id for life, and is sent again whenever the leader or the session to it changes;
+    apply recognizes the ids. Owned by the loop thread.
     """
 
     def __init__(
@@ -440,7 +440,7 @@ class Core:
         target = (self._view.leader or "", self._session)
         if self._view.leader is None or attempt.sent_to == target:
             return
-        # Counted before the look at settled: an author that gives up finds either its request unsent for ever,
+        # Counted before the look at settled: an author that gives up finds either its request unsent forever,
         # or counted.
         attempt.sent += 1
         if attempt.decided:

@@ -37,14 +37,17 @@ def waits_for_copies(members: Collection[str]) -> str:
 
 
 class Leader:
-    """The leader's office; without effect while another node leads.
+    """Orders writes and grants the lease while this node leads; does nothing otherwise.
 
-    A new leader knows nothing of the lease. Before the members have told it who holds one, and sent again what they
-    had under way, nothing but COMMITs enters the log and nobody is granted the lease: else what a transaction has
-    read under it would change. It does not wait long: safety does not depend on it.
+    A new leader does not know who holds the lease. Until the members have reported that, and resent their pending
+    requests, only COMMITs enter the log and no lease is granted. Otherwise, what a transaction has read under the
+    lease could change. The wait is short, because safety does not depend on it.
 
-    ``view`` is kept by the core. ``stopped``: nothing enters the log any more; ``stuck``: nothing does before this
-    node can apply the next entry, or another one leads. Owned by the loop thread.
+    - ``view`` is kept up to date by the core.
+    - ``stopped``: nothing enters the log any more.
+    - ``stuck``: nothing enters it until this node can apply the next entry, or another node leads.
+
+    Owned by the loop thread.
     """
 
     def __init__(
@@ -112,7 +115,7 @@ class Leader:
                 self._refuse(refusal)
             self.pump()
         else:
-            self._log_time.now()  # it goes on here as well, so that it does not leap when the next one leads
+            self._log_time.now()  # it continues here as well, so that it does not leap when the next one leads
 
     def _blocked(self) -> str | None:
         """Why nobody's writes enter the log."""

@@ -287,7 +287,7 @@ class Turns:
             self._return()
 
     def _return(self) -> None:
-        # Never past the loop's queue of calls, also when the loop itself wants it: a COMMIT may be waiting there.
+        # Never past the loop's queue of calls, even when the loop itself wants it: a COMMIT may be waiting there.
         assert self._claim is not None
         self._host.release_lease(self._claim)
         self._drop()

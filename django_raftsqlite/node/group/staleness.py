@@ -11,7 +11,7 @@ from ..threads import Applied
 
 KEPT = 64
 ASK_AT = 0.5
-"""The share of what a reader allows at which the leader is asked anew, ahead of need."""
+"""The share of what a reader allows at which the leader is asked again, ahead of need."""
 
 _CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 

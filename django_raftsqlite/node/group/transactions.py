@@ -22,7 +22,7 @@ SHOWN = 20
 REMEMBERED = 1000
 
 FIELDS = ("id", "process", "thread", "seconds", "state", "statement")
-"""What a member tells of each of its transactions, in this order."""
+"""What a member reports about each of its transactions, in this order."""
 
 
 class Answer(NamedTuple):

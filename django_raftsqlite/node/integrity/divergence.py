@@ -21,7 +21,7 @@ KEPT = 8192
 """Log entries of which a node remembers the digest."""
 ASK_EVERY = 0.25
 GIVE_UP = 2.0
-"""Seconds after which a vote that has not come to an end is begun anew, at a newer entry."""
+"""Seconds after which a vote that has not come to an end is begun again, at a newer entry."""
 
 
 class Digests:

@@ -105,7 +105,7 @@ class FileNote:
             another = self._written is not None and not (belongs and beneath.may_follow(self._written))
         else:  # copied from a stopped node, or a backup; or the -wal came back with the machine's power
             another = not same
-        # Else it was killed while it was written to.
+        # Otherwise it was killed while it was written to.
         return another and sound_beneath(database)
 
     def _look(self) -> Whole | None:

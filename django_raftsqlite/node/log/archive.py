@@ -77,7 +77,7 @@ class Archiver:
         self._missing = missing
         self._worker = Worker(f"raftsqlite-archive {name}", driver)
         self._store: ArchiveStore | None = None
-        self._term: int | None = None  # in which this node, as the leader, knows where to go on
+        self._term: int | None = None  # in which this node, as the leader, knows where to continue
         self._led: tuple[int, int] | None = None  # the term, and what was committed when it began to lead in it
         self._busy = self._broken = False
         self._due = 0.0
@@ -171,7 +171,7 @@ class Archiver:
         if isinstance(said, dict) and said.get("sure"):
             self.archived, self.gap, self.problem = said["index"], said["gap"], said["problem"]
 
-    # Where to go on ---------------------------------------------------------------------------------------
+    # Where to continue ---------------------------------------------------------------------------------------
 
     def _look(self, archive: Archive, view: RaftView) -> None:
         term, committed = view.term, view.commit_index

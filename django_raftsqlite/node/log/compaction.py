@@ -21,7 +21,7 @@ LOOK_EVERY = 1.0
 SLACK = 1.25
 """The log is cut when it has grown this many times beyond its limits, so that it is not cut for every entry;"""
 CUT_EVERY = 600.0
-"""and after so many seconds also when it is only a little beyond them."""
+"""and after so many seconds even when it is only a little beyond them."""
 RETRY_AFTER = 10.0
 FAR = 4
 """Beyond this many times its bytes, the log is cut for members that lag, too: they get a snapshot."""
@@ -146,7 +146,7 @@ class Compaction:
             told = result
             self._synced(0, result)
         else:
-            # Who lags is looked for when the file is on the disk: that may have taken long.
+            # A member that lags is looked for when the file is on the disk: that may have taken long.
             held = [hold.index for hold in self._upkeep.held() if hold.index >= first_index]
             told = Cut(result, max(first_index, min([result, *held])))
             self._synced(told.first_index, result)

@@ -31,12 +31,12 @@ PREFIX = "node.snapshot_"
 
 
 class Upkeep:
-    """The node's compaction, both ends of its snapshots, and the thread that waits for the disk in their stead.
+    """Cuts the node's log, and sends and receives snapshots, with a thread that does their waiting for the disk.
 
-    While the file is suspect, nothing is cut for it or copied from it. Nothing is cut that ``archiver`` has yet to
-    archive.
+    While the file is suspect, the log is not cut and no copy is made. Entries that ``archiver`` has yet to archive
+    are kept.
 
-    Loop thread, but for :meth:`start`, :meth:`stop` and :meth:`close`.
+    Loop thread, except for :meth:`start`, :meth:`stop` and :meth:`close`.
     """
 
     def __init__(

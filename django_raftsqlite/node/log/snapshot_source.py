@@ -155,7 +155,7 @@ class SnapshotSource:
         wanted = {peer: int(told[peer]["wants"]) for peer in wanting if told[peer].get("wants") is not None}
         lacking = (view.behind | wanted.keys()) & view.connected if view.role == "leader" else frozenset()
         self._receivers = {peer: self._receivers.get(peer) or Receiver(now) for peer in lacking}
-        # Who wants more than there is keeps nobody else waiting.
+        # A member that wants more than there is keeps nobody else waiting.
         applied = self._applier.applied.index
         due = [
             peer

@@ -319,7 +319,7 @@ class SnapshotTarget:
             self.problem = None
         elif not isinstance(error, Stopped):
             self._tell(f"the copy of the database could not be taken over: {error}")
-        # Who does not have enough space for it now may have later; all else is begun anew.
+        # A member that does not have enough space for it now may have later; all else is begun again.
         self._end(transfer, keep=isinstance(error, NoSpace))
 
     def _go_on(self) -> None:

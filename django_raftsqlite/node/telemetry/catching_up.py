@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from ..messages import Message
 
 FAR = 1000
-"""Log entries. Who lacks fewer follows; it does not catch up."""
+"""Log entries. A member that lacks fewer follows; it does not catch up."""
 EVERY = 1.0
 WINDOW = 30
 """Points, from the first to the last of which the speed is taken."""

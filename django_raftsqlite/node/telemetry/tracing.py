@@ -1,4 +1,4 @@
-"""Spans of OpenTelemetry around what a process waits for, where its API package is installed; else nothing.
+"""Spans of OpenTelemetry around what a process waits for, where its API package is installed; otherwise nothing.
 
 They never carry a statement's text, its parameters, or an error's message: those belong to the application.
 """
@@ -33,7 +33,7 @@ def span(name: str, config: NodeConfig, **attributes: bool | int | str) -> Abstr
 
 
 def _provided() -> bool:
-    # Else a span that nobody sees takes 15 us.
+    # Otherwise a span that nobody sees takes 15 us.
     return not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
 
 
