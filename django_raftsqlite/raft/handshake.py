@@ -27,6 +27,7 @@ import hmac
 import ipaddress
 import secrets
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from importlib.metadata import PackageNotFoundError, version
 from typing import Any, NamedTuple
@@ -62,6 +63,10 @@ class HandshakeError(Exception):
 
 class Unfit(HandshakeError):
     """The other side is the member that it should be, and runs on what this one must not work with."""
+
+
+class NotYetKnown(Unfit):
+    """The other side has a certificate for its address, but is not among the members that this node knows."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -338,8 +343,8 @@ class Handshake:
             raise HandshakeError("it belongs to another group (its peers setting differs)", tell=True)
         known = hello.source in identity.others
         if not known and not identity.secret:
-            # Whoever has a certificate of this authority is not a member for that; who knows the secret may ask.
-            raise HandshakeError(f"{_short(hello.source)} is not a member of this group", tell=True)
+            # A certificate of this authority does not make a member; anyone with the secret may ask to join.
+            raise self._unknown(hello)
         if not known:
             try:
                 split_address(hello.source)
@@ -357,6 +362,19 @@ class Handshake:
             host, _ = split_address(hello.source)
             if self._certificate is None or not self._certificate.covers(host):
                 raise HandshakeError(f"its certificate does not name {host}", tell=True)
+
+    def _unknown(self, hello: Hello) -> HandshakeError:
+        """Tell a node that is joining, or a member that this node has yet to read of, from a stranger."""
+        with suppress(ValueError):
+            host, _ = split_address(hello.source)
+            if self._certificate is not None and self._certificate.covers(host):
+                return NotYetKnown(
+                    f"{_short(hello.source)} has a valid certificate, but is not a member as far as "
+                    f"{self._identity.address} knows. That passes while one of them is joining; a new node needs "
+                    "`manage.py raft add HOST:PORT`",
+                    tell=True,
+                )
+        return HandshakeError(f"{_short(hello.source)} is not a member of this group", tell=True)
 
     def _compare_facts(self, theirs: Hello) -> None:
         # Only after the proof: a stranger's claims are neither believed nor answered in detail.

@@ -125,6 +125,20 @@ def test_a_certificate_of_another_authority_is_refused(group: Certificates, capl
     assert "TLS" in acceptor and "certificate verify failed" in acceptor
 
 
+@pytest.mark.parametrize(
+    ("name", "level", "words"),
+    [("127.0.0.1", "INFO", "one of them is joining"), ("elsewhere.example", "WARNING", "not a member of this group")],
+)
+def test_the_log_tells_a_joining_node_from_a_stranger(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, name: str, level: str, words: str
+) -> None:
+    group = Certificates(tmp_path, secret=None)
+    unknown = group.with_certificate(group.configs.pop(), group.ours, name)
+    group.configs = [replace(config, peers=config.peers[:2]) for config in group.configs]
+    assert all(words in line for line in refused(group, unknown, caplog))
+    assert {record.levelname for record in caplog.records if record.getMessage().startswith("Refused")} == {level}
+
+
 def test_two_authorities_count_while_one_replaces_the_other(group: Certificates) -> None:
     """As two files or as one that holds both: members that are signed by either talk to each other."""
     both = (group.ours.path, group.other.path)
