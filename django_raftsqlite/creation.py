@@ -15,8 +15,8 @@ import apsw
 from django.db.backends.sqlite3.creation import DatabaseCreation as SQLiteDatabaseCreation
 
 from .configuration import TEST
-from .introspection import OWN_TABLES
 from .node.registry import close_node
+from .sqlite.tables import PREFIX
 from .unhooked import UnhookedConnection
 
 
@@ -183,7 +183,7 @@ def _copy(source: Path, target: Path) -> None:
             # The copy's log starts empty, so that it may not claim to have applied anything.
             own = writer.execute("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall()
             for (name,) in own:
-                if str(name).startswith(OWN_TABLES):
+                if str(name).startswith(PREFIX):
                     writer.execute(f'DROP TABLE "{name}"')
         finally:
             writer.close()

@@ -36,13 +36,14 @@ def sync(path: Path) -> None:
         os.close(descriptor)
 
 
-def put(path: Path, text: str, *, durable: bool, mode: int | None = None) -> None:
+def put(path: Path, text: str, *, durable: bool, mode: int | None = None, shared: bool = False) -> None:
     """Put a small file into a node's folder, or in the place of the one there: all of it, or nothing. Raises OSError.
 
     ``durable``: its content is on the disk before it has its name; its name is the caller's matter. Without ``mode``,
     whoever may enter the folder may read and write it: the next process to host the node may be another user's.
+    ``shared``: several processes may write it at the same time.
     """
-    draft = path.with_suffix(".new")
+    draft = path.with_suffix(f".{os.getpid()}" if shared else ".new")
     draft.unlink(missing_ok=True)  # of another user, it could not be given a mode
     mode = path.parent.stat().st_mode & 0o666 if mode is None else mode
     with os.fdopen(create(draft, mode), "w") as file:

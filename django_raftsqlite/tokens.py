@@ -9,12 +9,12 @@ import apsw
 from django.core.signing import BadSignature, Signer
 from django.db import DEFAULT_DB_ALIAS, connections
 
-from .configuration import configure
 from .dbapi.errors import from_reader
 from .dbapi.freshness import Seen
 from .node.api import NodeConfig
 from .node.registry import open_node
 from .sqlite.tables import read_base
+from .status import node_of
 
 SALT = "django_raftsqlite.session"
 
@@ -30,11 +30,8 @@ def session_token(using: str = DEFAULT_DB_ALIAS) -> str:
     Raises ValueError for an alias of another backend, ImproperlyConfigured, or django.db.OperationalError if there is
     no node.
     """
-    connection = connections[using]
-    if connection.settings_dict["ENGINE"] != __package__:
-        raise ValueError(f"database {using!r} has the ENGINE {connection.settings_dict['ENGINE']!r}: it has no node")
-    with connection.wrap_database_errors:
-        return encode({using: committed(configure(using, connection.settings_dict).node)})
+    with connections[using].wrap_database_errors:
+        return encode({using: committed(node_of(using).config)})
 
 
 def committed(config: NodeConfig) -> Seen:

@@ -14,6 +14,7 @@ from .checks import caches as cache_checks
 from .checks import node as node_checks
 from .checks import settings as settings_checks
 from .configuration import Configuration, configure, find_problems
+from .status import aliases
 
 Messages = list[checks.CheckMessage]
 
@@ -77,7 +78,7 @@ def check_group(alias: str, settings_dict: dict[str, Any]) -> Messages:
 
 
 def _ours() -> dict[str, dict[str, Any]]:
-    return {alias: each for alias, each in connections.settings.items() if each["ENGINE"] == __package__}
+    return {alias: connections.settings[alias] for alias in aliases()}
 
 
 def _configurations() -> dict[str, Configuration]:

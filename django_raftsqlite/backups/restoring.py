@@ -16,6 +16,7 @@ from ..node.process import ProcessNode
 from ..node.registry import open_node
 from ..sqlite.copying import SPARE_BYTES, Layout, NoSpace, layout_of, need_space
 from ..sqlite.restoring import UnfitFile, prepare
+from ..sqlite.tables import holds_tables
 from .archived_log import NoMoment
 from .keeping import NoBackup, fetch
 from .manifest import Manifest
@@ -155,9 +156,7 @@ def is_empty(config: NodeConfig) -> bool:
         node = open_node(config)
         connection = node.readers.acquire()
         try:
-            return not connection.execute(
-                "SELECT 1 FROM sqlite_schema WHERE tbl_name NOT LIKE '\\_raftsqlite\\_%' ESCAPE '\\' LIMIT 1"
-            ).fetchall()
+            return not holds_tables(connection)
         finally:
             node.readers.release(connection)
     except (Error, apsw.Error) as error:

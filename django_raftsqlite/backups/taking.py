@@ -6,7 +6,6 @@ import gzip
 import io
 import json
 import logging
-import os
 import secrets
 import shutil
 import tempfile
@@ -19,7 +18,7 @@ from pathlib import Path
 
 import apsw
 
-from .. import __version__
+from .. import __version__, files
 from ..exceptions import Error, LeaseTimeout, NotSupportedError, Unavailable
 from ..node.api import NodeConfig
 from ..node.integrity.suspect import Mark
@@ -237,10 +236,8 @@ def scratch_folder(config: NodeConfig) -> Iterator[Path]:
 
 def _note(config: NodeConfig, place: Place, manifest: Manifest) -> None:
     path = config.folder / LAST_BACKUP
-    made = path.with_name(f"{LAST_BACKUP}.{os.getpid()}")
+    text = json.dumps({**asdict(manifest), "place": str(place)})
     try:
-        made.write_text(json.dumps({**asdict(manifest), "place": str(place)}))
-        made.chmod(config.mode)
-        made.replace(path)
+        files.put(path, text, durable=False, mode=config.mode, shared=True)
     except OSError as error:
         logger.warning("that a backup was taken is not noted in %s: %s", path, error)

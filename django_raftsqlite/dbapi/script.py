@@ -5,11 +5,9 @@ from __future__ import annotations
 import hashlib
 from typing import Any
 
-import msgpack
-
 from ..exceptions import TransactionConflict
 from ..node.api import WriteSession
-from ..sqlite.entry import Result, Row, Statement, result_digest
+from ..sqlite.entry import Result, Row, Statement, new_packer, result_digest
 from ..sqlite.errors import StatementError, convert_error
 from .counting import Inserted
 
@@ -187,4 +185,4 @@ def _new() -> Any:
 
 def _fold(digest: Any, rows: list[Row]) -> None:
     # Row by row, so that the digest does not depend on how the rows came in batches.
-    digest.update(b"".join([msgpack.packb(row, use_bin_type=True, unicode_errors="surrogatepass") for row in rows]))
+    digest.update(b"".join(map(new_packer().pack, rows)))

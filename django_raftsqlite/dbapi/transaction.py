@@ -16,6 +16,7 @@ from ..node.api import Allowance, Author, Ended, LeaseLost, Moved, Node, WriteSe
 from ..sqlite.entry import Base, Counts, Fence, Parameters, Result, Statement, result_digest
 from ..sqlite.errors import StatementError
 from ..sqlite.tables import read_base
+from ..sqlite.text import quoted
 from .counting import Inserted
 from .errors import from_statement, operational
 from .reading import Reader, Readers, moment
@@ -365,7 +366,7 @@ class Transaction:
 
     def savepoint(self, name: str) -> None:
         """SAVEPOINT; virtual until there is a session."""
-        self._control(f"SAVEPOINT {_quoted(name)}")
+        self._control(f"SAVEPOINT {quoted(name)}")
         self._savepoints.append(Savepoint(name.lower(), len(self._net)))
 
     def release(self, name: str) -> None:
@@ -374,13 +375,13 @@ class Transaction:
         if self._implicit and place == 0:
             self.commit()
             return
-        self._control(f"RELEASE {_quoted(name)}")
+        self._control(f"RELEASE {quoted(name)}")
         del self._savepoints[place:]
 
     def rollback_to(self, name: str) -> None:
         """ROLLBACK TO: its net writes are dropped, its reads stay in the script; it remains open."""
         place = self._place(name)
-        self._control(f"ROLLBACK TO {_quoted(name)}")
+        self._control(f"ROLLBACK TO {quoted(name)}")
         mark = self._savepoints[place].mark
         self._net[mark:] = [write for write in self._net[mark:] if not write.undone]
         del self._savepoints[place + 1 :]
@@ -487,11 +488,7 @@ def _is_empty(session: WriteSession, select: Statement, deadline: float) -> bool
 
 
 def _savepoint(name: str) -> Statement:
-    return Statement(f"SAVEPOINT {_quoted(name)}", None, *moment())
-
-
-def _quoted(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"'
+    return Statement(f"SAVEPOINT {quoted(name)}", None, *moment())
 
 
 def _not_in_time(error: Exception) -> TransactionConflict:

@@ -12,7 +12,7 @@ import apsw
 import msgpack
 
 from .connections import Connection, open_reader
-from .entry import decode_outcome, pack
+from .entry import decode_outcome, new_packer, pack
 from .functions import Registrar
 from .tables import load_state
 from .text import quoted
@@ -152,7 +152,7 @@ class _Hashing:
             self._note([origin, sequence, int(outcome.status), outcome.code, rows_of])
 
     def _feed(self, rows: apsw.Cursor) -> None:
-        packer = msgpack.Packer(use_bin_type=True, unicode_errors="surrogatepass", autoreset=False)
+        packer = new_packer(autoreset=False)
         pack, packed = packer.pack, packer.getbuffer
         began = time.monotonic()
         for row in rows:

@@ -9,7 +9,7 @@ from typing import Any
 import apsw
 import msgpack
 
-from .entry import SEEN_BYTES, Outcome, RequestId, Seen, Way, pack
+from .entry import SEEN_BYTES, Outcome, RequestId, Seen, Way, new_packer, pack
 from .rowids import LARGEST_BYTES
 from .tables import PREFIX
 
@@ -195,9 +195,7 @@ def feed_schema(digest: hashlib.blake2b, connection: apsw.Connection) -> None:
 
 
 def _packed(value: object) -> bytes:
-    packed: bytes = msgpack.packb(
-        value, use_bin_type=True, unicode_errors="surrogatepass", default=lambda _unchanged: _UNCHANGED
-    )
+    packed: bytes = new_packer(default=lambda _unchanged: _UNCHANGED).pack(value)
     return packed
 
 

@@ -12,14 +12,15 @@ import enum
 import hashlib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cache
+from functools import cache, partial
 from typing import Any, NamedTuple, Protocol
 
 import msgpack
 
 from .errors import MalformedEntry, StatementError
 
-_FIRST_BUFFER = 512  # bytes, which Python allocates fastest; it grows
+new_packer = partial(msgpack.Packer, unicode_errors="surrogatepass", buf_size=512)
+"""Makes an encoder for SQLite's values. Its buffer starts at a size that Python allocates quickly, and grows."""
 
 SQLiteValue = None | int | float | str | bytes
 Parameters = Sequence[SQLiteValue] | Mapping[str, SQLiteValue] | None
@@ -421,7 +422,7 @@ def result_digest(code: int, result: Result | None) -> bytes:
 
 def pack(value: Any) -> bytes:
     """Encode plain types. Raises OverflowError for an integer beyond 64 bits and TypeError for a foreign type."""
-    packed: bytes = msgpack.Packer(unicode_errors="surrogatepass", buf_size=_FIRST_BUFFER).pack(value)
+    packed: bytes = new_packer().pack(value)
     return packed
 
 

@@ -62,6 +62,7 @@ from .tables import (
     forget_archive,
     forget_backups,
     has_backup,
+    holds_tables,
     load_archive,
     load_database,
     load_origins,
@@ -257,11 +258,7 @@ class StateMachine:
 
     def holds_tables(self) -> bool:
         """Whether the file holds anything but our own tables."""
-        return bool(
-            self._connection.execute(
-                "SELECT 1 FROM sqlite_schema WHERE tbl_name NOT LIKE '\\_raftsqlite\\_%' ESCAPE '\\' LIMIT 1"
-            ).fetchall()
-        )
+        return holds_tables(self._connection)
 
     def is_open(self, origin: bytes) -> bool:
         """Whether requests of this origin are accepted."""

@@ -25,6 +25,7 @@ from .entry import (
     Transaction,
     make_statement,
     make_transaction,
+    new_packer,
     plain,
     transaction_head,
 )
@@ -94,7 +95,7 @@ def encode_pieces(transaction: Transaction, *, limit: int, part_bytes: int = PAR
 
     Raises TransactionTooLarge beyond ``limit`` bytes, and what :func:`~.entry.pack` raises.
     """
-    packer = msgpack.Packer(use_bin_type=True, unicode_errors="surrogatepass")
+    packer = new_packer()
     digest = hashlib.sha256()
     pieces: list[bytes] = []
     rest = bytearray()

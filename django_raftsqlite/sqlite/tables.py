@@ -139,6 +139,12 @@ def create(connection: apsw.Connection) -> None:
         )
 
 
+def holds_tables(connection: apsw.Connection) -> bool:
+    """Whether the file holds anything besides our own tables."""
+    query = "SELECT 1 FROM sqlite_schema WHERE tbl_name NOT GLOB ? LIMIT 1"
+    return bool(connection.execute(query, (f"{PREFIX}*",)).fetchall())
+
+
 def load_state(connection: apsw.Connection) -> State:
     """The state as it is committed."""
     rows = connection.execute(

@@ -624,3 +624,10 @@ def test_with_a_transaction_mode_the_first_statement_takes_the_lease(elsewhere) 
     finally:
         wrapper.close()
     elsewhere(other_writer)
+
+
+def test_a_closed_connection_says_that_it_is_not_usable(database: Any) -> None:
+    connection.ensure_connection()
+    assert connection.is_usable()
+    connection.close()
+    assert not connection.is_usable()
