@@ -67,7 +67,7 @@ def left_archive(archive: Mapping[str, Any], backup: Mapping[str, Any] | None) -
     if not archive["left"] or (backup is not None and backup["index"] >= archive["begun"]):
         return None
     return (
-        f"a copy of this database writes into the archive {archive['left']}, so another one goes on from log index "
+        f"a copy of this database writes into the archive {archive['left']}, so another one starts from log index "
         f"{archive['begun']} on: give the copy a storage of its own"
     )
 

@@ -1,4 +1,4 @@
-"""Who asks, and what they may do: rqlite's file of users, with passwords, hashes of passwords, or tokens."""
+"""The users, and what they may do: rqlite's file of users, with passwords, hashes of passwords, or tokens."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ class Users:
         self._users = _parse(self._content, path)
 
     def name_of(self, authorization: str) -> str:
-        """Who sends this header; empty for nobody in particular, and for a wrong password.
+        """The user in this header; empty for nobody in particular, and for a wrong password.
 
         Raises TooManyChecks, and UsersFault while the file is broken.
         """

@@ -1,6 +1,6 @@
 """The API as a view of the project: ``path("rqlite/", include("django_raftsqlite.http.urls"))``.
 
-It takes no part in sessions: who asks is told by each request itself. So nothing that a browser sends by itself opens
+It takes no part in sessions: each request names its own user. So nothing that a browser sends by itself opens
 it, and it needs no CSRF token.
 """
 

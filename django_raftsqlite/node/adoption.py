@@ -23,7 +23,7 @@ from .telemetry.measures import last_backed_up
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-ADOPTED = "No other node has another content, so this one goes on with it"
+ADOPTED = "No other node has other content, so this one continues with it"
 
 
 def is_alone(config: NodeConfig) -> bool:

@@ -14,7 +14,7 @@ from ..raft.driver import RaftDriver
 from ..raft.members import ChangeRefused
 from ..sqlite.entry import ItemKind, Outcome, Status
 from .api import NOBODY, UNLIMITED, Allowance, Author, LeaseLost, NodeConfig
-from .apply.applier import Applier, Outcomes
+from .apply.applier import Applier
 from .apply.session import LocalSession
 from .apply.speculation import ScratchLane
 from .busy import Busy
@@ -31,6 +31,7 @@ from .integrity.suspect import Trust
 from .integrity.suspect import unavailable as suspect_node
 from .log.compaction import Cut
 from .log.retention import Upkeep
+from .messages import Outcomes
 from .protocol import CLAIM_BACKUP, LOCKS, RESTORE, VERIFY, Protocol, in_words
 from .report import Report
 from .requests import Attempt, OriginClosed, Request, Requests
@@ -353,7 +354,7 @@ class Calls:
             self._applied.wait_for(tried, lambda: min(left(), ASK_AGAIN))
         if self._applier.stuck is not None:
             raise stuck(self._applier.stuck)
-        return f"{self.config.address} goes on: log entry {before.index} is applied"
+        return f"{self.config.address} continues: log entry {before.index} is applied"
 
     def end_transaction(self, name: str, by: str, *, timeout: float) -> str:
         """See Backend."""

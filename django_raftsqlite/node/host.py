@@ -442,7 +442,7 @@ class HostedNode(Calls):
         reason = str(error)
         if isinstance(error, ForeignWrite) and error.replaced and self.alone():
             self._note.replaced()
-            reason += ". Start this process again, and it goes on with the file that is there then"
+            reason += ". Start this process again, and it continues with the file that is there then"
         self.distrust(reason)
 
     def on_adopted(self, reason: str, index: int) -> None:

@@ -7,14 +7,15 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from ..raft.config import RaftView
 from ..sqlite.connections import Snapshot
+from ..sqlite.entry import Outcome, RequestId
 from ..sqlite.errors import Distrust
 
 if TYPE_CHECKING:
-    from .apply.applier import Outcomes
     from .apply.stuck import Stuck
     from .group.lease import Turn
 
 Message = dict[str, Any]
+Outcomes = list[tuple[RequestId, Outcome]]
 
 
 class RaftPort(Protocol):

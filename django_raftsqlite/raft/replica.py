@@ -31,7 +31,7 @@ REST = 4
 _AFTER = 0.0001
 """Seconds: a deadline has passed when it is later than that."""
 NOTE_EVERY = 1.0
-"""Seconds after which the log is told what is committed: of as much a power failure leaves it in doubt."""
+"""Seconds after which the commit index is stored in the log; a power failure may lose that much of it."""
 
 
 class Replica:

@@ -60,7 +60,7 @@ class Receiver(Protocol):
 class Transport:
     """At most one session per peer; of two members the one with the greater address dials.
 
-    Who is dialled may change: :meth:`follow`. A node that knows no member yet dials all that it was told of.
+    The peers may change: :meth:`follow`. A node that knows no member yet dials all that it was told of.
 
     Messages are delivered at most once and are lost with the session.
     """

@@ -159,7 +159,7 @@ class Locks:
         return tuple(claim for claim in claims if claim.until > self.now)
 
     def decide(self, wish: Wish) -> Outcome:
-        """Do what is asked. The result is one row: the token (0 for who does not hold it), and whose turn it is."""
+        """Do what is asked. The result is one row: the token (0 unless it is held), and whose turn it is."""
         line = self.line(wish.name)
         mine = next((claim for claim in line if claim.owner == wish.owner), None)
         others = tuple(claim for claim in line if claim is not mine)

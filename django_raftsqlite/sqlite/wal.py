@@ -212,7 +212,7 @@ class WriteAheadLog:
             if frames and not intact(self._path, frames):
                 raise Damaged(
                     f"{self._path} is not what was written to it, since an fsync failed: {self.lost}. When all "
-                    "processes that use it have ended, a new one goes on with what the Raft log has"
+                    "processes that use it have ended, a new one continues with what the Raft log has"
                 )
             self._write_again(frames)
             logger.warning("all of %s is on the disk now, after an fsync that failed: %s", self._path, self.lost)

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 import apsw
 
 from ...sqlite.copying import Layout
-from ...sqlite.entry import Base, Outcome, RequestId
+from ...sqlite.entry import Base
 from ...sqlite.errors import Distrust, ForeignWrite, NodeFault, NotInGroup
 from ...sqlite.machine import StateMachine
 from ...sqlite.room import explain
@@ -25,7 +25,7 @@ from ...sqlite.summary import requests_in
 from ...sqlite.tables import Archive
 from ...sqlite.whole import Whole
 from ..integrity.divergence import Digests
-from ..messages import Host
+from ..messages import Host, Outcomes
 from ..telemetry.figures import Figures
 from ..threads import Applied, Latch, Stopped
 from .attempts import Attempts
@@ -53,8 +53,6 @@ QUEUE_ENTRIES = 8192
 GROUP_ENTRIES = 64
 GROUP_SECONDS = 0.01
 """After so many entries or seconds, those that share a SQLite transaction are committed."""
-
-Outcomes = list[tuple[RequestId, Outcome]]
 
 
 class State(NamedTuple):
@@ -84,7 +82,7 @@ class Applying:
 
 @dataclass(frozen=True, slots=True)
 class Installation:
-    """Another node's copy that is to replace the file's content, at ``index``; ``done`` is told None, or why not.
+    """Another node's copy that is to replace the file's content, at ``index``; ``done`` gets None, or why not.
 
     ``resync``: this node's own file is not to be relied on."""
 

@@ -259,7 +259,7 @@ class Archiver:
         self._parted, self._due = (archive.name, last), 0.0
         self.problem = (
             f"a copy of this database, which runs elsewhere, writes into the archive {archive.name.hex()}: what that "
-            f"has behind log index {last} is not this database's. Another archive goes on from there. Give the copy "
+            f"has behind log index {last} is not this database's. Another archive starts from there. Give the copy "
             "a storage of its own"
         )
         logger.error("%s", self.problem)

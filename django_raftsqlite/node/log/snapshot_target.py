@@ -312,7 +312,7 @@ class SnapshotTarget:
     def _installed(self, transfer: Transfer, error: Exception | None) -> None:
         if error is None:
             logger.info(
-                "this node goes on from a copy of the database at log index %d",
+                "this node continues from a copy of the database at log index %d",
                 transfer.index,
                 extra={"raft_event": "snapshot_taken", "raft_member": transfer.source, "raft_index": transfer.index},
             )

@@ -89,7 +89,7 @@ class LogTime:
 class Patience:
     """A clock for deadlines, which stands still while the group is busy with one long statement.
 
-    Who waits for a write would time out during a table rebuild, though nothing is wrong and its turn will come. By
+    A waiting write would time out during a table rebuild, though nothing is wrong and its turn will come. By
     this clock its deadline comes later by as long as that takes, at most ``limit`` seconds for each such statement.
 
     :meth:`tick` belongs to one thread, which calls it every few dozen milliseconds; :meth:`now` to any. From a tick
