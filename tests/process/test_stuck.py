@@ -183,7 +183,7 @@ def test_what_ends_the_process_that_applies_it_does_not_do_so_again_and_again(cl
     victim.start()
     reason = wait_until("it says that it is stuck", lambda: stuck(victim))
     assert "3 processes in a row" in reason
-    assert "goes on" in (raft_retry(victim) or "")
+    assert "continues" in (raft_retry(victim) or "")
     cluster.converge()
     assert "is not stuck" in (raft_retry(victim) or "")
     check_files(cluster.nodes)
