@@ -121,15 +121,15 @@ def test_migrations_go_back_and_forth() -> None:
 
 
 def test_the_backends_own_tables_are_not_shown() -> None:
-    """They are there, but no part of the application's schema."""
+    """They are there, but no part of the application's schema. Keys and notices are in ordinary tables."""
     with connection.cursor() as cursor:
         names = {name for (name,) in cursor.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
     assert names >= OWN_TABLES
-    assert not [name for name in tables() if "raftsqlite" in name]
+    assert not [name for name in tables() if "_raftsqlite_" in name]
     out = StringIO()
     call_command("inspectdb", stdout=out)
     assert "class LedgerEvent" in out.getvalue()
-    assert "aftsqlite" not in out.getvalue()
+    assert "_raftsqlite_" not in out.getvalue()
     out = StringIO()
     call_command("sqlflush", stdout=out)
     assert "raftsqlite" not in out.getvalue()
