@@ -62,9 +62,10 @@ def begins_from_log(config: NodeConfig) -> bool:
 def prepare(config: NodeConfig, note: FileNote) -> None:
     """Take away what belongs to the former file, before the present one is opened."""
     if note.left == REPLACED:
-        Mark(config.folder).set(None)  # other processes of this node may have the former one open
         for suffix in ("-wal", "-shm"):
             config.name.with_name(config.name.name + suffix).unlink(missing_ok=True)
+        # Readers of the former file now open this one, which must not meet the former -wal.
+        Mark(config.folder).set(None)
 
 
 def adopt(config: NodeConfig, note: FileNote, machine: StateMachine) -> None:
