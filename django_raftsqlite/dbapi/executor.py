@@ -112,13 +112,20 @@ class Executor:
             if classified.kind is Kind.READ:
                 return self._read_in(transaction, sql, parameters, classified)
         elif classified.kind is Kind.READ:
-            self._freshen()
-            if home.open or not self._readers.serves(home):
-                home = self._readers.idle()
-            if classified.counting:
-                home.connection.counters.go_on_from(self.counting.counts())
-            return select(home, sql, parameters, self._readers)
+            return self._read_alone(home, sql, parameters, classified)
         return _RUN[classified.kind](self, sql, parameters, classified)
+
+    def _read_alone(self, reader: Reader, sql: str, parameters: Any, classified: Classified) -> Answer:
+        """A read in autocommit."""
+        self._freshen()
+        if reader.open or not self._readers.serves(reader):
+            reader = self._readers.idle()
+        if classified.counting:
+            reader.connection.counters.go_on_from(self.counting.counts())
+        answer = select(reader, sql, parameters, self._readers)
+        if "defer_foreign_keys" in self._pragmas and "FROM" in sql.upper():  # without a table, nothing was begun
+            self._end_deferral()
+        return answer
 
     def run_many(self, sql: str, sets: Iterable[Any]) -> int:
         """Run a DML statement for each set of parameters; returns the sum of rowcounts."""
@@ -248,7 +255,7 @@ class Executor:
     def _submit(self, sql: str, parameters: Any, classified: Classified) -> Answer:
         """A write in autocommit. It cannot conflict, so it is run again until it is known what became of it."""
         pragmas, changes = dict(self._pragmas), self.counting.changes
-        self._pragmas.pop("defer_foreign_keys", None)
+        self._end_deferral()
         deadline = time.monotonic() + self.timeout
         while True:
             schema = self._readers.schema()
@@ -400,14 +407,20 @@ class Executor:
         transaction.defer_foreign_keys = bool(self._pragmas.pop("defer_foreign_keys", 0))
         self.transaction = transaction
 
+    def _end_deferral(self) -> None:
+        """Outside of a transaction, SQLite switches `defer_foreign_keys` off after the next statement."""
+        self._pragmas.pop("defer_foreign_keys", None)
+
     def _commit_statement(self, _sql: str, _parameters: Any, _classified: Classified) -> Answer:
         if self.transaction is None:
+            self._end_deferral()
             raise operational("cannot commit - no transaction is active")
         self.finish(self.transaction.commit)
         return Answer()
 
     def _rollback_statement(self, _sql: str, _parameters: Any, _classified: Classified) -> Answer:
         if self.transaction is None:
+            self._end_deferral()
             raise operational("cannot rollback - no transaction is active")
         self.finish(self.transaction.rollback)
         return Answer()
@@ -419,6 +432,7 @@ class Executor:
                 self._begin(implicit=True)
             action = self._opened.savepoint
         elif self.transaction is None:
+            self._end_deferral()
             raise operational(f"no such savepoint: {name}")
         else:
             action = self._opened.release if classified.kind is Kind.RELEASE else self._opened.rollback_to

@@ -97,6 +97,10 @@ CONTENTS = [
 ]
 
 
+def deferred_before(sql: str) -> list[Call]:
+    return [(each, ()) for each in ("PRAGMA defer_foreign_keys = ON", sql, "BEGIN", "INSERT INTO b(a) VALUES (0)")]
+
+
 @settings(max_examples=200, deadline=None, print_blob=True, suppress_health_check=[HealthCheck.too_slow])
 @given(st.lists(statements, min_size=1, max_size=25))
 @example(
@@ -106,6 +110,9 @@ CONTENTS = [
         ("INSERT INTO b(a) VALUES (?)", (0,)),
     ]
 )
+@example(deferred_before("RELEASE s"))
+@example(deferred_before("COMMIT"))
+@example(deferred_before("SELECT * FROM log"))
 def test_random_programs_agree_with_sqlite3(program: list[Call]) -> None:
     """Rows, rowcounts, errors and the state of the transaction; and what others see in the end."""
     with tempfile.TemporaryDirectory() as folder:
