@@ -252,6 +252,7 @@ def test_the_hooks_for_celery(database: Any) -> None:
 @pytest.mark.slow
 def test_the_page_of_backups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each restore undoes a DELETE. The storage is a folder here; test_object_stores.py has the page's."""
+    pytest.importorskip("storages")
     monkeypatch.setattr(backup_finished, "receivers", [])
     names: dict[str, Any] = {}
     run("backup.md", names)

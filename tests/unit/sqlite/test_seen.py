@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
+import apsw
 import pytest
 
 from django_raftsqlite.sqlite.digest import Recorder
@@ -206,7 +207,8 @@ def test_a_table_whose_changes_sqlite_cannot_tell_is_written_all_the_same(
     replica.done("INSERT INTO w(x1) VALUES (1)")
     author = Author(replica)
     assert author.run("UPDATE w SET x1 = 2").status is Status.DONE
-    assert author.way is (None if protocol == 2 else Way.COUNTED)
+    recordable = "KEY" in table and apsw.SQLITE_VERSION_NUMBER < 3_055_000
+    assert author.way is (None if protocol == 2 else Way.RECORDED if recordable else Way.COUNTED)
     assert (
         author.run("UPDATE w SET x1 = 3", "SELECT 1 FROM nowhere", sent=("UPDATE w SET x1 = 3",)).status
         is Status.DONE
