@@ -70,17 +70,14 @@ def test_a_stopped_leader_hands_over_and_exits_with_0(cluster: Cluster, number: 
     ) as process:
         try:
             wait_until("`raft node` hosts its node", chosen.status, 30)
-            # Whoever else leads is killed, until the node of `raft node` does.
-            for _ in range(10):
-                cluster.converge()
-                leader = wait_until("a leader", cluster.agreed_leader, 30)
-                if leader is chosen:
-                    break
-                leader.kill()
-                wait_until("another leader", partial(cluster.another_leads, leader), 30)
-                leader.start()
-            else:
-                pytest.fail(f"{chosen} never led")
+            cluster.converge()
+
+            def leads() -> bool:
+                transfer = [sys.executable, str(TESTPROJECT / "manage.py"), "raft", "transfer", chosen.address]
+                subprocess.run(transfer, env=node_environment(chosen.settings), timeout=60, check=False)
+                return cluster.agreed_leader() is chosen
+
+            wait_until("the node of `raft node` leads", leads, 90)
             cluster.converge()
             process.send_signal(number)
             began = time.monotonic()
