@@ -15,6 +15,7 @@ from ..exceptions import (
     IntegrityError,
     LeaseTimeout,
     NotSupportedError,
+    OperationalError,
     ProgrammingError,
     TransactionConflict,
 )
@@ -26,7 +27,7 @@ from ..sqlite.entry import COUNTS_SINCE, Counts, Fence, Parameters, Result, Stat
 from ..sqlite.errors import StatementError
 from ..sqlite.plain import Schema
 from ..sqlite.tables import read_protocol
-from ..sqlite.text import DEFINING, DML, statements, traits
+from ..sqlite.text import DEFINING, DML, has_from, statements, traits
 from .counting import Counting, Inserted
 from .errors import from_reader, from_statement, operational
 from .freshness import LOCAL, Freshness, ensure
@@ -97,7 +98,7 @@ class Executor:
         try:
             classified = classify(home.connection, sql, self.local_functions)
         except Exception as error:
-            classified = self._classified_by_text(sql, error)
+            classified = self._classified_after(error, sql)
         if self.trace is not None:
             self.trace(sql)
         if self.transaction is None and classified.for_update:
@@ -123,7 +124,7 @@ class Executor:
         if classified.counting:
             reader.connection.counters.go_on_from(self.counting.counts())
         answer = select(reader, sql, parameters, self._readers)
-        if "defer_foreign_keys" in self._pragmas and "FROM" in sql.upper():  # without a table, nothing was begun
+        if "defer_foreign_keys" in self._pragmas and has_from(sql):  # without a table, nothing was begun
             self._end_deferral()
         return answer
 
@@ -278,7 +279,12 @@ class Executor:
         self, sql: str, parameters: Any, classified: Classified, pragmas: dict[str, int], definitions: int | None
     ) -> Result:
         """Replicate a plain write. Raises LeaseLost where the schema has another number than ``definitions`` now."""
-        bound = bind(self._readers.current(), sql, parameters)
+        try:
+            bound = bind(self._readers.current(), sql, parameters)
+        except OperationalError as error:
+            if not self._catch_up_after(error.__cause__, sql):
+                raise
+            bound = bind(self._readers.current(), sql, parameters)
         statement = Statement(sql, bound, *moment(), counts=self._counts(classified, writes=True))
         solo = classified.solo or not pragmas.get("foreign_keys", 1)
         try:
@@ -508,6 +514,27 @@ class Executor:
         reader = self._readers.idle()
         transaction.open_snapshot(reader)
         return reader
+
+    def _catch_up_after(self, error: BaseException | None, sql: str) -> bool:
+        """Wait for everything that is committed, if a write in autocommit may have failed to prepare because this
+        node has yet to apply a migration. Returns whether to prepare it again."""
+        if self.transaction is not None or not isinstance(error, apsw.SQLError) or "syntax error" in str(error):
+            return False
+        if traits(sql).verb not in DML | DEFINING:
+            return False
+        try:
+            self._node.read_barrier(timeout=self.timeout)
+        except OperationalError:
+            return False
+        return True
+
+    def _classified_after(self, error: Exception, sql: Any) -> Classified:
+        if self._catch_up_after(error, sql):
+            try:
+                return classify(self._readers.current().connection, sql, self.local_functions)
+            except Exception as again:
+                error = again
+        return self._classified_by_text(sql, error)
 
     def _classified_by_text(self, sql: Any, error: Exception) -> Classified:
         """The class of a statement that this node's committed state cannot prepare.

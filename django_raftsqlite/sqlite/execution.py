@@ -12,11 +12,9 @@ from .connections import Connection
 from .entry import Column, Parameters, Result, Statement
 from .errors import MISSING, MISSING_COLLATION, StatementError, convert_error
 from .tables import forget_own_statistics
-from .text import DML, LONGEST_KEPT, traits
+from .text import LONGEST_KEPT, QUERIES, traits
 
 Description = tuple[tuple[str, str], ...]
-
-_QUERIES = DML | {"SELECT", "VALUES"}
 
 # https://sqlite.org/rescode.html. Errors that follow from the statement and the data alone, on every machine.
 _RESULTS = frozenset(
@@ -43,7 +41,7 @@ def run(connection: Connection, statement: Statement) -> Result:
     try:
         # A cached statement learns of a new schema at its first step, so a query is described after that. Other
         # statements cannot be prepared a second time, which an empty result needs.
-        query = kind.may_return and kind.verb in _QUERIES
+        query = kind.may_return and kind.verb in QUERIES
         if kind.may_return and not query:
             cursor.exec_trace = partial(_note_columns, described, True)
         cursor.execute(sql, parameters)

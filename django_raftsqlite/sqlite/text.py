@@ -24,6 +24,7 @@ _TOKEN = re.compile(
 DML = frozenset({"INSERT", "REPLACE", "UPDATE", "DELETE"})
 DDL = frozenset({"CREATE", "DROP", "ALTER", "ANALYZE", "REINDEX", "VACUUM", "PRAGMA"})
 """Statements that change what is not in a row: the schema, its statistics, fields of the file, connection state."""
+QUERIES = DML | {"SELECT", "VALUES"}
 DEFINING = frozenset({"CREATE", "DROP", "ALTER", "ANALYZE"})
 """Those that change what a statement runs into: tables, triggers and constraints, and how SQLite goes about them."""
 CONTROL = frozenset({"BEGIN", "COMMIT", "END", "ROLLBACK", "ATTACH", "DETACH"})
@@ -121,12 +122,14 @@ def _verb(sql: str) -> str:
             depth += 1
         elif token.text == ")":
             depth -= 1
-        elif depth == 0 and token.kind == "word" and token.text.upper() in _AFTER_WITH:
+        elif depth == 0 and token.kind == "word" and token.text.upper() in QUERIES:
             return token.text.upper()
     return verb
 
 
-_AFTER_WITH = DML | {"SELECT", "VALUES"}
+def has_from(sql: str) -> bool:
+    """Whether the statement has the keyword FROM, outside of strings, names and comments."""
+    return any(token.kind == "word" and token.text.upper() == "FROM" for token in tokens(sql))
 
 
 def quoted(name: str) -> str:

@@ -113,6 +113,7 @@ def deferred_before(sql: str) -> list[Call]:
 @example(deferred_before("RELEASE s"))
 @example(deferred_before("COMMIT"))
 @example(deferred_before("SELECT * FROM log"))
+@example(deferred_before("SELECT 'from here'"))
 def test_random_programs_agree_with_sqlite3(program: list[Call]) -> None:
     """Rows, rowcounts, errors and the state of the transaction; and what others see in the end."""
     with tempfile.TemporaryDirectory() as folder:
