@@ -3,8 +3,9 @@
 pysyncobj counts votes and commits, inside a shell that closes its known faults (docs/consensus.md lists them). The
 node uses :class:`~.driver.RaftDriver`.
 
-- The log: ``log`` is its file, and ``bootstrap`` how it begins. ``installation`` continues it behind a copy of the
-  database. ``history`` compares it with another member's.
+- The log: ``log`` is its file, ``flatfile`` holds its newest entries, and ``bootstrap`` is how it begins.
+  ``installation`` continues it behind a copy of the database. ``history`` compares it with another member's, by
+  ``milestones`` where entries were cut.
 - Membership: ``members`` is a configuration of the group, ``membership`` changes it, and ``admission`` is for a node
   that is not a member yet.
 - Leadership: ``elections`` and ``handover``, with ``roundtrips`` for the election timeout.

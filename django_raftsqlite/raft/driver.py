@@ -21,7 +21,7 @@ from .delivery import Delivery, Listener
 from .filter import ProtocolViolation
 from .handshake import Difference, Facts, Hello, Identity
 from .history import FACT, committed, marks, parting
-from .log import LogFault, RaftLog, StateMismatch
+from .log import FLAT_SINCE, LogFault, RaftLog, StateMismatch
 from .members import ChangeRefused, Members
 from .replica import Replica
 from .session import PeerFault
@@ -341,6 +341,14 @@ class RaftDriver:
             if self._transport is not None:
                 self._transport.speak(protocol)
             self._with_replica(lambda replica: replica.speak(protocol))
+            self._with_replica(self._use_flat_file)
+
+    def _use_flat_file(self, replica: Replica) -> None:
+        if self._speaks >= FLAT_SINCE and self.config.durable:
+            try:
+                replica.log.use_flat_file()
+            except OSError as error:
+                logger.warning("Writes are a little slower until this node is restarted: %s", error)
 
     def prefer(self, willing: frozenset[str]) -> None:
         """Which peers are known to be not reluctant: leadership is handed to one of them, if possible."""
@@ -385,6 +393,7 @@ class RaftDriver:
                 raise
             self.mismatch = str(mismatch)
             self._replica = self._make_replica(log, None)
+        self._use_flat_file(self._replica)
         self.removed = self._replica.admission.removed
         self._follow_contacts()
         if self._transport is not None:

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import secrets
 import struct
 import time
 import zlib
-from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from itertools import pairwise
 from pathlib import Path
 from typing import overload
 
@@ -20,10 +19,14 @@ from pysyncobj.journal import Journal
 
 from .. import files
 from ..unhooked import UnhookedConnection
+from . import flatfile
 from .members import Members
+from .milestones import Milestones
 
 Entry = tuple[bytes, int, int]
 """(command, index, term), in pysyncobj's order; the command is a type byte and the payload."""
+
+_Row = tuple[int, int, int, bytes]  # of the table `entry`
 
 MAX_ENTRY = 8 * 1024 * 1024
 """The largest payload of one entry, in bytes (audit R17: entries are never cut into pieces)."""
@@ -31,8 +34,15 @@ MAX_ENTRY = 8 * 1024 * 1024
 CONFIGURATION = b"\x10"
 """Type byte of an entry that says who the members are from it on; the others are pysyncobj's."""
 
+FLAT_SINCE = 3
+"""The protocol from which no member can go back to a version that would overlook the flat file."""
+
 _APPLICATION_ID = 0x52665371
 _FORMAT = 2
+_FORMAT_FLAT = 3
+"""Format 2, continued in the flat file."""
+_SALT = "flat_salt"
+"""Key of the salt of the flat file's records that continue the log."""
 _BLOCK_ENTRIES = 64
 _BLOCK_BYTES = 1024 * 1024
 _CUT_ENTRIES = 512
@@ -57,6 +67,7 @@ CREATE TABLE meta (key TEXT PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
 """
 # Format 2; what a log of format 1 lacks.
 _MEMBERS = "CREATE TABLE members (idx INTEGER PRIMARY KEY, members BLOB NOT NULL)"
+_INSERT = "INSERT INTO entry VALUES (?, ?, ?, ?)"
 
 
 class LogFault(Exception):
@@ -76,48 +87,6 @@ def _checksum(command: bytes, index: int, term: int) -> int:
 
 Mark = tuple[int, int]
 """An entry's term and checksum."""
-
-
-class Milestones:
-    """The first entries of each term, which are remembered when the log does not have them any more.
-
-    By them, two logs are compared that were cut behind the place where they part: a term has one leader, and begins
-    at one index. ``all`` has (index, term, checksum) in order, of the newest terms.
-    """
-
-    OF_TERM = 3
-    MOST = 900
-
-    def __init__(self, known: Sequence[tuple[int, int, int]] = ()) -> None:
-        self.all = [(index, term, checksum) for index, term, checksum in known]
-
-    @classmethod
-    def read(cls, data: bytes, last: int) -> Milestones:
-        """Those up to an entry that another member sent with a copy of the database. Raises ValueError."""
-        try:
-            known = [(int(index), int(term), int(checksum)) for index, term, checksum in msgpack.unpackb(data)]
-        except (TypeError, ValueError, msgpack.UnpackException) as error:
-            raise ValueError(f"the first entries of the terms cannot be read: {error}") from error
-        if len(known) > cls.MOST or any(one[0] >= next_[0] or one[1] > next_[1] for one, next_ in pairwise(known)):
-            raise ValueError("the first entries of the terms are not in order")
-        return cls([each for each in known if each[0] <= last])
-
-    def pass_by(self, index: int, term: int, checksum: int) -> bool:
-        """An entry follows all others; whether it is one of them."""
-        if len(self.all) >= self.OF_TERM and self.all[-self.OF_TERM][1] == term:
-            return False
-        self.all = [*self.all[1 - self.MOST :], (index, term, checksum)]
-        return True
-
-    def drop(self, index: int) -> bool:
-        """Entries from an index on are gone; whether some of them were here."""
-        before, self.all = len(self.all), [each for each in self.all if each[0] < index]
-        return len(self.all) < before
-
-    def term_at(self, index: int) -> int | None:
-        """The term of an entry that was there, if that is known."""
-        place = bisect_right(self.all, index, key=lambda each: each[0])
-        return self.all[place - 1][1] if place else None
 
 
 class LogSlice(Sequence[Entry]):
@@ -155,6 +124,10 @@ class RaftLog(Journal):  # type: ignore[misc]
     (``synchronous=FULL``). Until then none of it may be promised to anybody. ``path`` is created with ``mode``
     whatever the umask, and locked against other processes while it is open. Without ``durable`` nothing is fsynced.
 
+    After :meth:`use_flat_file`, a sync of nothing but new entries at the end writes them as one record of the flat
+    file instead. Any other sync is a commit, which takes these entries in and voids their records in one step. So
+    term, vote, members and conflicts never depend on two files. Opening and closing take the entries in, too.
+
     Invariants: indexes are contiguous from ``first_index`` to ``last_index``. The entry ``first_index`` is already
     part of the state machine's state, or the first of all; only its term is used. An entry at or below the commit
     index is never replaced. ``durable_index <= last_index``. The newest entries, at most ``tail_bytes`` and
@@ -188,6 +161,12 @@ class RaftLog(Journal):  # type: ignore[misc]
         self._tail_size = 0
         self._block: list[Entry] = []
         self._configurations: list[Members] = []
+        self._flat_path = path.with_name(f"{path.name}-flat")
+        self._flat: flatfile.FlatFile | None = None
+        self._mode = mode
+        self._must_commit = False
+        self._unstored: list[_Row] = []  # appended, and not handed to SQLite yet
+        self._unsynced: list[_Row] = []  # the next record
         _create(path, mode)
         try:
             self._connection: apsw.Connection | None = UnhookedConnection(str(path), flags=apsw.SQLITE_OPEN_READWRITE)
@@ -220,6 +199,8 @@ class RaftLog(Journal):  # type: ignore[misc]
         elif (application, version) == (_APPLICATION_ID, 1):
             self._execute(_MEMBERS)
             self._execute(f"PRAGMA user_version={_FORMAT}")
+        elif (application, version) == (_APPLICATION_ID, _FORMAT_FLAT):
+            self._take_in_flat_file()
         elif (application, version) != (_APPLICATION_ID, _FORMAT):
             raise self._fail(f"{self.path} is not a Raft log of this version (found format {version})")
         before = dict(self._execute("SELECT key, value FROM meta WHERE key IN ('opened', ?)", (_MILESTONES,)))
@@ -251,6 +232,29 @@ class RaftLog(Journal):  # type: ignore[misc]
         if last is not None:
             self._remember(self.entry(last))
         self._read_members()
+
+    def _take_in_flat_file(self) -> None:
+        """Write its entries again: after a failed fsync, the system's cache may show what the disk lacks."""
+        ((salt,),) = self._execute("SELECT value FROM meta WHERE key = ?", (_SALT,))
+        try:
+            rows = [row for record in flatfile.records(self._flat_path, salt) for row in msgpack.unpackb(record)]
+        except (FileNotFoundError, ValueError) as error:
+            problem = error if isinstance(error, ValueError) else "it is missing"
+            raise self._fail(
+                f"the newest entries of the Raft log are in {self._flat_path}, but {problem}. If the folder was "
+                "copied, copy all of it again while its node is stopped. Otherwise treat the disk as lost "
+                "(docs/runbook.md#a-machine-is-dead)"
+            ) from error
+        self._check().executemany(_INSERT, rows)
+        self._execute(f"PRAGMA user_version={_FORMAT}")
+
+    def use_flat_file(self) -> None:
+        """Append through the flat file until the log is closed. Raises OSError if it cannot be created; the log then
+        works as before."""
+        if self._flat is None:
+            self._begin()
+            self._flat = flatfile.FlatFile(self._flat_path, self._mode)
+            self._write(f"PRAGMA user_version={_FORMAT_FLAT}", ())
 
     def _read_members(self) -> None:
         rows = self._execute("SELECT idx, members FROM members ORDER BY idx")
@@ -325,7 +329,9 @@ class RaftLog(Journal):  # type: ignore[misc]
 
         Only a real conflict truncates (Raft paper section 5.3; audit R2), and never at or below the commit index.
         """
-        self._begin()
+        self._check()
+        if self._flat is None or idx <= self.last_index or len(command) > flatfile.SIZE // 4:
+            self._begin()
         if idx <= self.last_index:
             if idx < self.first_index:
                 return
@@ -344,7 +350,13 @@ class RaftLog(Journal):  # type: ignore[misc]
         elif idx != self.last_index + 1:
             raise self._fail(f"entry {idx} cannot follow entry {self.last_index}")
         checksum = _checksum(command, idx, term)
-        self._write("INSERT INTO entry VALUES (?, ?, ?, ?)", (idx, term, checksum, command))
+        row = (idx, term, checksum, command)
+        if self._must_commit:
+            self._write(_INSERT, row)
+        else:
+            self._unstored.append(row)
+            self._unsynced.append(row)
+            self.dirty = True
         self.last_index = idx
         if self.milestones.pass_by(idx, term, checksum):
             self.set_meta(_MILESTONES, self._packed_milestones())
@@ -356,18 +368,31 @@ class RaftLog(Journal):  # type: ignore[misc]
                 raise self._fail(f"a leader sent what cannot be: {error}") from error
 
     def sync(self) -> None:
-        """Make all that was written durable: one COMMIT, one fsync. A failure is final.
+        """Make all that was written durable, with one fsync. A failure is final.
 
-        SQLite cannot say what a failed fsync left on the disk, so it is not tried again.
+        Nobody can say what a failed fsync left on the disk, so it is not tried again.
         """
         self._check()
         if not self.dirty:
             return
         began = time.monotonic()
-        self._write("COMMIT", ())
-        self.dirty = False
+        if self._must_commit or not self._append_record():
+            self._begin()
+            if self._flat is not None:
+                self._flat.rewind()
+                self.set_meta(_SALT, self._flat.salt)
+            self._write("COMMIT", ())
+        self._unsynced = []
+        self.dirty = self._must_commit = False
         self.durable_index = self.last_index
         self.synced(time.monotonic() - began)
+
+    def _append_record(self) -> bool:
+        assert self._flat is not None
+        try:
+            return self._flat.append(msgpack.packb(self._unsynced))
+        except OSError as error:
+            raise self._unwritable(error) from error
 
     def entry(self, index: int) -> Entry:
         """The entry at ``index``; IndexError when the log does not hold it."""
@@ -489,7 +514,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         self._begin()
         self._write("DELETE FROM entry", ())
         command = b"\x01"
-        self._write("INSERT INTO entry VALUES (?, ?, ?, ?)", (index, term, _checksum(command, index, term), command))
+        self._write(_INSERT, (index, term, _checksum(command, index, term), command))
         self._begin_at(index)
         self._write("DELETE FROM members", ())
         self._configurations = []
@@ -574,6 +599,7 @@ class RaftLog(Journal):  # type: ignore[misc]
 
     def close(self) -> None:
         """Close the file; what was not synced is dropped, as in a crash. Idempotent."""
+        self._close_flat_file()
         connection, self._connection = getattr(self, "_connection", None), None
         if connection is None:
             return
@@ -588,6 +614,19 @@ class RaftLog(Journal):  # type: ignore[misc]
             connection.close()
         except apsw.Error:
             connection.close(True)
+
+    def _close_flat_file(self) -> None:
+        """Leave the whole log in one file, if possible; otherwise the next start does that."""
+        flat, self._flat = self._flat, None
+        if flat is None:
+            return
+        with suppress(LogFault, OSError):
+            flat.close()
+            if not self.dirty:
+                self._begin()
+                self._write(f"PRAGMA user_version={_FORMAT}", ())
+                self.sync()
+                self._flat_path.unlink()
 
     def _destroy(self) -> None:
         self.close()
@@ -608,23 +647,43 @@ class RaftLog(Journal):  # type: ignore[misc]
         return self._check().execute(sql, bindings).fetchall()
 
     def _query(self, sql: str, bindings: tuple[int, ...] = ()) -> list[tuple]:  # type: ignore[type-arg]
+        self._store()
         try:
             return self._execute(sql, bindings)
         except apsw.Error as error:
             raise self._fail(f"the Raft log {self.path} cannot be read: {error}") from error
 
     def _begin(self) -> None:
-        if not self.dirty:
+        """Make the next sync a commit."""
+        if not self._must_commit:
+            self._store()
+            self._open_transaction()
+            self.dirty = self._must_commit = True
+
+    def _open_transaction(self) -> None:
+        if not self._check().in_transaction:
             self._write("BEGIN IMMEDIATE", ())
-            self.dirty = True
+
+    def _store(self) -> None:
+        """Hand SQLite the entries that it lacks, before it is asked or told anything else."""
+        rows, self._unstored = self._unstored, []
+        if rows:
+            self._open_transaction()
+            try:
+                self._check().executemany(_INSERT, rows)
+            except apsw.Error as error:
+                raise self._unwritable(error) from error
 
     def _write(self, sql: str, bindings: tuple[int | bytes | str, ...]) -> None:
         try:
             self._execute(sql, bindings)
-        except apsw.FullError as error:
-            raise self._fail(f"the disk of the Raft log {self.path} is full: {error}") from error
         except apsw.Error as error:
-            raise self._fail(f"the Raft log {self.path} cannot be written: {error}") from error
+            raise self._unwritable(error) from error
+
+    def _unwritable(self, error: Exception) -> LogFault:
+        if isinstance(error, apsw.FullError) or (isinstance(error, OSError) and error.errno == errno.ENOSPC):
+            return self._fail(f"the disk of the Raft log {self.path} is full: {error}")
+        return self._fail(f"the Raft log {self.path} cannot be written: {error}")
 
     def _set(self, key: str, value: bytes) -> None:
         self._execute("INSERT OR REPLACE INTO meta VALUES (?, ?)", (key, value))
@@ -653,6 +712,7 @@ class RaftLog(Journal):  # type: ignore[misc]
             self._tail_first += 1
 
     def _read(self, start: int, max_entries: int, max_bytes: int) -> list[Entry]:
+        self._store()
         result: list[Entry] = []
         size = 0
         try:

@@ -91,6 +91,9 @@ class Node:
         if self._process.poll() is None:
             self._process.communicate("\n", timeout=60)
 
+    def exit_status(self) -> int:
+        return self._process.wait(60)
+
     def kill(self) -> None:
         self._process.kill()
         self._process.communicate()
@@ -218,6 +221,39 @@ def test_a_group_of_three_is_upgraded_node_by_node_while_it_writes(
     version = "SELECT version FROM _raftsqlite_protocol"
     for each in nodes:
         eventually(lambda each=each: each.run(version) == [[3]], "the group uses the new protocol")
+
+
+def test_nodes_go_back_to_the_first_release_under_writes_until_the_new_protocol_is_used(
+    tmp_path: Path, start: Callable[..., Node]
+) -> None:
+    """After that, the first release refuses a node's files and leaves them whole."""
+    peers = [f"127.0.0.1:{port}" for port in free_ports(3)]
+
+    def node(number: int, release: Path) -> Node:
+        (tmp_path / str(number)).mkdir(exist_ok=True)
+        return start(release, tmp_path / str(number), peers[number], " ".join(peers), SECRET)
+
+    nodes = [node(number, FIRST) for number in range(3)]
+    for each in nodes:
+        each.ready().run("CREATE TABLE IF NOT EXISTS t (n)")
+    written: list[list[int]] = []
+    for number, release in [(0, PRESENT), (1, PRESENT), (0, FIRST), (1, FIRST), *((n, PRESENT) for n in range(3))]:
+        writer = nodes[number - 1]
+        for _ in range(100):
+            written.append([len(written)])
+            writer.send("INSERT INTO t VALUES (?)", *written[-1])
+        nodes[number].kill()
+        nodes[number] = node(number, release).ready()
+        assert [writer.answer() for _ in range(100)] == [["rows", []]] * 100
+        nodes[number].run("DELETE FROM t WHERE false")
+    eventually((tmp_path / "0" / "db.sqlite3.raft" / "log.sqlite3-flat").exists, "the new protocol is used")
+    nodes[0].run("DELETE FROM t WHERE false")
+    nodes[0].kill()
+    assert node(0, FIRST).exit_status() == 1
+    nodes[0] = node(0, PRESENT).ready()
+    for each in nodes:
+        each.run("DELETE FROM t WHERE false")
+        assert each.run("SELECT n FROM t ORDER BY n") == written
 
 
 def status_of(release: Path, folder: Path) -> str:

@@ -21,7 +21,7 @@ from django_raftsqlite import files
 from django_raftsqlite.node import calls, host, process
 from django_raftsqlite.node.integrity import note, suspect
 from django_raftsqlite.node.log import archive, snapshot_source, snapshot_target
-from django_raftsqlite.raft import driver, pinned
+from django_raftsqlite.raft import driver, flatfile, pinned
 from django_raftsqlite.raft import log as raft_log
 from django_raftsqlite.sqlite import clock, connections, copying, wal
 from django_raftsqlite.sqlite import vfs as replay_vfs
@@ -94,7 +94,9 @@ class Log(raft_log.RaftLog):
         if seconds:
             machine.world.sleep(first)
         super().sync()
-        if not self.dirty and not machine.disk.unsynced(f"{self.path}-wal"):
+        # Pages that SQLite spilled into the WAL ahead of their commit do not matter to a record of the flat file.
+        holder = "flat" if self._flat is not None and self._flat._end else "wal"
+        if not self.dirty and not machine.disk.unsynced(f"{self.path}-{holder}"):
             self.proven_index = self.last_index
         if seconds:
             machine.world.sleep(seconds - first)
@@ -147,10 +149,10 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
         put(process, "os", Substitute(process.os, urandom=simulation.restores.urandom))
         put(note, "boot", lambda: str(simulation.machine_of_process(world.process).power_failures))
         system = disk.Calls(world, vfs.disks)
-        for each in (snapshot_source, snapshot_target, copying, wal, raft_log):
+        for each in (snapshot_source, snapshot_target, copying, wal, raft_log, flatfile):
             put(each, "os", system)
         simulated = Substitute(files, create=_with_os(files.create, system), sync=_with_os(files.sync, system))
-        for each in (copying, wal, note, suspect, raft_log):
+        for each in (copying, wal, note, suspect, raft_log, flatfile):
             put(each, "files", simulated)
         put(library, "monotonicTime", threads.time.monotonic)
         put(library, "random", chance)

@@ -287,6 +287,22 @@ PROTECTIONS = (
         seeds=2,
     ),
     Protection(
+        "fsync of the flat file",
+        "S-1",
+        "each record of the flat file is synced",
+        "acknowledged, and lost with the power",
+        switches.unsynced_flat_file,
+        seeds=2,
+    ),
+    Protection(
+        "a salt for each round",
+        "S-1",
+        "records of the flat file's earlier rounds do not count",
+        "entries that were replaced come back",
+        switches.one_salt,
+        directed=("unit.raft.test_flat_file::test_entries_that_a_conflict_removed_do_not_come_back",),
+    ),
+    Protection(
         "fsync at the start",
         "S-1",
         "what a killed process wrote and did not sync is synced before it counts",

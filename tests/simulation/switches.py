@@ -19,9 +19,11 @@ from django_raftsqlite.raft.consensus import Consensus
 from django_raftsqlite.raft.driver import RaftDriver
 from django_raftsqlite.raft.elections import Elections
 from django_raftsqlite.raft.filter import Filter
+from django_raftsqlite.raft.flatfile import FlatFile
 from django_raftsqlite.raft.installation import Installation
-from django_raftsqlite.raft.log import Milestones, RaftLog
+from django_raftsqlite.raft.log import RaftLog
 from django_raftsqlite.raft.members import Members
+from django_raftsqlite.raft.milestones import Milestones
 from django_raftsqlite.raft.reads import ReadIndex, ReadRounds
 from django_raftsqlite.raft.replica import Replica
 from django_raftsqlite.sqlite.ledger import Ledger
@@ -199,6 +201,17 @@ def unsynced_log() -> list[Patch]:
         self._execute("PRAGMA synchronous=OFF")
 
     return [(RaftLog, "_open", opened)]
+
+
+def unsynced_flat_file() -> list[Patch]:
+    return [(FlatFile, "_sync", lambda _file: None)]
+
+
+def one_salt() -> list[Patch]:
+    def rewind(self: Any) -> None:
+        self.salt, self._end = b"the same", 0
+
+    return [(FlatFile, "rewind", rewind)]
 
 
 def votes_forgotten() -> list[Patch]:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import apsw
 
+from django_raftsqlite.raft.flatfile import records
 from django_raftsqlite.raft.members import Members
 
 from .scratch import scratch_folder
@@ -61,6 +62,9 @@ class Written:
     def on_disk(self, database: Path, *, waiting: bool = True) -> set[str]:
         """What a node's database and log hold. Raises Mixed."""
         commands = _read(_log(database), "SELECT command FROM entry")
+        for (salt,) in _read(_log(database), "SELECT value FROM meta WHERE key = 'flat_salt'"):
+            with suppress(FileNotFoundError):
+                commands += [(record,) for record in records(Path(f"{_log(database)}-flat"), salt)]
         logged = {name.decode() for (command,) in commands for name in _NAME.findall(command)}
         return logged | set(self.rows(database, waiting=waiting))
 
