@@ -22,24 +22,7 @@ PROCESSORS = sorted(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity")
 
 READS = ("get", "page")
 WRITES_PER_SECOND = 200
-
-
-class MeasuredWorker(Worker):
-    """A process with the benchmark's verbs."""
-
-    module = "benchmarks.worker"
-
-
-class MeasuredNode(ClusterNode):
-    """A member whose processes are measured."""
-
-    worker_class = MeasuredWorker
-
-
-class MeasuredCluster(Cluster):
-    """A group whose processes are measured."""
-
-    node_class = MeasuredNode
+WORKER = "benchmarks.worker"
 
 
 @dataclass
@@ -148,7 +131,7 @@ class Field:
         environment = {**group.environment, "TESTPROJECT_ENGINE": "postgresql"}
         workers: list[Worker] = []
         for _ in range(processes):
-            workers.append(MeasuredWorker({"NAME": str(folder / "unused")}, folder / "log", environment))
+            workers.append(Worker({"NAME": str(folder / "unused")}, folder / "log", environment, WORKER))
             self._workers.append(workers[-1])
             workers[-1].wait_ready()
         workers[0].call("prepare", wait=120)
@@ -164,7 +147,7 @@ class Field:
 
     def sqlite3_worker(self, folder: Path) -> Worker:
         """One process on the plain database in ``folder``."""
-        worker = MeasuredWorker({"NAME": str(folder / "unused")}, folder / "log", {"TESTPROJECT_ENGINE": "sqlite3"})
+        worker = Worker({"NAME": str(folder / "unused")}, folder / "log", {"TESTPROJECT_ENGINE": "sqlite3"}, WORKER)
         self._workers.append(worker)
         worker.wait_ready()
         worker.call("open")
@@ -172,7 +155,7 @@ class Field:
 
     def group(self, size: int, *, fill: bool = True, **options: Any) -> Cluster:
         """A started group with data in it."""
-        cluster = MeasuredCluster(self.folder / f"group{len(self._clusters)}", size, **options)
+        cluster = Cluster(self.folder / f"group{len(self._clusters)}", size, module=WORKER, **options)
         self._clusters.append(cluster)
         cluster.start(migrate=False)
         cluster[0].call("prepare", wait=120, fill=fill)

@@ -16,7 +16,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.process.cluster import ROOT, Cluster, ClusterNode, Worker
+from tests.process.cluster import ROOT, Cluster, Worker
 
 from .cache import REDIS, RedisMissing, redis
 
@@ -26,18 +26,6 @@ WARM_UP = 10
 
 Route = tuple[Worker, Worker, int | None]
 """Sender, listener, and the port of Redis if the message goes through that."""
-
-
-class NoticeWorker(Worker):
-    module = "benchmarks.notice_verbs"
-
-
-class NoticeNode(ClusterNode):
-    worker_class = NoticeWorker
-
-
-class NoticeCluster(Cluster):
-    node_class = NoticeNode
 
 
 def main() -> None:
@@ -50,7 +38,7 @@ def main() -> None:
     options.dir.mkdir(parents=True, exist_ok=True)
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-notices-", dir=options.dir)))
-        cluster = NoticeCluster(folder, election_timeout=3)
+        cluster = Cluster(folder, module="benchmarks.notice_verbs", election_timeout=3)
         stack.callback(cluster.destroy)
         cluster.start(migrate=False)
         leader, (one, other) = cluster.wait_leader(), cluster.followers()

@@ -65,10 +65,9 @@ def test_a_disk_that_is_put_back_takes_nothing_from_who_has_the_rest(trio: Group
         write(trio.nodes[2], "INSERT INTO t VALUES (?)", f"late {number}")
 
     keeper = trio.restart(0)
-    problem = eventually(lambda: keeper.status()["problem"], "it says why it is alone")
-    assert "two histories" in problem
-    assert "part behind entry" in eventually(
-        lambda: trio.nodes[1].status()["problem"] or trio.nodes[2].status()["problem"], "so do the others"
+    eventually(lambda: "two histories" in str(keeper.status()["problem"]), "it says why it is alone")
+    eventually(
+        lambda: any("part behind entry" in str(trio.nodes[n].status()["problem"]) for n in (1, 2)), "so do the others"
     )
     with pytest.raises(Unavailable, match="two histories"):
         write(keeper, "INSERT INTO t VALUES ('alone')", timeout=1.0)

@@ -316,13 +316,13 @@ def test_all_members_may_have_new_addresses_at_once(trio: Group) -> None:
 def test_a_node_with_copied_settings_and_another_groups_name_stays_outside(tmp_path: Path) -> None:
     """It has the secret and knows the members, so that nothing else keeps it out."""
     with group(tmp_path, 3, group="shop") as trio:
-        trio.leader()
+        trio.quiet()
         founders = trio.peers
         for name in ("staging", ""):
             outside = newcomer(trio, group=name)
             trio.peers = founders  # whom the next one asks
-            said = eventually(lambda node=trio.nodes[outside]: node.status()["problem"], "it says why")
-            assert 'OPTIONS["group"] is' in said
+            status = trio.nodes[outside].status
+            eventually(lambda status=status: 'OPTIONS["group"] is' in str(status()["problem"]), "it says why")
         inside = newcomer(trio, group="shop")
         eventually(lambda: trio.configs[inside].address in roles(trio), "a node with the name is admitted")
         assert len(roles(trio)) == 4

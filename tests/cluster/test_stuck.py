@@ -31,10 +31,10 @@ class Trouble:
         self.nodes = nodes
         self.of: set[int] = set()
         apply = StateMachine.apply
-        paths = [config.name for config in nodes.configs]
+        numbers = {config.name: number for number, config in enumerate(nodes.configs)}
 
         def hindered(machine: StateMachine, index: int, term: int, data: bytes) -> Any:
-            if paths.index(machine.path) in self.of and any(b"INTO t" in i.payload for i in decode_entry(data).items):
+            if numbers.get(machine.path) in self.of and any(b"INTO t" in i.payload for i in decode_entry(data).items):
                 machine._runner.statement = "INSERT  INTO t\nVALUES (?)"
                 raise NodeFault("FullError: database or disk is full (injected)")
             return apply(machine, index, term, data)

@@ -26,6 +26,7 @@ T = TypeVar("T")
 ROOT = Path(__file__).parents[2]
 TESTPROJECT = ROOT / "testproject"
 SECRET = "a secret for the tests, long enough"
+WORKER = "tests.process.worker"
 START_TIMEOUT = 30.0
 LOG_TAIL = 60
 
@@ -76,13 +77,13 @@ class Worker:
     answers; any thread may call.
     """
 
-    module = "tests.process.worker"
-
-    def __init__(self, settings: Mapping[str, Any], log: Path, environment: Mapping[str, str]) -> None:
+    def __init__(
+        self, settings: Mapping[str, Any], log: Path, environment: Mapping[str, str], module: str = WORKER
+    ) -> None:
         launcher = shlex.split(environment.get("TEST_LAUNCHER", ""))
         with log.open("ab") as output:
             self._process = subprocess.Popen(
-                [*launcher, sys.executable, "-X", "faulthandler", "-m", self.module],
+                [*launcher, sys.executable, "-X", "faulthandler", "-m", module],
                 cwd=ROOT,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
@@ -210,11 +211,17 @@ def node_environment(settings: Mapping[str, Any], extra: Mapping[str, str] | Non
 class ClusterNode:
     """One member: its files outlive its processes. ``worker`` is the process that runs now, or None."""
 
-    worker_class = Worker
-
     def __init__(
-        self, index: int, folder: Path, address: str, peers: Sequence[str], options: Mapping[str, Any]
+        self,
+        index: int,
+        folder: Path,
+        address: str,
+        peers: Sequence[str],
+        options: Mapping[str, Any],
+        *,
+        module: str = WORKER,
     ) -> None:
+        self.module = module
         self.index = index
         self.folder = folder
         self.address = address
@@ -247,7 +254,7 @@ class ClusterNode:
     def start(self, *, wait: bool = True) -> Worker:
         """Start its main process, which opens (and so hosts) the node at once."""
         assert not self.running
-        self.worker = self.worker_class(self.settings, self.log, self.environment)
+        self.worker = Worker(self.settings, self.log, self.environment, self.module)
         self.worker.send("open")
         if wait:
             self.wait_open()
@@ -262,7 +269,7 @@ class ClusterNode:
     def attach(self, **options: Any) -> Worker:
         """One more process on the same file; ``options`` change its OPTIONS."""
         settings = {**self.settings, "OPTIONS": {**self.settings["OPTIONS"], **options}}
-        worker = self.worker_class(settings, self.folder / f"attached{len(self._extra)}.log", self.environment)
+        worker = Worker(settings, self.folder / f"attached{len(self._extra)}.log", self.environment, self.module)
         self._extra.append(worker)
         worker.wait_ready()
         return worker
@@ -316,18 +323,18 @@ class ClusterNode:
 class Cluster:
     """The members of one group under ``folder``. Whoever makes it calls :meth:`destroy`, whatever happens.
 
-    ``hosts`` are the addresses where they listen, if not all do on 127.0.0.1.
+    ``hosts`` are the addresses where they listen, if not all do on 127.0.0.1. Their processes run ``module``.
     """
 
-    node_class = ClusterNode
-
-    def __init__(self, folder: Path, size: int = 3, *, hosts: Sequence[str] | None = None, **options: Any) -> None:
+    def __init__(
+        self, folder: Path, size: int = 3, *, hosts: Sequence[str] | None = None, module: str = WORKER, **options: Any
+    ) -> None:
         self.folder = folder
         where = hosts or ["127.0.0.1"] * size
         self.peers = [f"{host}:{port}" for host, port in zip(where, free_ports(size), strict=True)]
         folder.mkdir(parents=True, exist_ok=True)
         self.nodes = [
-            self.node_class(index, folder / f"node{index}", address, self.peers, options)
+            ClusterNode(index, folder / f"node{index}", address, self.peers, options, module=module)
             for index, address in enumerate(self.peers)
         ]
 
@@ -386,6 +393,18 @@ class Cluster:
     def another_leads(self, former: ClusterNode) -> bool:
         """All who answer agree on a leader other than ``former``."""
         return self.agreed_leader() not in (None, former)
+
+    def make_leader(self, chosen: ClusterNode) -> None:
+        """Transfer the leadership to a member."""
+        transfer = [sys.executable, str(TESTPROJECT / "manage.py"), "raft", "transfer", chosen.address]
+
+        def leads() -> bool:
+            if self.agreed_leader() is not chosen:
+                subprocess.run(transfer, env=node_environment(chosen.settings), timeout=60, check=False)
+            return self.agreed_leader() is chosen
+
+        wait_until(f"{chosen} leads", leads, 90)
+        self.converge()
 
     def followers(self) -> list[ClusterNode]:
         """The others, once there is a leader."""

@@ -177,11 +177,13 @@ def while_threads_write() -> None:
             create(f"child {number} again")
             assert f"child {number}" in texts()
 
-    for number in range(25):
-        time.sleep(rng.random() * 0.02)
-        in_child(lambda number=number: check(number))  # type: ignore[misc]
-        written += [f"child {number}", f"child {number} again"]
-    stop.set()
+    try:
+        for number in range(25):
+            time.sleep(rng.random() * 0.02)
+            in_child(lambda number=number: check(number))  # type: ignore[misc]
+            written += [f"child {number}", f"child {number} again"]
+    finally:
+        stop.set()
     for thread in threads:
         thread.join()
     assert not failures, failures

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from .cluster import Cluster, ClusterNode, Worker, check_files, wait_until
+from .cluster import Cluster, ClusterNode, check_files, wait_until
 from .conftest import NewCluster
 
 FULL = os.environ.get("RAFTSQLITE_BIG") == "1"
@@ -24,26 +24,13 @@ def scaled(full: int, small: int) -> int:
     return full if FULL else small
 
 
-class BigWorker(Worker):
-    module = "tests.process.big_worker"
-
-
-class BigNode(ClusterNode):
-    worker_class = BigWorker
-
-
-class BigCluster(Cluster):
-    node_class = BigNode
-
-
 @pytest.fixture
-def big(new_cluster: NewCluster, monkeypatch: pytest.MonkeyPatch) -> Cluster:
+def big(new_cluster: NewCluster) -> Cluster:
     """Three nodes with all tables, whose workers know the verbs of big_verbs."""
-    monkeypatch.setattr(Cluster, "node_class", BigNode)
     # The author's own statements, which hold the lease before anything is sent, are not what this is about.
     # Nor are elections that the machine's own stalls cause, but in full size those of the real timeout are.
     options = {} if FULL else {"election_timeout": 3}
-    cluster = new_cluster(timeout=15, **options)
+    cluster = new_cluster(module="tests.process.big_worker", timeout=15, **options)
     cluster.start()
     cluster[0].call("big_table")
     cluster.converge()

@@ -148,17 +148,8 @@ def test_a_node_whose_whole_disk_is_full_stops_and_ends_cleanly(new_cluster: New
 
 
 def make(cluster: Cluster, victim: ClusterNode, place: str) -> None:
-    """Have ``victim`` lead, or not, by restarting whoever leads instead."""
-    for _ in range(20):
-        leader = cluster.wait_leader()
-        if (leader is victim) == (place == "leader"):
-            cluster.converge()
-            return
-        leader.kill()
-        wait_until("another leader", partial(cluster.another_leads, leader), 30)
-        leader.start()
-        cluster.converge()
-    pytest.fail(f"{victim} never became {place}")
+    """Have ``victim`` lead, or not."""
+    cluster.make_leader(victim if place == "leader" else next(node for node in cluster if node is not victim))
 
 
 def written(node: ClusterNode, text: str, acknowledged: list[str]) -> bool:

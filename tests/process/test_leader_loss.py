@@ -71,14 +71,7 @@ def test_a_stopped_leader_hands_over_and_exits_with_0(cluster: Cluster, number: 
         try:
             wait_until("`raft node` hosts its node", chosen.status, 30)
             cluster.converge()
-
-            def leads() -> bool:
-                transfer = [sys.executable, str(TESTPROJECT / "manage.py"), "raft", "transfer", chosen.address]
-                subprocess.run(transfer, env=node_environment(chosen.settings), timeout=60, check=False)
-                return cluster.agreed_leader() is chosen
-
-            wait_until("the node of `raft node` leads", leads, 90)
-            cluster.converge()
+            cluster.make_leader(chosen)
             process.send_signal(number)
             began = time.monotonic()
             survivor = next(node for node in cluster if node is not chosen)

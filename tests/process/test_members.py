@@ -100,7 +100,7 @@ def join(cluster: Cluster, **options: object) -> ClusterNode:
     """One more machine, which asks the first member to be admitted."""
     (port,) = free_ports(1)
     index = len(cluster.nodes)
-    node = cluster.node_class(index, cluster.folder / f"node{index}", f"127.0.0.1:{port}", [], options)
+    node = ClusterNode(index, cluster.folder / f"node{index}", f"127.0.0.1:{port}", [], options)
     del node.settings["OPTIONS"]["peers"]
     node.settings["OPTIONS"]["join"] = [cluster[0].address]
     cluster.nodes.append(node)
