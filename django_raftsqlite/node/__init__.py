@@ -15,7 +15,7 @@ The way of an INSERT in autocommit, through the files of this folder unless anot
         raft/driver              writes the entry to the log, sends it to the members, and tells every node when a
                                  majority has it on disk
         host                     queues the entry for the apply thread
-    the apply thread, on every node
+    the apply thread, on every node (or still the loop, for a plain INSERT of one row)
         apply/applier            takes the entry; apply/speculation clears the way, since SQLite has one writer
         sqlite/machine           runs the statement and commits it, with its outcome
         calls, requests          give the outcome to the thread that waits for it, if that is on this node

@@ -423,7 +423,7 @@ class Calls:
         return answer.wait(self.config.timeout)
 
     def settle(self, outcomes: Outcomes) -> None:
-        """See Host. Apply thread."""
+        """See Host."""
         for request, outcome in outcomes:
             self._requests.settle(request, outcome)
         if self._opening:

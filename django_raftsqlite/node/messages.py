@@ -105,7 +105,7 @@ class Host(Protocol):
     # The apply thread
 
     def settle(self, outcomes: Outcomes) -> None:
-        """An entry is applied, and this is what became of its requests."""
+        """An entry is applied, and this is what became of its requests. Also called on the loop."""
 
     def on_hindered(self, stuck: Stuck | None) -> None:
         """Called after each failed try to apply an entry, and with None when that is over."""

@@ -74,7 +74,7 @@ class Latch(Generic[T]):
 class Applied:
     """The newest log index that is applied on this node.
 
-    The apply thread advances it; any thread may wait for an index.
+    The thread that applies advances it; any thread may wait for an index.
     """
 
     def __init__(self, index: int) -> None:

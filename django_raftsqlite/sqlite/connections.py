@@ -6,6 +6,7 @@ import ctypes
 import logging
 import os
 import stat
+import time
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -166,3 +167,31 @@ def _create_file(path: Path, mode: int) -> None:
     # file is never opened here: closing any descriptor of it would drop SQLite's POSIX locks in this process.
     with suppress(FileExistsError):
         os.close(files.create(path, stat.S_IMODE(mode)))
+
+
+class TimeLimit:
+    """A block in which the connection waits for no lock, and is interrupted after ``seconds``.
+
+    A block that was interrupted ends with an exception, even if it caught the first one.
+    """
+
+    STEPS = 1000
+
+    def __init__(self, connection: apsw.Connection, seconds: float) -> None:
+        self._connection = connection
+        self._deadline = time.monotonic() + seconds
+        self._over = False
+
+    def __enter__(self) -> None:
+        self._connection.set_busy_timeout(0)
+        self._connection.set_progress_handler(self._is_over, self.STEPS, id=TimeLimit)
+
+    def _is_over(self) -> bool:
+        self._over = time.monotonic() > self._deadline
+        return self._over
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self._connection.set_progress_handler(None, id=TimeLimit)
+        self._connection.set_busy_timeout(BUSY_TIMEOUT_MS)
+        if self._over and kind is None:
+            raise apsw.InterruptError("interrupted")

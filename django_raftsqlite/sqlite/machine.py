@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -13,7 +13,7 @@ import apsw
 
 from . import room
 from .computing import borrowed
-from .connections import Connection, open_writer
+from .connections import Connection, TimeLimit, open_writer
 from .content import pin
 from .copying import (
     PAGES_AT_ONCE,
@@ -89,6 +89,9 @@ LARGEST_KEPT = 64 * 1024
 
 NOT_ALONE = "a restore must be alone in its entry"
 
+BRIEF_SECONDS = 0.025
+"""After which a brief group is given up: half a heartbeat."""
+
 
 class StateMachine:
     """The apply connection: the only one that ever commits to the file.
@@ -125,7 +128,7 @@ class StateMachine:
         self._mode = mode
         self._durable = durable
         self._speaks = NEWEST if speaks is None else speaks
-        self._grouping = False
+        self._grouping = self._brief = False
         self._group: Draft | None = None
         self.verifications: list[bytes] = []
         self.begins: Callable[[int], object] = lambda _position: None
@@ -471,23 +474,28 @@ class StateMachine:
         self._connection.close(True)
 
     @contextmanager
-    def group(self) -> Iterator[None]:
+    def group(self, *, brief: bool = False) -> Iterator[None]:
         """Let the entries that are applied in this block share BEGIN and COMMIT, and nothing else.
 
         Their outcomes count only when the block has ended. After any exception, all of them are undone, and are to be
         applied one by one. The exception that may be caught within the block is NotInGroup.
+
+        ``brief`` is for a thread that must not be held up: only plain INSERTs of one row join, under a
+        :class:`~.connections.TimeLimit`, and a checkpoint is left to the next entry that is applied without it.
         """
-        self._grouping = True
+        self._grouping, self._brief = True, brief
         try:
-            yield
+            with TimeLimit(self._connection, BRIEF_SECONDS) if brief else nullcontext():
+                yield
             if self._group is not None:
                 self._commit(self._group)
         except BaseException:
             self._recover()
             raise
         finally:
-            self._grouping, self._group = False, None
-        self._wal.committed()
+            self._grouping, self._brief, self._group = False, False, None
+        if not brief:
+            self._wal.committed()
 
     def apply(
         self, index: int, term: int, data: bytes, *, failed: int | None = None
@@ -569,14 +577,17 @@ class StateMachine:
         for _, _, asked in items:
             if not isinstance(asked, Transaction) or not self._runner.may_share(asked):
                 raise NotInGroup
-        if entry.solo:
+            if self._brief and not self._runner.is_brief(asked):
+                raise NotInGroup
+        if entry.solo or (self._brief and self._wal.needs_disk):
             raise NotInGroup
         if draft is None:
-            self.mend()
+            if not self._brief:
+                self.mend()
             self.watch.check_files()
             draft = self._group = self._draft(index, term, entry)
             self._runner.begin({})
-            self.watch.check_data_version()
+            self.watch.check_data_version(thorough=not self._brief)
         else:
             before, draft.state = draft.state, draft.state.at(index, term, entry.time)
             draft.locks.step(before.time, draft.state.time)

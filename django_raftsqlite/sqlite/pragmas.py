@@ -162,6 +162,7 @@ class StatePragmas:
     def _set(self, name: str, state: Mapping[str, int]) -> None:
         value = state.get(name, STATE[name])
         if self._present.get(name) != value:
+            self._present.pop(name, None)  # it acts when it is prepared, so also if it is then interrupted
             self._connection.execute(f"PRAGMA {name} = {value:d}")
             self._present[name] = value
 

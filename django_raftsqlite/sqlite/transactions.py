@@ -31,7 +31,7 @@ from .entry import (
 )
 from .errors import Damaged, NodeFault, StatementError
 from .execution import result_of, run
-from .inserts import Inserts
+from .inserts import Inserts, Target
 from .parts import StoredStatements
 from .pragmas import STATE, StatePragmas
 from .rowids import LARGEST_BYTES, Rowids
@@ -121,6 +121,16 @@ class Runner:
         Virtual tables may write to their shadow tables at COMMIT.
         """
         return not self._recorder.shadow and DDL.isdisjoint(verbs(transaction.statements))
+
+    def is_brief(self, transaction: Transaction) -> bool:
+        """Whether it is an INSERT of one row that its author found plain: it runs no code of the project."""
+        return transaction.definitions is not None and self._target(transaction) is not None
+
+    def _target(self, transaction: Transaction) -> Target | None:
+        statements = transaction.statements
+        if not isinstance(statements, tuple) or len(statements) != 1 or transaction.groups or transaction.base:
+            return None
+        return self._inserts.target(statements[0].sql)
 
     def commit(self) -> None:
         self._connection.execute("COMMIT")
@@ -236,10 +246,7 @@ class Runner:
 
     def _one_row(self, run: Callable[[], Decision], transaction: Transaction) -> Decision | None:
         """As :meth:`_bounded`, if it is an INSERT of one row; otherwise None, and nothing is changed."""
-        statements = transaction.statements
-        if not isinstance(statements, tuple) or len(statements) != 1 or transaction.groups or transaction.base:
-            return None
-        target = self._inserts.target(statements[0].sql)
+        target = self._target(transaction)
         if target is None:
             return None
         decision = run()

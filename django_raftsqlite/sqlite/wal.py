@@ -140,6 +140,11 @@ class WriteAheadLog:
         """How long the latest commit has made it at least."""
         return self._pages * self._frame_bytes
 
+    @property
+    def needs_disk(self) -> bool:
+        """Whether :meth:`mend` or :meth:`committed` has work to do."""
+        return self.lost is not None or self._pages >= CHECKPOINT_PAGES
+
     def committed(self) -> None:
         """Write the WAL back if it has grown long; an error is reported the next time."""
         if self._pages >= CHECKPOINT_PAGES:

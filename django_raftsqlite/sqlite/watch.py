@@ -75,16 +75,16 @@ class Watch:
             edited = self._count_written_back() not in (0, self._written_back)
             raise ForeignWrite(f"something else wrote to {self._path}", edited=edited, replaced=not edited)
 
-    def check_data_version(self) -> None:
+    def check_data_version(self, *, thorough: bool = True) -> None:
         """Whether nobody committed through SQLite; within a transaction of this connection's, so that nothing can
-        happen in between. Raises ForeignWrite.
+        happen in between. Raises ForeignWrite; unless ``thorough``, also if only reading the WAL rules it out.
         """
         # Own commits do not change it, nor do transactions of scratch, which are rolled back
         # (https://sqlite.org/pragma.html#pragma_data_version), but for a large one that was the first to write after
         # a complete checkpoint: it begins the WAL again.
         found = self._read_data_version()
         if found != self._data_version:
-            if not begun_anew(self._wal):
+            if not (thorough and begun_anew(self._wal)):
                 raise ForeignWrite(f"something else wrote to {self._path}", edited=True)
             self._data_version = found
 

@@ -36,6 +36,7 @@ SCHEMA = (
     "CREATE TABLE done (op INTEGER NOT NULL, k INTEGER NOT NULL, n INTEGER NOT NULL, at TEXT, r, filler TEXT)",
     "CREATE TABLE account (id INTEGER PRIMARY KEY, balance INTEGER NOT NULL CHECK (balance >= 0))",
     "CREATE TABLE only (name TEXT UNIQUE)",
+    "CREATE TABLE created (id INTEGER PRIMARY KEY, name TEXT)",
     # Which only another program, and a damaged disk, ever change.
     "CREATE TABLE spare (id INTEGER PRIMARY KEY, text TEXT)",
 )
@@ -80,6 +81,7 @@ class Client:
     def _work(self, connection: Connection) -> None:
         actions: list[tuple[int, Callable[[Connection], None]]] = [
             (20, self._plain),
+            (15, self._create),
             (15, self._autocommit),
             (30, self._transaction),
             (10, self._transfer),
@@ -147,6 +149,20 @@ class Client:
             "plain = json_insert(plain, '$[#]', json_array(?, n, CURRENT_TIMESTAMP, random())) "
             "WHERE k = ? RETURNING n - 1",
         )
+
+    def _create(self, connection: Connection) -> None:
+        """What the ORM's create() sends, which the loop may apply itself."""
+        name = self.random.randbytes(8).hex()
+        try:
+            rows = connection.execute('INSERT INTO "created" ("name") VALUES (?) RETURNING "id"', (name,)).fetchall()
+            found = connection.execute("SELECT id FROM created WHERE name = ?", (name,)).fetchall()
+        except CommitOutcomeUnknown:
+            return
+        except OperationalError as error:
+            _expected(error)
+            return
+        if found != rows and (found or not self.simulation.scenario.restores):
+            raise Violation(f"{self.name} created the row {rows}, and finds {found}")
 
     def _autocommit(self, connection: Connection) -> None:
         """One statement that reads, counts and writes, and is tried first."""

@@ -48,7 +48,7 @@ class Applying(StateMachine):
     machine: Machine
 
     def apply(self, index: int, term: int, data: bytes, **options: Any) -> Any:
-        seconds = self.machine.apply_seconds()
+        seconds = 0 if self._brief else self.machine.apply_seconds()
         if seconds and not self._connection.in_transaction:  # no simulated program can wait for SQLite's lock
             self.machine.world.sleep(seconds)
         before = self.applied_index

@@ -330,6 +330,7 @@ def run(scenario: Scenario, *, keep_trace: bool = False, switched_off: Callable[
 def _settings(simulation: Simulation) -> list[tuple[Any, str, Any]]:
     scenario = simulation.scenario
     settings: list[tuple[Any, str, Any]] = [
+        (applier, "BRIEF_PAUSE", 0),  # else the mixed workload would leave the loop hardly anything to apply
         (applier, "explain", lambda error, _machine: str(error)),  # how much room there is would be another text
         (attempts, "FIRST_PAUSE", 0.5),
         (attempts, "LONGEST_PAUSE", 2.0),

@@ -377,7 +377,7 @@ def found_unsynced() -> list[Patch]:
 
 def foreign_writes_unnoticed() -> list[Patch]:
     return [
-        (Watch, "check_data_version", lambda _self: None),
+        (Watch, "check_data_version", lambda _self, **_options: None),
         (Watch, "check_files", lambda _self: None),
         (Watch, "looks_changed", lambda _self: False),
     ]

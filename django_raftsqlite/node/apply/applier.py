@@ -53,6 +53,10 @@ QUEUE_ENTRIES = 8192
 GROUP_ENTRIES = 64
 GROUP_SECONDS = 0.01
 """After so many entries or seconds, those that share a SQLite transaction are committed."""
+BRIEF_BYTES = 16 * 1024
+"""The most that the loop applies itself at a time."""
+BRIEF_PAUSE = 32
+"""Entries that the loop hands over unread, after one that it could not apply itself."""
 
 
 class State(NamedTuple):
@@ -113,8 +117,14 @@ class Again:
     """It is time to try the entry again that could not be applied."""
 
 
+Task = deque[Committed] | Installation | Question | Again | None
+
+
 class Applier:
-    """Owns the state machine, and the one thread that may use it.
+    """Owns the state machine and the apply thread.
+
+    Whoever holds ``_working`` may use the machine. That is the apply thread, except while it waits for a task.
+    The loop may then apply brief entries itself, which saves waking it. The loop never waits for the lock.
 
     :meth:`put` is called on the loop thread, with every committed index in order. An entry that cannot be applied is
     tried again and again. Those behind it wait, since this node would otherwise differ from the others; ``stuck`` has
@@ -144,12 +154,14 @@ class Applier:
         self._lane = lane
         self._attempts = attempts
         machine.begins = self._begins
-        self._queue: queue.SimpleQueue[list[Committed] | Installation | Question | Again | None] = queue.SimpleQueue()
+        self._queue: queue.SimpleQueue[Task] = queue.SimpleQueue()
+        self._working = threading.Lock()
+        self._brief_from = 0
         self._put_off: deque[Committed] = deque()
         self._checkpoints = Checkpoints(machine, lane, wal_limit, name=name, host=host, applier=self)
-        self._collected: list[Committed] = []
+        self._collected: deque[Committed] = deque()
         self._singly_until = attempts.index  # an entry that ended a process is tried alone
-        # In, by the loop thread; out, by the apply thread: one writer each, so no update is lost.
+        # In, by the loop thread; out, under _working: one writer each, so no update is lost.
         self._bytes_in = self._entries_in = 0
         self._bytes_out = self._entries_out = 0
         self._stopping = False
@@ -188,8 +200,29 @@ class Applier:
 
     def wake(self) -> None:
         """Have all entries applied that were put. Loop thread."""
+        if self._collected and self._collected[0][0] >= self._brief_from and self._working.acquire(blocking=False):
+            try:
+                self._apply_briefly()
+            finally:
+                self._working.release()
+        self._hand_over()
+
+    def _apply_briefly(self) -> None:
+        entries = self._collected
+        if (
+            self._entries_in - self._entries_out == len(entries)  # no earlier entry waits
+            and self._bytes_in - self._bytes_out <= BRIEF_BYTES
+            and entries[0][0] > self._singly_until
+            and not (self._stopped or self._checkpoints.above_limit)
+            and self._lane.reserve()
+        ):
+            self._applied_group(entries, brief=True)
+            if entries:
+                self._brief_from = entries[0][0] + BRIEF_PAUSE
+
+    def _hand_over(self) -> None:
         if self._collected:
-            collected, self._collected = self._collected, []
+            collected, self._collected = self._collected, deque()
             self._queue.put(collected)
 
     def halt(self) -> None:
@@ -210,7 +243,7 @@ class Applier:
         content is still there. When that cannot be said, the node fails instead. ``resync``: the file itself is
         replaced, whatever has become of it.
         """
-        self.wake()
+        self._hand_over()
         self._queue.put(Installation(copy, index, done, resync))
 
     def confirm(self, go_on: Callable[[], object], *, resyncs: int) -> None:
@@ -297,7 +330,7 @@ class Applier:
         An entry that takes long is given LAST_ENTRY seconds. Then it is undone, and applied after the next start.
         """
         self._stopping = True
-        self.wake()
+        self._hand_over()
         self._queue.put(None)
         if self._thread.is_alive():
             self._thread.join(LAST_ENTRY)
@@ -323,8 +356,12 @@ class Applier:
         self._attempts.begin(self._present[0], position)
 
     def _run(self) -> None:
+        with self._working:
+            self._work()
+
+    def _work(self) -> None:
         while (task := self._next()) is not None:
-            if isinstance(task, list):
+            if isinstance(task, deque):
                 self._put_off += task
                 if len(self._put_off) < GROUP_ENTRIES and not self._queue.empty():
                     continue
@@ -346,25 +383,25 @@ class Applier:
         entries = self._put_off
         while entries and (self._stopped or not self._pauses.left()):
             if self._stopped:
-                self._drop_first()
+                self._drop_first(entries)
                 continue
             together = len(entries) > 1 and self.stuck is None and entries[0][0] > self._singly_until
-            if not (together and self._applied_group()) and self._applied_it(*entries[0]):
-                self._drop_first()
+            if not (together and self._applied_group(entries)) and self._applied_it(*entries[0]):
+                self._drop_first(entries)
             if entries and self.stuck is None:
                 self._tend(self._checkpoints.tend)
         if self._stopped and self.stuck is not None:
             self._go_on()
 
-    def _applied_group(self) -> bool:
+    def _applied_group(self, entries: deque[Committed], *, brief: bool = False) -> bool:
         """Apply the first entries in one SQLite transaction; False if the next one has to be applied alone."""
         machine, first, index = self._machine, time.monotonic(), 0
         outcomes: Outcomes = []
         steps: list[tuple[int, bytes, float, int, int]] = []
         try:
             with self._lane.apply() as settled:
-                with machine.group(), suppress(NotInGroup):
-                    for index, term, payload in islice(self._put_off, GROUP_ENTRIES):
+                with machine.group(brief=brief), suppress(NotInGroup):
+                    for index, term, payload in islice(entries, GROUP_ENTRIES):
                         began = time.monotonic()
                         if not payload or began - first > GROUP_SECONDS or self._stopped:
                             break
@@ -382,7 +419,8 @@ class Applier:
             if steps:
                 self._publish(steps[-1][0], outcomes)
         except Distrust as error:
-            self._wrong(error)
+            if not brief:  # otherwise the apply thread finds it again
+                self._wrong(error)
             return True
         except Exception:  # alone, the entry that caused it is decided, or reported
             self._singly_until = max(index, self._singly_until)
@@ -390,7 +428,7 @@ class Applier:
         finally:
             self._present = None
         for _ in steps:
-            self._drop_first()
+            self._drop_first(entries)
         return bool(steps) or self._stopped
 
     def _mend(self) -> None:
@@ -402,9 +440,9 @@ class Applier:
         except (apsw.Error, NodeFault) as error:  # the next entry finds it in its way
             logger.warning("%s", error)
 
-    def _drop_first(self) -> None:
+    def _drop_first(self, entries: deque[Committed]) -> None:
         self._entries_out += 1
-        self._bytes_out += len(self._put_off.popleft()[2])
+        self._bytes_out += len(entries.popleft()[2])
 
     def _applied_it(self, index: int, term: int, payload: bytes) -> bool:
         """Apply the entry; False where that is not possible."""
@@ -518,7 +556,7 @@ class Applier:
             self.state = self._look()
             self.applied.jump(machine.applied_index)
             while self._put_off and self._put_off[0][0] <= machine.applied_index:
-                self._drop_first()
+                self._drop_first(self._put_off)
             if self.stuck is not None:
                 self._go_on()
             if wanted.resync:
@@ -538,19 +576,26 @@ class Applier:
         self.digests.add(machine.applied_index, machine.digest)
         return State(machine.applied_index, machine.base, machine.digest, machine.counts(), machine.protocol)
 
-    def _next(self) -> list[Committed] | Installation | Question | Again | None:
+    def _next(self) -> Task:
         """The next task, which is waited for; meanwhile the WAL is kept small, unless the node is stuck."""
         while not self._stopped and (self._tending or self._put_off):
             if not self._put_off:
                 self._tend(self._checkpoints.tend)
             try:
-                return self._queue.get(timeout=self._rest())
+                return self._wait(self._rest())
             except queue.Empty:
                 if self._put_off and not self._pauses.left():
                     return Again()
             self._tend(self._check)
             self._tend(self._checkpoints.look)
-        return self._queue.get()
+        return self._wait(None)
+
+    def _wait(self, timeout: float | None) -> Task:
+        self._working.release()
+        try:
+            return self._queue.get(timeout=timeout)
+        finally:
+            self._working.acquire()
 
     def _tend(self, chore: Callable[[], None]) -> None:
         """Look after the file or its WAL, between entries."""

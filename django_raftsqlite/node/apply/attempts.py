@@ -40,7 +40,7 @@ class Attempts:
     then says nothing about the entry. Nor does the end of a process that was asked to stop. ``index`` is the entry at
     which the process before this one ended, and ``deaths`` how many have done so in a row.
 
-    Belongs to the apply thread, but for :meth:`stop`. Never raises for a fault of the disk.
+    Belongs to the thread that applies, except for :meth:`stop`. Never raises for a fault of the disk.
     """
 
     def __init__(self, folder: Path, applied: int) -> None:

@@ -84,6 +84,11 @@ class Checkpoints:
         self._held: tuple[int, int] | None = None
         self._warned = False
 
+    @property
+    def above_limit(self) -> bool:
+        """Whether the WAL is too large. For whichever thread has the state machine."""
+        return self._wal.wal_seen > self._limit
+
     def left(self) -> float | None:
         """Seconds until :meth:`tend` is to be called; None when the WAL need not be emptied."""
         return None if self._since is None else max(self._next - time.monotonic(), 0.0)

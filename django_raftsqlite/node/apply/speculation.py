@@ -203,10 +203,7 @@ class ScratchLane:
 
     @contextmanager
     def apply(self) -> Iterator[Callable[[Iterable[tuple[RequestId, Outcome]]], None]]:
-        """Keep scratch out of the way while one entry is applied. The yielded object takes the outcomes before
-        scratch
-        is back.
-        """
+        """Keep scratch out of the way while one entry is applied. The yielded function takes the outcomes."""
         with self._preempting():
             self._applying = True
         try:
@@ -215,6 +212,16 @@ class ScratchLane:
             with self._mutex:
                 self._applying = False
                 self._settled.notify_all()
+
+    def reserve(self) -> bool:
+        """If scratch is not in use, keep it so for an :meth:`apply` that must follow, and then need not wait."""
+        if not self._mutex.acquire(blocking=False):
+            return False
+        try:
+            self._applying = self._turn is None and not self._scratch.in_transaction
+            return self._applying
+        finally:
+            self._mutex.release()
 
     def replaced(self) -> None:
         """The file holds another state now, whose outcomes nobody was told: nothing is based on what was here.

@@ -25,7 +25,7 @@ GIVE_UP = 2.0
 
 
 class Digests:
-    """The digests (bytes) after the latest entries; the apply thread adds, any thread asks."""
+    """The digests (bytes) after the latest entries; the thread that applies adds, any thread asks."""
 
     def __init__(self) -> None:
         self._kept: OrderedDict[int, bytes] = OrderedDict()

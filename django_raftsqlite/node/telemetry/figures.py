@@ -72,7 +72,7 @@ class Figures:
     """The counters and histograms of a hosted node.
 
     Each has one writer, so that neither the loop nor the apply thread ever waits for it: ``fsync``, ``elections`` and
-    ``leader_changes`` belong to the loop thread, ``apply``, ``batch`` and ``batch_bytes`` to the apply thread. What
+    ``leader_changes`` belong to the loop thread, ``apply``, ``batch`` and ``batch_bytes`` to whichever applies. What
     callers' threads count (:meth:`ended`, :meth:`waited`, :meth:`note`) has a lock that only they take.
     """
 
@@ -91,7 +91,7 @@ class Figures:
         self._mutex = threading.Lock()
 
     def applied(self, seconds: float, transactions: int, size: int) -> None:
-        """An entry with so many transactions, and bytes, was applied in so many seconds. Apply thread."""
+        """An entry with so many transactions, and bytes, was applied in so many seconds."""
         self.apply.observe(seconds)
         if transactions:
             self.batch.observe(transactions)

@@ -5,12 +5,15 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import count
 from typing import Any
 
+import apsw
 import pytest
 
+from django_raftsqlite.sqlite.connections import TimeLimit
 from django_raftsqlite.sqlite.entry import NEWEST, Item, RequestId
-from django_raftsqlite.sqlite.errors import NotInGroup
+from django_raftsqlite.sqlite.errors import NodeFault, NotInGroup
 from django_raftsqlite.sqlite.locks import Act, SentWish, Wish
 from django_raftsqlite.sqlite.machine import StateMachine
 from django_raftsqlite.sqlite.transactions import TransactionLost
@@ -103,3 +106,40 @@ def test_a_largest_rowid_that_was_undone_with_its_group_is_forgotten(make_replic
         first = [step(replica.machine, data) for data in log]
         raise OSError("full")
     assert [step(replica.machine, data) for data in log] == first
+
+
+def test_a_brief_group_that_is_interrupted_at_any_step_leaves_no_trace(
+    make_replica: Callable[..., Replica], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    table = "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, a CHECK (a > 0))"
+    single, grouped = make_replica(table), make_replica(table)
+    for replica in (single, grouped):
+        step(replica.machine, encoded(use_protocol(NEWEST)))
+    sequences, left = count(10), 0
+
+    def create(value: int, **pragmas: int) -> bytes:
+        write = ('INSERT INTO "t" ("a") VALUES (?) RETURNING "id"', [value])
+        number, definitions = next(sequences), single.machine.latest.definitions
+        return encoded(transaction(number, write, low_water=number - 3, pragmas=pragmas, definitions=definitions))
+
+    def is_over(limit: TimeLimit) -> bool:
+        nonlocal left
+        left -= 1
+        limit._over |= left == 0
+        return left == 0
+
+    monkeypatch.setattr(TimeLimit, "STEPS", 1)
+    monkeypatch.setattr(TimeLimit, "_is_over", is_over)
+    for steps in count():  # round 0 is not interrupted: it fills the caches, so all others take the same steps
+        left, log = steps, [create(-1), create(1), create(-1, ignore_check_constraints=1), create(2)]
+        try:
+            with grouped.machine.group(brief=True):
+                found = [step(grouped.machine, data) for data in log]
+        except (apsw.InterruptError, NodeFault):
+            found = [step(grouped.machine, data) for data in log]
+        assert found == [step(single.machine, data) for data in log], steps
+        if left > 0:
+            break
+    assert grouped.rows("SELECT a FROM t") == [(1,), (-1,), (2,)] * (steps + 1)
+    assert steps > 50
+    assert tables(grouped.path) == tables(single.path)
