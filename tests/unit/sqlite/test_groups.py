@@ -128,6 +128,7 @@ def test_a_brief_group_that_is_interrupted_at_any_step_leaves_no_trace(
         limit._over |= left == 0
         return left == 0
 
+    monkeypatch.setattr("django_raftsqlite.sqlite.wal.CHECKPOINT_PAGES", 10**6)
     monkeypatch.setattr(TimeLimit, "STEPS", 1)
     monkeypatch.setattr(TimeLimit, "_is_over", is_over)
     for steps in count():  # round 0 is not interrupted: it fills the caches, so all others take the same steps
