@@ -121,6 +121,24 @@ def test_a_task_whose_worker_was_killed_runs_again(cluster: Cluster, processes: 
     assert "SystemExit: done" in first.lines, "the log has the traceback"
 
 
+@pytest.mark.parametrize("cluster", [1], indirect=True)
+def test_a_batch_worker_does_not_exit_while_tasks_are_locked(
+    cluster: Cluster, processes: Processes, tmp_path: Path
+) -> None:
+    """Behind a long transaction, a claim comes back empty although tasks are ready."""
+    place = tmp_path / "done"
+    code = f"""
+from django.core.management import call_command
+from django_raftsqlite.management.worker import Worker
+from tests.process.jobs import enqueue
+enqueue(1, {str(place)!r})
+Worker._claim = lambda self, *_, real=Worker._claim: setattr(type(self), "_claim", real)
+call_command("raft", "worker", "--batch")
+"""
+    processes.run(cluster[0], "django", "shell", "--command", code)
+    assert numbers(place) == [0]
+
+
 class Crew:
     """The workers of all nodes, in whose places others start when they are killed."""
 

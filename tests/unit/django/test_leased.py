@@ -154,3 +154,19 @@ def test_a_command_does_not_start_when_its_lease_has_run_out(start: Start) -> No
 def test_orphans_of_a_running_command_do_not_remain_as_zombies(start: Start) -> None:
     guard = start("sh", "-c", "pid=$(sh -c 'sleep 0.05 & echo $!'); while [ -e /proc/$pid ]; do sleep 0.01; done")
     assert guard.process.wait(30) == 0
+
+
+def test_a_command_ends_when_its_machine_wakes_up_after_the_lease() -> None:
+    """The clock jumps by a day during the first wait, which itself does not notice."""
+    program = f"""
+import os, select
+from django_raftsqlite.management import leased
+clock, wait = leased.clock, select.select
+def suspended(*arguments):
+    leased.clock = lambda: clock() + 86400
+    return wait(*arguments)
+select.select = suspended
+leased.main([str(os.pipe()[0]), "3600", repr(clock()), "sleep", "{SLEEP}"])
+"""
+    done = subprocess.run([sys.executable, "-c", program], start_new_session=True, timeout=30, check=False)
+    assert (done.returncode, sleepers()) == (-signal.SIGALRM, 0)
