@@ -100,6 +100,8 @@ class _Taking:
             problem = self._claim(identity)
             if problem is not None:
                 self._be_up_to_date()
+            elif self.config.archive is not None:
+                self._wait_for_archive()
             with scratch_folder(self.config) as folder:
                 copy = folder / "copy.sqlite3"
                 manifest = self._copy(copy, identity)
@@ -142,6 +144,19 @@ class _Taking:
             if error.reason == "suspect":
                 raise
             self.progress.say(f"this node may lack the newest writes: {error}")
+
+    def _wait_for_archive(self) -> None:
+        """A new archive begins a moment after its leader has started, and continues no backup from before."""
+        node, deadline = open_node(self.config), time.monotonic() + self.config.timeout
+        while not ((status := node.status()).get("archive") or {}).get("name"):
+            if (left := deadline - time.monotonic()) <= 0:
+                self.progress.say(
+                    "the archive has not begun, so `raft restore --to` cannot start from this backup: restart all "
+                    'nodes with OPTIONS["archive"], and take another one'
+                )
+                return
+            with suppress(Unavailable):
+                node.wait_for_entry(status["applied_index"], timeout=left)
 
     def _copy(self, copy: Path, identity: str) -> Manifest:
         config = self.config

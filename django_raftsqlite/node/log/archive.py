@@ -149,8 +149,8 @@ class Archiver:
             return
         archive = self._applier.archive
         if archive is None:
-            self._due = now + self._config.interval
-            if self._applier.state.protocol >= ARCHIVE:  # else it is asked for again
+            if self._applier.state.protocol >= ARCHIVE:
+                self._due = now + self._config.interval
                 self._core.leader.begin_archive(os.urandom(16))
         elif not self._driver.hears_a_quorum:
             return
