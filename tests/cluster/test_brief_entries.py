@@ -103,6 +103,7 @@ def test_the_loop_does_not_wait_for_another_programs_lock(nodes, connection, com
             own.execute(CREATE, (1,))
 
     with ThreadPoolExecutor() as pool, closing(apsw.Connection(str(nodes.configs[0].name))) as other:
+        other.set_busy_timeout(5000)
         other.execute("BEGIN IMMEDIATE")
         written = pool.submit(create)
         eventually(nodes.host(0)._applier.applying, "the entry waits")
@@ -114,6 +115,7 @@ def test_the_loop_does_not_wait_for_another_programs_lock(nodes, connection, com
 def test_another_programs_write_is_noticed(nodes, connection, commits):
     before = nodes.host(0)._applier.state.base.lineage
     with closing(apsw.Connection(str(nodes.configs[0].name))) as other:
+        other.set_busy_timeout(5000)
         other.execute("INSERT INTO t (a) VALUES ('foreign')")
     connection.execute(CREATE, ("own",))
     assert nodes.host(0)._applier.state.base.lineage != before

@@ -49,15 +49,6 @@ class Trap:
         """Die in place of a call of ``owner.name`` with it."""
         self._wrap(owner, name, lambda call, carried: die() if carried else call())
 
-    def after(self, owner: Any, name: str) -> None:
-        """Die when a call of ``owner.name`` with it has returned."""
-
-        def around(call: Callable[[], Any], carried: bool) -> Any:
-            answer = call()
-            return die() if carried else answer
-
-        self._wrap(owner, name, around)
-
     def notice(self, owner: Any, name: str) -> None:
         """Remember that ``owner.name`` has returned from a call with it."""
 
@@ -87,6 +78,11 @@ def _after_append(trap: Trap) -> None:
     trap.then_after(RaftLog, "sync")
 
 
+def _after_apply(trap: Trap) -> None:
+    trap.notice(StateMachine, "apply")
+    trap.then_before(Applier, "_publish")
+
+
 def _answering(trap: Trap) -> None:
     trap.notice(StateMachine, "apply")
     trap.then_before(wire, "send")
@@ -98,7 +94,7 @@ POINTS: dict[str, Callable[[Trap], None]] = {
     "after append": _after_append,
     "after commit": lambda trap: trap.before(Applier, "put"),
     "while applying": lambda trap: trap.before(StateMachine, "apply"),
-    "after apply": lambda trap: trap.after(StateMachine, "apply"),
+    "after apply": _after_apply,
     "answering": _answering,
 }
 """Where a guest's transaction can be when its host ends, in the order of its way."""

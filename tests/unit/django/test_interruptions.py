@@ -179,7 +179,7 @@ def signal_in_statement(sql: str) -> None:
 
 def test_an_autocommit_write_that_is_interrupted_is_there_once_or_not_at_all(pause: Any) -> None:
     backend: Any = node().backend()
-    pause(backend._applier, "_apply")
+    pause(backend._applier._machine, "apply")
     with interrupted_when("it is being applied", pause.reached.is_set):
         Event.objects.create(text="interrupted")
     pause.go_on.set()
