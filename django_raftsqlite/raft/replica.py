@@ -557,14 +557,20 @@ class Standing:
         return "; ".join(f"no session with {peer}: {why}" for peer, why in sorted(refused.items())) or None
 
     def _lost_disks(self) -> str | None:
-        """Why there will be no leader again, where so many voters came back with another disk."""
+        """Why there is no leader, if a majority would need voters that came back with another disk."""
         if self._raft.leader is not None or len(self._peers.sessions) == len(self._peers.recognised):
             return None
         members = self._raft.log.members
         strange = members.voters & (self._peers.sessions.keys() - self._peers.recognised)
-        if members.quorum(members.voters - strange):
+        away = members.voters - self._peers.sessions.keys() - {self._address}
+        if not strange or members.quorum(members.voters - strange - away):
             return None
         who = " and ".join(sorted(strange))
+        if members.quorum(members.voters - strange):
+            return self._refusals(away) or (
+                f"{who} came back with another disk and cannot vote yet. This node still has its data, and waits "
+                f"for {' or '.join(sorted(away))} (docs/runbook.md#no-quorum)"
+            )
         return (
             f"{who} came back without the data that this group knows them with: no majority is left that has it. If "
             "their disks are lost for good, run `manage.py raft recover` on the node that has most"
