@@ -545,6 +545,21 @@ def test_nodes_with_new_disks_found_no_group_beside_the_one_that_has_the_data(tm
         assert "raft recover" in str(simulation["a"].view.problem)
 
 
+def test_a_member_says_whom_it_waits_for_when_one_has_a_new_disk_and_one_is_away(tmp_path: Path) -> None:
+    with Simulation("abc", tmp_path, seed=7) as simulation:
+        simulation.elect()
+        fill(simulation, 20)
+        simulation.run(1)
+        simulation.crash("c")
+        simulation.wipe("b")
+        simulation.run(20)
+        said = str(simulation["a"].view.problem)
+        assert "b came back with another disk" in said and "waits for c" in said
+        simulation.restart("c")
+        simulation.run(20)
+        assert simulation["a"].view.problem is None
+
+
 def test_a_group_begins_with_all_its_founders_and_goes_on_with_a_majority(tmp_path: Path) -> None:
     with Simulation("abc", tmp_path, seed=8) as simulation:
         simulation.crash("c")
