@@ -277,12 +277,10 @@ class RaftLog(Journal):  # type: ignore[misc]
 
     def found(self, members: Members) -> None:
         """The configuration that is in force at the beginning, which no entry tells. Durable after the next sync."""
-        self._begin()
         self._put_members(members)
 
     def forget_members(self) -> None:
         """Know of no configuration until an entry tells one. Durable after the next sync."""
-        self._begin()
         self._write("DELETE FROM members", ())
         self._configurations = []
 
@@ -318,7 +316,6 @@ class RaftLog(Journal):  # type: ignore[misc]
 
     def set_meta(self, key: str, value: bytes) -> None:
         """Store a value beside the log, durable after the next :meth:`sync`."""
-        self._begin()
         self._write("INSERT OR REPLACE INTO meta VALUES (?, ?)", (key, value))
         self._meta[key] = value
 
@@ -377,11 +374,10 @@ class RaftLog(Journal):  # type: ignore[misc]
             return
         began = time.monotonic()
         if self._must_commit or not self._append_record():
-            self._begin()
             if self._flat is not None:
                 self._flat.rewind()
                 self.set_meta(_SALT, self._flat.salt)
-            self._write("COMMIT", ())
+            self._run("COMMIT")
         self._unsynced = []
         self.dirty = self._must_commit = False
         self.durable_index = self.last_index
@@ -494,7 +490,6 @@ class RaftLog(Journal):  # type: ignore[misc]
             if size > _CUT_BYTES:
                 break
             size, first = size + length, found + 1
-        self._begin()
         self._write("DELETE FROM entry WHERE idx < ?", (first,))
         self._begin_at(first)
         base = self.members_at(first).index
@@ -511,7 +506,6 @@ class RaftLog(Journal):  # type: ignore[misc]
         Right only where the log lacks the entry ``index`` of ``term``: then what it holds after it is of another
         history (Raft paper figure 13). Durable after the next :meth:`sync`.
         """
-        self._begin()
         self._write("DELETE FROM entry", ())
         command = b"\x01"
         self._write(_INSERT, (index, term, _checksum(command, index, term), command))
@@ -623,7 +617,6 @@ class RaftLog(Journal):  # type: ignore[misc]
         with suppress(LogFault, OSError):
             flat.close()
             if not self.dirty:
-                self._begin()
                 self._write(f"PRAGMA user_version={_FORMAT}", ())
                 self.sync()
                 self._flat_path.unlink()
@@ -662,7 +655,7 @@ class RaftLog(Journal):  # type: ignore[misc]
 
     def _open_transaction(self) -> None:
         if not self._check().in_transaction:
-            self._write("BEGIN IMMEDIATE", ())
+            self._run("BEGIN IMMEDIATE")
 
     def _store(self) -> None:
         """Hand SQLite the entries that it lacks, before it is asked or told anything else."""
@@ -675,6 +668,10 @@ class RaftLog(Journal):  # type: ignore[misc]
                 raise self._unwritable(error) from error
 
     def _write(self, sql: str, bindings: tuple[int | bytes | str, ...]) -> None:
+        self._begin()
+        self._run(sql, bindings)
+
+    def _run(self, sql: str, bindings: tuple[int | bytes | str, ...] = ()) -> None:
         try:
             self._execute(sql, bindings)
         except apsw.Error as error:

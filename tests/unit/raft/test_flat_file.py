@@ -12,7 +12,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from django_raftsqlite.raft import flatfile
-from django_raftsqlite.raft.log import LogFault, RaftLog
+from django_raftsqlite.raft.log import CONFIGURATION, LogFault, RaftLog
+from django_raftsqlite.raft.members import Member, Members, Role
 from tests.support.scratch import scratch_folder
 
 
@@ -71,6 +72,20 @@ def test_entries_that_a_conflict_removed_do_not_come_back(log):
     log.add(b"\0new 4", 4, 2)
     append(log, b"new 5", b"new 6", b"new 7", term=2)
     assert held(killed(log)) == [b"new 4", b"new 5", b"new 6", b"new 7"]
+
+
+@pytest.mark.parametrize("asked", [False, True])
+def test_a_configuration_is_durable_together_with_its_entry(log, asked):
+    append(log, b"first")
+    if asked:  # which leaves a SQLite transaction open
+        assert log.used_bytes
+    members = Members(5, (Member("a:1", Role.VOTER, bytes(16)),))
+    log.add(CONFIGURATION + members.encode(), 5, 1)
+    with closing(RaftLog(killed(log) / "log")) as before:
+        assert (before.last_index, before.members) == (4, Members.none())
+    log.sync()
+    with closing(RaftLog(killed(log) / "log")) as after:
+        assert (after.last_index, after.members) == (5, members)
 
 
 def test_more_entries_than_the_file_has_room_for_are_all_kept(log):
