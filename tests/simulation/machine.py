@@ -207,6 +207,9 @@ class Machine:
                         f"{self.address} had entry {index} of term {terms[index]} on its disk, and has "
                         f"{log.terms.get(index)} after a restart"
                     )
+        ((newest,),) = log._execute("SELECT max(idx) FROM entry WHERE substr(command, 1, 1) = x'10'")
+        if (newest or 0) > log.members.index:
+            raise Violation(f"{self.address} has forgotten the members of its entry {newest}")
         self.log = log
 
     def kill(self, process: Process | None = None, *, power: bool = False) -> None:

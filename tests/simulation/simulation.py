@@ -127,9 +127,9 @@ class Simulation:
 
     def _begin_when_there(self, machine: Machine, process: Process) -> None:
         """The clients of a process begin, as soon as the tables are there on a disk that was empty."""
-        if not process.alive or machine.host is None:
+        if not process.alive:
             return
-        if machine.disks and machine.host._applied.index < self.made:
+        if machine.disks and (machine.host is None or machine.host._applied.index < self.made):
             self.world.after(0.05, lambda: self._begin_when_there(machine, process))
         else:
             self.begin_clients(machine, process)
@@ -160,7 +160,7 @@ class Simulation:
         guest = Process(self.world, f"{machine.address}.guest{self._names}")
         guest.wall = machine.wall
         machine.guests.append(guest)
-        self.begin_clients(machine, guest)
+        self._begin_when_there(machine, guest)
 
     def began(self, client: Client) -> None:
         self.busy[client] = self.world.now
