@@ -7,6 +7,7 @@ applied to another file, and a member that joins later needs a copy.
 from __future__ import annotations
 
 import logging
+import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -94,6 +95,15 @@ def accept(config: NodeConfig, note: FileNote, machine: StateMachine) -> None:
         with _log(config) as log:
             note_unlogged(log, machine.applied_index)
     note.compared()
+
+
+def how_to_load(config: NodeConfig) -> str:
+    """What to type to continue with a file that came without its log."""
+    folder, name = config.name.parent, config.name.name
+    return (
+        f"To continue with this file's content, run `mkdir aside && mv {shlex.quote(name)}* aside` in {folder}, "
+        f"then `manage.py raft load {shlex.quote(str(folder / 'aside' / name))}`"
+    )
 
 
 def _path(config: NodeConfig) -> Path:

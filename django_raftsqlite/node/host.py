@@ -15,7 +15,7 @@ from ..exceptions import OperationalError
 from ..raft.config import RaftView
 from ..raft.driver import LINGER, RaftDriver
 from ..raft.handshake import Difference, Facts, Hello
-from ..raft.log import LogFault
+from ..raft.log import LogFault, StateMismatch
 from ..raft.members import Members
 from ..sqlite.connections import Snapshot
 from ..sqlite.entry import ItemKind
@@ -23,7 +23,7 @@ from ..sqlite.errors import Distrust, ForeignWrite
 from ..sqlite.scratch import Scratch
 from ..sqlite.wellformed import check_item
 from . import members_file
-from .adoption import ADOPTED
+from .adoption import ADOPTED, how_to_load
 from .agreement import Agreement, named_group
 from .api import NodeConfig
 from .apply.applier import Applier
@@ -214,7 +214,10 @@ class HostedNode(Calls):
             self._driver.start()
         except (OSError, ValueError, LogFault) as error:
             self.close()
-            raise OperationalError(f"this process cannot host the node {self.config.address}: {error}") from error
+            cure = f". {how_to_load(self.config)}" if isinstance(error, StateMismatch) else ""
+            raise OperationalError(
+                f"this process cannot host the node {self.config.address}: {error}{cure}"
+            ) from error
         self._trust.belongs(self._driver.removed)
         if self.suspect is not None:
             self._driver.call(self._core.distrust, self.suspect)

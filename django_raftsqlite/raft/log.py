@@ -242,8 +242,8 @@ class RaftLog(Journal):  # type: ignore[misc]
             problem = error if isinstance(error, ValueError) else "it is missing"
             raise self._fail(
                 f"the newest entries of the Raft log are in {self._flat_path}, but {problem}. If the folder was "
-                "copied, copy all of it again while its node is stopped. Otherwise treat the disk as lost "
-                "(docs/runbook.md#a-machine-is-dead)"
+                "copied, copy all of it again while its node is stopped. Otherwise move it and the database's "
+                "files aside: a member then catches up, and a single node needs `manage.py raft load MOVED_DATABASE`"
             ) from error
         self._check().executemany(_INSERT, rows)
         self._execute(f"PRAGMA user_version={_FORMAT}")

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 from unittest import mock
 
+import pytest
+
+from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.node import adoption
 from django_raftsqlite.node.api import NodeConfig
+from tests.support.nodes import group, write
 
 
 def test_readers_are_sent_to_the_new_file_only_when_the_old_wal_is_gone(tmp_path: Path) -> None:
@@ -18,3 +23,12 @@ def test_readers_are_sent_to_the_new_file_only_when_the_old_wal_is_gone(tmp_path
     with mock.patch.object(adoption.Mark, "set", lambda *_: found.extend(tmp_path.iterdir())):
         adoption.prepare(config, mock.Mock(left=adoption.REPLACED))
     assert found == [config.name]
+
+
+def test_a_file_that_was_copied_without_its_folder_is_refused_with_the_command_to_type(tmp_path: Path) -> None:
+    with group(tmp_path, 1) as one:
+        write(one.nodes[0], "CREATE TABLE t (a)")
+        one.close()
+        shutil.rmtree(one.configs[0].folder)
+        with pytest.raises(OperationalError, match=r"mv n0.sqlite3\* aside.*raft load .*/aside/n0.sqlite3"):
+            one.restart(0)
