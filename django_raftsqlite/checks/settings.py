@@ -111,12 +111,17 @@ def _members(alias: str, node: NodeConfig) -> Messages:
             hint="Use 3 or 5 members.",
             id="raftsqlite.W001",
         )
-    if known is not None and node.peers not in ((), (node.address,)) and known.voters != set(node.peers):
+    if (
+        known is not None
+        and node.peers
+        and known.voters != set(node.peers)
+        and (len(known.voters) > 1 or len(node.peers) > 1)
+    ):
         yield checks.Warning(
             f'DATABASES["{alias}"]["OPTIONS"]["peers"] names {_listed(node.peers)}, but the voters of the group are '
             f"{_listed(known.voters)}. The group keeps track of its members; this setting only begins a new group.",
-            hint="Write the group's voters there, so that nobody is misled. They are changed by manage.py raft add "
-            "and manage.py raft remove.",
+            hint="Write the group's voters there: with a new disk, this node could otherwise begin an empty group. "
+            "They are changed by manage.py raft add and manage.py raft remove.",
             id="raftsqlite.W005",
         )
 

@@ -106,6 +106,17 @@ def test_the_application_is_optional(tmp_path: Path) -> None:
     assert apps.get_app_config("django_raftsqlite").verbose_name == "SQLite (Raft)"
 
 
+def test_a_sole_founder_is_warned_once_its_group_has_grown(tmp_path: Path) -> None:
+    peers = ["127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103"]
+    made = settings(tmp_path, node=peers[0], peers=peers[:1], secret="s" * 16)
+    folder = tmp_path / "db.sqlite3.raft"
+    folder.mkdir(mode=0o700)
+    roster.write(folder, Members.founders(peers[:1]), 0o600)
+    assert ids(check_alias("default", made)) == []
+    roster.write(folder, Members.founders(peers), 0o600)
+    assert ids(check_alias("default", made)) == ["raftsqlite.W005"]
+
+
 def test_settings_that_name_others_than_the_group_has_are_warned_about(tmp_path: Path) -> None:
     """The group's own word counts; what a stopped or running node knows of it lies in its folder."""
     peers = ["127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103"]
