@@ -105,6 +105,8 @@ class Changes:
 
     def _lose(self, machine: Machine) -> None:
         machine.wipe()
+        if self._simulation.scenario.nodes == 1:  # a sole founder's settings were changed, as docs/members.md demands
+            machine.joins = True
         self._simulation.world.after(0.01, lambda: machine.boot() if machine.process is None else None)
 
     @property
@@ -125,6 +127,8 @@ class Changes:
             member = members.get(each.address)
             known = each.log is not None and each.log.members.index >= members.index
             if member is None or not known or each.log is None or member.id != each.log.member_id:
+                return False
+            if each.log.members_at(each.log.durable_index).founding:  # docs/members.md, "A lost disk"
                 return False
             if member.role is Role.NEWCOMER or each.touched:
                 return False

@@ -175,6 +175,7 @@ class Machine:
 
     def _main(self, process: Process) -> None:
         host: Host | None = None
+        failures = self.disk.failures
         try:
             host = type("BoundHost", (Host,), {"machine": self})(self.config, _FolderLock())
             self.host = host
@@ -183,11 +184,13 @@ class Machine:
             raise
         except Exception as error:
             self.host = None
-            if not self.excused:
+            if not self.excused and self.disk.failures == failures:
                 raise Violation(f"{self.address} cannot start: {error!r}") from error
             self.world.note(f"{self.address} cannot start: {type(error).__name__}")
             self.world.remark(repr(error))
             self.world.soon(lambda: self.kill(process))
+            if not self.excused:  # the faults ended during this start, so nobody else starts it again
+                self.world.after(0.01, self.boot)
             return
         self.world.note(f"{self.address} hosts")
         self.simulation.hosting(self, process, host)
