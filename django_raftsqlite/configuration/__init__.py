@@ -29,6 +29,9 @@ from .values import read_bytes, read_entries, read_group, read_host, read_on_div
 # A key of our own in a settings dictionary; Django's copies of it (threads, test workers) carry it along.
 TEST = "_RAFTSQLITE_TEST"
 
+FOUNDING_DELAY = 2.5
+"""Seconds. Members try to reach a missing one at least every two seconds."""
+
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
@@ -82,13 +85,14 @@ def _read(given: Given) -> Configuration:
         address, peers, join, secret, second_secret, tls = LOCALHOST, (LOCALHOST,), (), None, None, None
         discovery = None
     lease_timeout = read_seconds(given, "lease_timeout")
+    name, timeout = read_name(given), read_seconds(given, "timeout")
     node = NodeConfig(
-        name=read_name(given),
+        name=name,
         address=address,
         peers=peers,
         secret=secret,
         tls=tls,
-        timeout=read_seconds(given, "timeout"),
+        timeout=timeout,
         election_timeout=read_seconds(given, "election_timeout"),
         fixed_election_timeout=given.option("election_timeout") is not None,
         apply_timeout=read_seconds(given, "apply_timeout"),
@@ -112,6 +116,7 @@ def _read(given: Given) -> Configuration:
         readmit=read_readmit(given),
         group=read_group(given),
         second_secret=second_secret,
+        founding_delay=min(FOUNDING_DELAY, timeout / 2),  # the first write must not time out
     )
     max_staleness = read_seconds(given, "max_staleness")
     return Configuration(

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from ..exceptions import OperationalError
+from ..raft.admission import is_joining
 from ..raft.bootstrap import leads_to_all, note_unlogged
 from ..raft.log import LogFault, RaftLog
 from ..sqlite.machine import StateMachine
@@ -32,6 +33,8 @@ def is_alone(config: NodeConfig) -> bool:
     if not _path(config).exists():
         return members_file.is_alone(config)
     with _log(config) as log:
+        if is_joining(log):
+            return False
         members = log.members
         return members.by_address.keys() == {config.address} if members.index else members_file.is_alone(config)
 

@@ -113,6 +113,8 @@ class NodeConfig:
         Where the log is archived, if it is.
     ``protocols``
         The oldest and the newest version of the protocol that it speaks.
+    ``founding_delay``
+        How long an empty group of one with an open port listens for former members before it begins.
     """
 
     name: Path
@@ -145,6 +147,7 @@ class NodeConfig:
     group: str = ""
     second_secret: str | None = field(default=None, repr=False)
     protocols: tuple[int, int] = field(default_factory=lambda: (OLDEST, NEWEST))
+    founding_delay: float = 0.0
 
     @property
     def closed(self) -> bool:

@@ -475,6 +475,8 @@ class HostedNode(Calls):
         return self._applier.state.protocol
 
     def alone(self) -> bool:
+        if self.view.waiting:
+            return False
         members = self.view.members
         return members.by_address.keys() == {self.config.address} if members.index else is_alone(self.config)
 

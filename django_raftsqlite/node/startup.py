@@ -46,7 +46,7 @@ def open_machine(config: NodeConfig, note: FileNote, suspect: str | None) -> tup
             f"the group of {config.name} uses protocol {machine.protocol}, and this version of django-raftsqlite "
             f"speaks {config.protocols[1]} at most: it cannot be downgraded any more"
         )
-    if not is_alone(config) and machine.applied_index == 0 and machine.holds_tables() and not suspect:
+    if machine.applied_index == 0 and machine.holds_tables() and not suspect and not adoption.is_alone(config):
         machine.close()
         raise OperationalError(
             f"{config.name} holds tables that did not come through the log of this group, so the other nodes "
@@ -126,5 +126,7 @@ def raft_config(config: NodeConfig, protocol: int, *, unlogged: int) -> RaftConf
         readmit=config.readmit,
         seeks=config.discovery is not None,
         second_secret=config.second_secret,
+        # Nobody can dial a closed node, and a database that is being taken over is not a lost disk.
+        founding_delay=0.0 if config.closed or unlogged else config.founding_delay,
         protocols=(max(config.protocols[0], protocol), config.protocols[1]),
     )

@@ -7,7 +7,7 @@ node uses :class:`~.driver.RaftDriver`.
   ``installation`` continues it behind a copy of the database. ``history`` compares it with another member's, by
   ``milestones`` where entries were cut.
 - Membership: ``members`` is a configuration of the group, ``membership`` changes it, and ``admission`` is for a node
-  that is not a member yet.
+  that is not a member yet. ``founding`` is what a founder with an empty log waits for.
 - Leadership: ``elections`` and ``handover``, with ``roundtrips`` for the election timeout.
 - What a leader keeps count of: the ``progress`` of each follower, and ``reads`` that must see all that is committed.
 - The network: ``transport`` has a ``session`` with each peer, which begins with a ``handshake`` and carries

@@ -42,6 +42,11 @@ def forget_admission(log: RaftLog) -> None:
         log.set_meta(key, b"")
 
 
+def is_joining(log: RaftLog) -> bool:
+    """Whether this log has met an existing group and has none of its configurations yet."""
+    return log.members.founding and bool(log.get_meta(_ESTRANGED) or log.get_meta(_ADMITTED))
+
+
 class Admission:
     """What one member knows about its own membership; the log keeps it.
 
@@ -116,7 +121,6 @@ class Admission:
                 self._tell(f"the group does not admit this node: {message['refused']}")
             return False
         log = self._log
-        log.forget_members()
         log.set_meta(CLUSTER, message["cluster"])
         log.set_meta(_CONTACTS, msgpack.packb(message["members"]))
         log.set_meta(_ADMITTED, b"%d" % message["index"])

@@ -38,6 +38,8 @@ class RaftConfig:
     ``seeks``
         The settings name no members. They are looked up while the node runs (:meth:`~.driver.RaftDriver.meet`), and a
         group that begins so elects its first leader when all founders are there.
+    ``founding_delay``
+        Seconds for which a sole founder with an empty log listens for an existing group before it begins a new one.
     ``protocols``
         The oldest protocol version that it speaks, which :meth:`~.driver.RaftDriver.speak` raises, and the newest.
     """
@@ -61,6 +63,7 @@ class RaftConfig:
     readmit: bool = True
     seeks: bool = False
     second_secret: str | None = field(default=None, repr=False)
+    founding_delay: float = 0.0
 
     @property
     def others(self) -> tuple[str, ...]:

@@ -322,6 +322,11 @@ class Consensus(SyncObj):  # type: ignore[misc]
         self._outlet._onMessageReceived(self._node(peer), message)
         self._follow_members()
 
+    def forget_members(self) -> None:
+        """Drop the founders that this log began with: it was admitted to an existing group."""
+        self.log.forget_members()
+        self._follow_members()
+
     def found(self, members: Members) -> None:
         """Begin a group with these, in a log that knows of none."""
         self.log.found(members)

@@ -20,7 +20,7 @@ from .consensus import payload_of
 from .delivery import Delivery, Listener
 from .filter import ProtocolViolation
 from .handshake import Difference, Facts, Hello, Identity
-from .history import FACT, committed, marks, parting
+from .history import FACT, committed, log_end, marks, parting
 from .log import FLAT_SINCE, LogFault, RaftLog, StateMismatch
 from .members import ChangeRefused, Members
 from .replica import Replica
@@ -437,6 +437,7 @@ class RaftDriver:
         replica = self._replica
         parted = parting(self._log, told)
         if parted is None and replica is not None and here.cluster == there.cluster:
+            replica.founding.told_log_end(there.source, *log_end(told))
             parted = replica.told_commit(there.source, *newest)
         if parted is not None:
             yield Difference(

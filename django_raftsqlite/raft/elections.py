@@ -13,6 +13,7 @@ from .admission import Admission
 from .config import RaftConfig
 from .consensus import Consensus
 from .filter import Message
+from .founding import Founding
 from .handover import Reluctance
 from .outbox import Outbox
 from .peers import Peers
@@ -67,6 +68,7 @@ class Elections:
         outbox: Outbox,
         *,
         admission: Admission,
+        founding: Founding,
         prevote: PreVote,
         reluctance: Reluctance,
     ) -> None:
@@ -75,6 +77,7 @@ class Elections:
         self._peers = peers
         self._outbox = outbox
         self._admission = admission
+        self._founding = founding
         self._prevote = prevote
         self._reluctance = reluctance
         self._leader_heard = float("-inf")
@@ -95,27 +98,6 @@ class Elections:
         """Leader only: whether a quorum was heard of in the latest ``seconds``."""
         moment = library.monotonicTime() - seconds
         return self._raft.log.members.quorum(self._raft.heard_since(moment))
-
-    def missing_founders(self) -> frozenset[str]:
-        """Return the founders that are not there yet: a new group has its first leader when all of them are.
-
-        A majority of nodes with new disks would found an empty group beside the one that they belonged to, whose data
-        the others still have. And founders that were looked up may have been told different names: each stores its
-        list and never changes it, so two overlapping lists cannot both become a group. An entry in the log shows that
-        the group has begun; from then on a majority is enough.
-        """
-        if not self.founds:
-            return frozenset()
-        return self._raft.log.members.voters - self._peers.recognised - {self._config.address}
-
-    @property
-    def founds(self) -> bool:
-        """Whether this member's group is yet to begin, as far as its log knows.
-
-        Then it asks *all* founders for their votes beforehand: one that has data does not give its own.
-        """
-        log = self._raft.log
-        return log.members.founding and log.last_index <= 1 and not self._admission.admitted_at
 
     def told_commit(self, peer: str, index: int, term: int) -> tuple[int, int] | None:
         """A member of this group has committed entry ``index`` of ``term``.
@@ -192,7 +174,7 @@ class Elections:
             return
         now = library.monotonicTime()
         may_stand = raft.may_stand and not self._admission.waiting and self._admission.removed is None
-        may_stand = may_stand and not self.missing_founders() and raft.last_index >= self._committed
+        may_stand = may_stand and self._founding.may_stand and raft.last_index >= self._committed
         if raft.alone and may_stand:
             raft.may_campaign, raft.election_deadline = True, float("-inf")
             return

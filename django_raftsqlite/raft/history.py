@@ -49,6 +49,11 @@ def committed(told: str) -> tuple[int, int]:
     return int(number), int(found[2])
 
 
+def log_end(told: str) -> tuple[int, int]:
+    """The term and index of another log's last entry, by its ``marks``; zeros where it does not say."""
+    return max(((int(term), int(index)) for index, term, _ in _MARK.findall(told)), default=(0, 0))
+
+
 def parting(log: RaftLog, told: str) -> tuple[int, int] | None:
     """The last entry that the log has in common with another one of those ``marks``, and the first that differs.
 

@@ -288,6 +288,7 @@ class Membership:
                 self._outbox.send(peer, self._answer_join(peer, message))
             case "join_reply":
                 if self._admission.on_reply(message):
+                    self._raft.forget_members()
                     self._log.sync()
                     # Begun as a stranger's, they let nothing else pass.
                     self.sessions_stale = True

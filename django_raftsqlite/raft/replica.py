@@ -15,6 +15,7 @@ from .config import RaftConfig, RaftView
 from .consensus import Consensus
 from .elections import Elections, PreVote
 from .filter import ADMISSION, ANSWERS, QUESTIONS, Filter, Message, ProtocolViolation, validated
+from .founding import Founding
 from .handover import Handover, Reluctance
 from .installation import Installation
 from .log import MAX_ENTRY, RaftLog
@@ -44,10 +45,10 @@ class Replica:
     Raft's own, which only moves the applied index. It must not raise and must not call back. ``room()`` False holds
     back what is committed.
 
-    Parts of it are for others to use: ``admission`` and ``membership`` (who belongs to the group), ``handover`` (who
-    takes over from it as the leader), ``installation`` (snapshots) and ``standing`` (its looks from outside). Its own
-    are sessions, the way out, elections, reads and pings. Nothing that promises durability leaves before the log is
-    synced, by :meth:`flush` or :meth:`tick`.
+    Parts of it are for others to use: ``admission``, ``founding`` and ``membership`` (who belongs to the group),
+    ``handover`` (who takes over from it as the leader), ``installation`` (snapshots) and ``standing`` (its looks from
+    outside). Its own are sessions, the way out, elections, reads and pings. Nothing that promises durability leaves
+    before the log is synced, by :meth:`flush` or :meth:`tick`.
 
     ``eventful`` becomes true whenever something happened that :class:`~.steady.Steady` did not handle, so that the
     member's place in the group may have changed. The driver resets it.
@@ -97,12 +98,14 @@ class Replica:
             linger=linger,
         )
         self.installation = Installation(self, self._raft, self._reluctance, halted=applied is None)
+        self.founding = Founding(config, log, self._peers, self.admission)
         self._elections = Elections(
             config,
             self._raft,
             self._peers,
             self._outbox,
             admission=self.admission,
+            founding=self.founding,
             prevote=self._prevote,
             reluctance=self._reluctance,
         )
@@ -141,6 +144,7 @@ class Replica:
             self._raft,
             self._peers,
             admission=self.admission,
+            founding=self.founding,
             elections=self._elections,
             prevote=self._prevote,
             round_trips=self._round_trips,
@@ -180,7 +184,7 @@ class Replica:
 
     def _may_lead(self, peers: Set[str]) -> bool:
         """Whether these would be enough to elect this member."""
-        if self._elections.founds:
+        if self.founding.under_way:
             return self.log.members.voters <= {*peers, self.config.address}
         return self._quorum(peers)
 
@@ -238,6 +242,8 @@ class Replica:
         if peer in self._peers.sessions:
             self.disconnected(peer)
         self._peers.begin(peer, member_id, first_seq=self._outbox.seq + 1, same_group=same_group)
+        if same_group:
+            self.founding.met(peer)
         self.review()
         self._after()
 
@@ -330,6 +336,8 @@ class Replica:
             case "higher_term":
                 if message["term"] > self.term:
                     self._raft.adopt_term(message["term"])
+            case "pre_vote" | "request_vote" if not self.founding.may_vote(message):
+                pass
             case "pre_vote":
                 self._elections.answer(peer, message)
             case "pre_vote_reply":
@@ -500,6 +508,7 @@ class Standing:
         peers: Peers,
         *,
         admission: Admission,
+        founding: Founding,
         elections: Elections,
         prevote: PreVote,
         round_trips: RoundTrips,
@@ -508,6 +517,7 @@ class Standing:
         self._raft = raft
         self._peers = peers
         self._admission = admission
+        self._founding = founding
         self._elections = elections
         self._prevote = prevote
         self._round_trips = round_trips
@@ -544,7 +554,13 @@ class Standing:
         if self._admission.waiting:
             unheard = None if self._peers.sessions else self._refusals(self._admission.contacts)
             return self._admission.problem or self._admission.search or unheard
-        if missing := self._elections.missing_founders():
+        if callers := self._founding.callers():
+            return (
+                f"this node is empty, but {min(callers)} knows its address as a member's, so it begins no new group. "
+                f'To rejoin, write OPTIONS["join"] = ["{min(callers)}"] instead of "peers" and delete the folder '
+                f"{self._raft.log.path.parent}. To start over, stop the old members first"
+            )
+        if missing := self._founding.missing():
             lacking = ", ".join(sorted(missing))
             why = self._refusals(missing)
             text = f"the group begins when all its founders are there at once, and lacks {lacking}"

@@ -105,7 +105,9 @@ class Changes:
 
     def _lose(self, machine: Machine) -> None:
         machine.wipe()
-        if self._simulation.scenario.nodes == 1:  # a sole founder's settings were changed, as docs/members.md demands
+        if (
+            self._simulation.scenario.nodes == 1
+        ):  # cut off, a sole founder would begin an empty group (ADR 11)
             machine.joins = True
         self._simulation.world.after(0.01, lambda: machine.boot() if machine.process is None else None)
 
@@ -127,8 +129,6 @@ class Changes:
             member = members.get(each.address)
             known = each.log is not None and each.log.members.index >= members.index
             if member is None or not known or each.log is None or member.id != each.log.member_id:
-                return False
-            if each.log.members_at(each.log.durable_index).founding:  # docs/members.md, "A lost disk"
                 return False
             if member.role is Role.NEWCOMER or each.touched:
                 return False

@@ -6,6 +6,7 @@ import random
 from collections import deque
 from collections.abc import Callable
 from dataclasses import replace
+from itertools import chain
 from typing import Any
 
 from django_raftsqlite.raft.filter import ProtocolViolation
@@ -105,7 +106,8 @@ class Network:
         if dialler.address in theirs.others and mine.cluster and not dials(dialler.address, listener.address):
             return False
         # The one that is dialled compares first, and says so.
-        differences = theirs.compare(theirs.hello(dialler.address), mine.hello(listener.address))
+        hello, answer = mine.hello(listener.address), theirs.hello(dialler.address)
+        differences = chain(theirs.compare(answer, hello), mine.compare(hello, answer))
         unfit = next((each.text for each in differences if each.fatal), None)
         if unfit is not None:
             listener.loop.call_soon(listener.receiver.on_refused, dialler.address, unfit)

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
+from django_raftsqlite.configuration import FOUNDING_DELAY
 from django_raftsqlite.dbapi.connection import Connection
 from django_raftsqlite.exceptions import DatabaseError, HostLost, OperationalError
 from django_raftsqlite.node import recovery
@@ -119,6 +120,7 @@ class Server(Machine):
             join=self.join,
             secret="s" * 16,
             timeout=PATIENCE,
+            founding_delay=FOUNDING_DELAY,
             log_entries=self.simulation.scenario.log_entries,
         )
 

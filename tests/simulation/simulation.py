@@ -195,7 +195,6 @@ class Simulation:
 
     def leader(self) -> Machine | None:
         """Who leads, and has an entry of its term committed."""
-        """Who leads, and has committed something in its term."""
         for machine in self.there:
             if machine.replica is not None and machine.replica.view.established:
                 return machine

@@ -217,12 +217,13 @@ class Shell:
         on_commit: Callable[[int, int, bytes], None] | None = None,
         connected: bool = True,
         room: Callable[[], bool] | None = None,
+        **settings: Any,
     ) -> None:
         self.handed: list[tuple[int, int, bytes]] = []
         self.sent: list[tuple[str, Message]] = []
         self.peers = peers
         self.log = BreakableLog(folder / f"log-{address}", durable=False)
-        self.config = RaftConfig(address, tuple(address + peers), self.log.path, durable=False)
+        self.config = RaftConfig(address, tuple(address + peers), self.log.path, durable=False, **settings)
         self.replica = Replica(
             self.config,
             self.log,
