@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from datetime import datetime
 from typing import Any
 
+from django.conf import settings
 from django.db.backends.sqlite3.operations import DatabaseOperations as SQLiteDatabaseOperations
+from django.utils.timezone import get_current_timezone
 
 from .dbapi.types import adapt
 from .sqlite.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED
@@ -34,6 +37,12 @@ class DatabaseOperations(SQLiteDatabaseOperations):
         # Django asks SQLite's QUOTE(), with DEBUG on after every statement: here that would be one more read of the
         # transaction, and fail once the transaction is lost, hiding why.
         return tuple(_quoted(adapt(param)) for param in params)
+
+    def convert_datetimefield_value(self, value: Any, expression: Any, connection: Any) -> Any:
+        # Runs for every row, and combine() is several times as fast as Django's make_aware().
+        if type(value) is datetime and value.tzinfo is None and settings.USE_TZ:
+            return datetime.combine(value, value.time(), self.connection.timezone or get_current_timezone())
+        return super().convert_datetimefield_value(value, expression, connection)
 
     def force_group_by(self) -> list[str]:
         # Only SQLite before 3.39 needs GROUP BY TRUE.

@@ -23,7 +23,7 @@ from django.db.backends.sqlite3.base import DatabaseWrapper as SQLiteDatabaseWra
 from django.db.models import F, StdDev, Sum
 from django.db.models.functions import Upper
 from django.db.transaction import TransactionManagementError
-from django.test.utils import CaptureQueriesContext
+from django.test.utils import CaptureQueriesContext, override_settings
 from django.utils import timezone
 from ledger.models import Account, Event
 from shop.models import Order, OrderLine, Product
@@ -517,6 +517,19 @@ def test_versions_and_flags_are_those_of_the_sqlite_in_use() -> None:
     assert features.supports_aggregate_order_by_clause and features.can_alter_table_drop_column
     assert not [reason for reason in features.django_test_skips if "JSON path" in reason]
     assert connection.ops.force_group_by() == []
+
+
+@pytest.mark.parametrize(("use_tz", "zone"), [(False, None), (True, None), (True, "Europe/Berlin")])
+def test_datetimes_get_the_time_zone_that_djangos_backend_gives_them(use_tz, zone) -> None:
+    ambiguous = datetime.datetime.fromisoformat("2025-10-26 02:30:00.000123")
+    values = [None, str(ambiguous), ambiguous, ambiguous.replace(fold=1), ambiguous.replace(tzinfo=datetime.UTC)]
+
+    def converted(backend):
+        wrapper = backend({**connection.settings_dict, "TIME_ZONE": zone}, "other")
+        return [repr(wrapper.ops.convert_datetimefield_value(value, None, wrapper)) for value in values]
+
+    with override_settings(USE_TZ=use_tz):
+        assert converted(DatabaseWrapper) == converted(SQLiteDatabaseWrapper)
 
 
 def test_aliases_with_one_name_share_one_node() -> None:
