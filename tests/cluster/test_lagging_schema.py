@@ -1,6 +1,7 @@
 """A write is not refused for the sole reason that its node has yet to apply a migration."""
 
 from contextlib import closing
+from dataclasses import replace
 from unittest import mock
 
 import pytest
@@ -53,3 +54,15 @@ def test_a_write_finds_what_another_node_has_just_defined(trio, follower, migrat
 def test_a_table_that_no_node_has_is_still_missing(follower):
     with pytest.raises(dbapi.OperationalError, match="no such table: nowhere"):
         follower.execute("INSERT INTO nowhere VALUES (1)")
+
+
+def test_without_a_leader_the_error_still_names_the_table(tmp_path):
+    with group(tmp_path, 2, durable=False) as pair:
+        pair.quiet()
+        node = pair.nodes[0]
+        pair.nodes[1].close()
+        with (
+            closing(dbapi.connect(replace(node.config, timeout=0.2), node=node)) as connection,
+            pytest.raises(dbapi.OperationalError, match="no such table: nowhere"),
+        ):
+            connection.execute("INSERT INTO nowhere VALUES (1)")

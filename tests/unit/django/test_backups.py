@@ -30,7 +30,7 @@ from django_raftsqlite.backups.places import Folder, Place, PlaceError, StorageP
 from django_raftsqlite.backups.progress import Progress
 from django_raftsqlite.backups.taking import BackupFailed, take_backup
 from django_raftsqlite.management.backup_verbs import BackupVerbs, add_verbs
-from django_raftsqlite.node.api import NodeConfig
+from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.registry import close_node, open_node
 from django_raftsqlite.node.telemetry.measures import read_last_backup
@@ -152,6 +152,15 @@ class TestTaking:
         assert second["manifest"] is None
         assert "exists already" in str(second["error"])
         assert len(find_backups(place)) == 1
+
+    def test_it_warns_if_the_running_node_has_no_archive_yet(self, config: NodeConfig, place: Place) -> None:
+        archiving = replace(config, timeout=1.0, archive=ArchiveConfig(lambda: place, 0.1, 10**6))
+        said: list[str] = []
+        with contextlib.closing(ProcessNode(config)) as host:
+            write(host, "CREATE TABLE t (x)")
+            manifest = take_backup("default", archiving, place, progress=Progress(said.append))
+        assert manifest.archive is None
+        assert any("`raft restore --to` cannot start from this backup" in line for line in said)
 
     def test_a_receiver_that_fails_changes_nothing(self, node: ProcessNode, config: NodeConfig, place: Place) -> None:
         """It is the application's."""
