@@ -9,7 +9,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from multiprocessing.util import Finalize
 from typing import Any, NamedTuple
 
@@ -51,6 +51,13 @@ _REFUSED = CONTROL | {"SAVEPOINT", "RELEASE"}
 _OUTAGES = (Unavailable, LeaseTimeout, CommitOutcomeUnknown, HostLost)
 
 
+class Limit(NamedTuple):
+    """Statements with one of these ``texts`` run in a transaction, and ``within`` a block that may end it."""
+
+    texts: frozenset[str]
+    within: Callable[[Connection], AbstractContextManager[object]]
+
+
 class Batch(NamedTuple):
     """Statements that were handed over. ``atomic``: all are kept, or none; otherwise each is for itself.
 
@@ -62,6 +69,7 @@ class Batch(NamedTuple):
     deadline: float
     size: int
     answers: Future[list[Answer]]
+    limit: Limit | None = None
 
     @property
     def groups(self) -> list[int]:
@@ -101,7 +109,13 @@ class Sender:
         self._thread: threading.Thread | None = None
 
     def send(
-        self, statements: Sequence[Asked], *, atomic: bool = True, timeout: float | None = None, patient: bool = True
+        self,
+        statements: Sequence[Asked],
+        *,
+        atomic: bool = True,
+        timeout: float | None = None,
+        patient: bool = True,
+        limit: Limit | None = None,
     ) -> Future[list[Answer]]:
         """Hand statements over, and return at once. The future gets an answer for each, up to what undid them all.
 
@@ -112,7 +126,7 @@ class Sender:
         check(statements)
         seconds = self._timeout if timeout is None else timeout
         deadline = time.monotonic() + seconds
-        batch = Batch(tuple(statements), atomic, deadline, _size(statements), Future())
+        batch = Batch(tuple(statements), atomic, deadline, _size(statements), Future(), limit)
         with self._changed:
             if not self._has_room(batch) and not (
                 patient and self._changed.wait_for(lambda: self._has_room(batch), seconds)
@@ -232,7 +246,7 @@ class Sender:
             for batch in rest:
                 statements = [connection.plain_statement(*asked, schema) for asked in batch.statements]
                 plain = [statement for statement in statements if statement is not None]
-                if len(plain) != len(statements):
+                if batch.limit or len(plain) != len(statements):
                     break
                 together.append((batch, plain))
             if not together:
@@ -299,7 +313,10 @@ def _run_each(connection: Connection, batch: Batch) -> list[Answer]:
             continue
         try:
             connection.timeout = max(batch.deadline - time.monotonic(), SHORTEST)
-            answers.append(run(connection, asked))
+            if batch.limit and asked[0] in batch.limit.texts:
+                answers += _run_all(connection, batch._replace(statements=[asked]))
+            else:
+                answers.append(run(connection, asked))
         except _OUTAGES as error:
             if not answers:
                 raise
@@ -314,9 +331,10 @@ def _run_all(connection: Connection, batch: Batch) -> list[Answer]:
 
     def work() -> None:
         answers.clear()
-        for asked in batch.statements:
-            connection.timeout = max(batch.deadline - time.monotonic(), SHORTEST)
-            answers.append(_run(connection, asked))
+        with batch.limit.within(connection) if batch.limit else nullcontext():
+            for asked in batch.statements:
+                connection.timeout = max(batch.deadline - time.monotonic(), SHORTEST)
+                answers.append(_run(connection, asked))
 
     try:
         run_together(connection, work, batch.deadline)

@@ -7,11 +7,12 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, nullcontext, suppress
 from copy import copy
+from functools import partial
 from itertools import groupby
 from typing import Any, NamedTuple
 
 from ..batches import count_dropped
-from ..dbapi.batches import Answer, Sender, ended_after, run, run_together, sender
+from ..dbapi.batches import Answer, Limit, Sender, ended_after, run, run_together, sender
 from ..dbapi.connection import Connection
 from ..exceptions import CommitOutcomeUnknown
 from ..node.api import Ended as EndedByNode
@@ -87,8 +88,8 @@ class Numbers:
         return written  # _last may be another thread's by now
 
 
-def _outage_among(answers: Sequence[Answer]) -> Exception | None:
-    return next((answer for answer in answers if isinstance(answer, OUTAGES)), None)
+def _why_dropped(answers: Sequence[Answer]) -> Exception | None:
+    return next((answer for answer in answers if isinstance(answer, (*OUTAGES, Refused))), None)
 
 
 @contextmanager
@@ -200,11 +201,15 @@ class Runner:
         if refused is not None:
             raise refused
         asked = [(part, unit.values) for unit in units for part in unit.parts]
-        answers = self._sender.send(asked, atomic=self._options.atomic, timeout=self._timeout, patient=False)
+        unbounded = frozenset(sql for sql, _ in asked if _is_unbounded(sql))
+        limit = Limit(unbounded, partial(_limited, seconds=time_limit(self._options.longest))) if unbounded else None
+        answers = self._sender.send(
+            asked, atomic=self._options.atomic, timeout=self._timeout, patient=False, limit=limit
+        )
         if not self._options.wait:
             answers.add_done_callback(self._count_if_dropped)
-        elif outage := _outage_among(answers.result(self._timeout)):
-            raise Refused(logged("not all statements were written: check before you send them again", outage))
+        elif why := _why_dropped(answers.result(self._timeout)):
+            raise Refused(logged("not all statements were written: check before you send them again", why))
 
     # ---- the parts of it
 
@@ -213,7 +218,7 @@ class Runner:
         return sender(self._node, self._node.config.timeout)
 
     def _count_if_dropped(self, answers: Future[list[Answer]]) -> None:
-        error = answers.exception() or _outage_among(answers.result())
+        error = answers.exception() or _why_dropped(answers.result())
         if isinstance(error, Exception):
             count_dropped(self._node, error)
 

@@ -105,9 +105,7 @@ class Changes:
 
     def _lose(self, machine: Machine) -> None:
         machine.wipe()
-        if (
-            self._simulation.scenario.nodes == 1
-        ):  # cut off, a sole founder would begin an empty group (ADR 11)
+        if self._simulation.scenario.nodes == 1:  # cut off, a sole founder would begin an empty group (ADR 11)
             machine.joins = True
         self._simulation.world.after(0.01, lambda: machine.boot() if machine.process is None else None)
 

@@ -563,3 +563,18 @@ def test_clients_are_asked_to_wait_while_an_editor_saves_the_users(
         os.utime(path, ns=(1, 1))  # both within one tick of the file system's clock
         statuses.append(eva.post("/db/query", "SELECT 1").status)
     assert statuses == [503, 200]
+
+
+@pytest.mark.parametrize(("options", "kept"), [("", [[1], [2], [3]]), ("&transaction", [[3]])])
+def test_a_queued_write_without_an_end_is_dropped(client, node_config, options, kept) -> None:
+    """It holds the write lease, so it would stop all writes of the group."""
+    node = open_node(node_config)
+    client.execute("CREATE TABLE t(x)")
+    before = node.figures()["counters"].get("dropped", 0)
+    endless = f"INSERT INTO t {ENDLESS.format('count(*)')}"
+    path = f"/db/execute?queue&db_timeout=100ms{options}"
+    client.post(path, "INSERT INTO t VALUES(1)", endless, "INSERT INTO t VALUES(2)")
+    assert client.post("/db/execute?queue&wait", "INSERT INTO t SELECT 3").status == 200
+    assert client.rows("SELECT x FROM t") == kept
+    assert node.figures()["counters"]["dropped"] == before + 1
+    assert b"not all statements were written" in client.post(f"{path}&wait", endless).body
