@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from django_raftsqlite.raft.founding import Founding
+
+from . import switches
 from .scenario import Fault, Scenario
 from .simulation import run
 
@@ -23,3 +26,11 @@ def test_nothing_that_was_committed_is_lost_with_a_disk() -> None:
         report = run(scenario(seed))
         assert report.violation is None, f"seed {seed}: {report.violation}"
         assert report.done > 20
+
+
+def test_without_disk_ids_and_the_rule_for_empty_founders_it_is_lost(monkeypatch) -> None:
+    """So the test above can fail. In its scenarios, the rule protects the data even without the ids."""
+    for patch in switches.disks_unknown():
+        monkeypatch.setattr(*patch)
+    monkeypatch.setattr(Founding, "may_vote", lambda _founding, _request: True)
+    assert any("without committed entry" in str(run(scenario(seed)).violation) for seed in SEEDS)
