@@ -11,7 +11,8 @@ import pytest
 
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.exceptions import OperationalError, Unavailable
-from django_raftsqlite.node.api import TLSFiles
+from django_raftsqlite.node.api import NodeConfig, TLSFiles
+from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.raft.history import log_end, marks
 from tests.support.audit import Shell, member_id
 from tests.support.endpoints import Authority
@@ -150,3 +151,10 @@ def test_a_database_that_is_taken_over_does_not_wait(tmp_path):
 def test_the_delay_leaves_time_for_the_first_write(tmp_path, timeout, delay):
     settings = {"ENGINE": "django_raftsqlite", "NAME": tmp_path / "db.sqlite3", "OPTIONS": {"timeout": timeout}}
     assert configure("default", settings).node.founding_delay == delay
+
+
+def test_a_node_without_a_port_does_not_wait(tmp_path):
+    config = NodeConfig(tmp_path / "db.sqlite3", "localhost", ("localhost",), founding_delay=3600.0)
+    with closing(ProcessNode(config)) as node:
+        write(node, "CREATE TABLE t AS SELECT 1 AS n")
+        assert read(node, "SELECT n FROM t") == [(1,)]

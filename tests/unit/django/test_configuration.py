@@ -59,6 +59,7 @@ def test_empty_options_are_a_group_of_one_that_opens_no_port(settings: Any, tmp_
         peers=(LOCALHOST,),
         registrars=(register_django_functions,),
         observers=(Sender("default"),),
+        founding_delay=2.5,
     )
     assert configuration.reads == Freshness("local", max_staleness=5.0)
     assert (configuration.transaction_mode, configuration.init_commands) == (None, ())
