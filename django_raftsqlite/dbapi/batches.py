@@ -244,9 +244,11 @@ class Sender:
             together: list[tuple[Batch, list[Statement]]] = []
             schema = connection.schema()
             for batch in rest:
+                if batch.limit:
+                    break
                 statements = [connection.plain_statement(*asked, schema) for asked in batch.statements]
                 plain = [statement for statement in statements if statement is not None]
-                if batch.limit or len(plain) != len(statements):
+                if len(plain) != len(statements):
                     break
                 together.append((batch, plain))
             if not together:
