@@ -106,8 +106,14 @@ class Calls:
         if request.kind is ItemKind.LOCK and not request.sent:
             self._need(LOCKS, "a lock", timeout=timeout)
         attempt = Attempt(request, self._patience.now() + timeout)
+        return self._execute(attempt, lambda: self._submit(attempt))
+
+    def _submit(self, attempt: Attempt) -> None:
+        hindrance = self._applier.stuck  # the status shows it before the loop has heard of it
+        if hindrance is not None and not attempt.sent:
+            raise stuck(hindrance)
         # A leader has one entry under way at a time, so what comes meanwhile may be left.
-        return self._execute(attempt, lambda: self._driver.leave(self._core.submit, attempt))
+        self._driver.leave(self._core.submit, attempt)
 
     def commit(self, request: Request, *, timeout: float, sent: Callable[[], None]) -> Outcome:
         """As :meth:`execute`, for the COMMIT of a session; ``sent`` is called once it is on its way."""

@@ -19,7 +19,7 @@ from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.sqlite.entry import decode_entry
 from django_raftsqlite.sqlite.errors import NodeFault
 from django_raftsqlite.sqlite.machine import StateMachine
-from tests.support.nodes import Group, eventually, group, read, write
+from tests.support.nodes import DEADLINE, Group, eventually, group, read, write
 
 COUNT = "SELECT count(*) FROM t"
 
@@ -97,6 +97,44 @@ def test_the_others_notice_nothing_of_a_member_that_is_stuck(nodes: Group, troub
     assert trouble.stuck(victim) is None
     write(nodes.nodes[victim], "INSERT INTO other VALUES ('again')")
     assert read(nodes.nodes[victim], COUNT) == [(1,)]
+
+
+def test_a_node_refuses_writes_from_the_moment_its_status_says_so(nodes, trouble, monkeypatch):
+    victim = nodes.follower()
+    host, asked = nodes.host(victim), threading.Event()
+    tell_loop = host.on_hindered
+    monkeypatch.setattr(host, "on_hindered", lambda stuck: (asked.wait(DEADLINE), tell_loop(stuck)))
+    trouble.of = {victim}
+    write(nodes.nodes[victim], "INSERT INTO other VALUES ('before')")
+    write(nodes.nodes[nodes.leader()], "INSERT INTO t VALUES (1)")
+    eventually(lambda: trouble.stuck(victim), "it says so")
+    try:
+        with pytest.raises(Unavailable, match="is stuck"):
+            write(nodes.nodes[victim], "INSERT INTO other VALUES ('refused')", timeout=1)
+    finally:
+        asked.set()
+    trouble.of = set()
+    nodes.settle()
+    assert read(nodes.nodes[victim], "SELECT x FROM other") == [("before",)]
+
+
+def test_a_node_accepts_writes_again_before_it_reports_that_it_has_recovered(nodes, trouble, monkeypatch):
+    victim = nodes.follower()
+    trouble.of = {victim}
+    write(nodes.nodes[nodes.leader()], "INSERT INTO t VALUES (1)")
+    eventually(lambda: trouble.stuck(victim), "it says so")
+    host, reported = nodes.host(victim), []
+    tell_loop, applied = host.on_hindered, nodes.nodes[victim].status()["applied_index"]
+
+    def look_first(stuck):
+        if stuck is None:
+            reported.append(nodes.nodes[victim].status())
+        tell_loop(stuck)
+
+    monkeypatch.setattr(host, "on_hindered", look_first)
+    trouble.of = set()
+    eventually(lambda: reported, "it recovers")
+    assert reported[0]["stuck"] and reported[0]["applied_index"] == applied
 
 
 def test_with_one_member_away_the_vote_of_a_stuck_one_keeps_the_group_going(nodes: Group, trouble: Trouble) -> None:

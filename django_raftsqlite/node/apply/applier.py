@@ -390,7 +390,7 @@ class Applier:
                 self._drop_first(entries)
             if entries and self.stuck is None:
                 self._tend(self._checkpoints.tend)
-        if self._stopped and self.stuck is not None:
+        if self._stopped:
             self._go_on()
 
     def _applied_group(self, entries: deque[Committed], *, brief: bool = False) -> bool:
@@ -463,8 +463,6 @@ class Applier:
             if not self._stopping:
                 self._get_stuck(index, error, began)
             return False
-        if self.stuck is not None:
-            self._go_on()
         return True
 
     def _get_stuck(self, index: int, error: Exception, began: float, statement: str | None = None) -> None:
@@ -478,10 +476,12 @@ class Applier:
         self._host.on_hindered(self.stuck)
 
     def _go_on(self) -> None:
-        self.stuck = None
-        self._tending = True
-        self._pauses.reset()
-        self._host.on_hindered(None)
+        """Stop being stuck. The host hears first, so that a caller who sees the recovery is not refused."""
+        if self.stuck is not None:
+            self._host.on_hindered(None)
+            self.stuck = None
+            self._tending = True
+            self._pauses.reset()
 
     def _wrong(self, error: Distrust) -> None:
         """Apply nothing more, unless what is wrong with the file can be taken for right."""
@@ -554,11 +554,10 @@ class Applier:
             self._host.on_protocol(machine.protocol)
             self.digests.clear()
             self.state = self._look()
-            self.applied.jump(machine.applied_index)
             while self._put_off and self._put_off[0][0] <= machine.applied_index:
                 self._drop_first(self._put_off)
-            if self.stuck is not None:
-                self._go_on()
+            self._go_on()
+            self.applied.jump(machine.applied_index)
             if wanted.resync:
                 self.resyncs += 1
                 self._stopped, self._tending = False, True
@@ -617,6 +616,7 @@ class Applier:
 
     def _apply(self, index: int, term: int, payload: bytes) -> None:
         if not payload:
+            self._go_on()
             self.applied.advance(index)
             return
         began = time.monotonic()
@@ -641,6 +641,7 @@ class Applier:
         if machine.protocol != self.state.protocol:
             self._host.on_protocol(machine.protocol)
         self.state = State(machine.applied_index, machine.base, machine.digest, counts, machine.protocol)
+        self._go_on()
         self.applied.advance(index)
         for verification in machine.verifications:
             self._host.on_verify(verification, index)
