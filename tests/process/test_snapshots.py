@@ -220,5 +220,7 @@ def test_kill_9_of_either_end_at_any_moment_leaves_the_old_state_or_the_new(
     for node in cluster:
         record.check_rows("insert", node.call("texts"))
     check_files(cluster.nodes)
-    for node in cluster:
-        assert not list((node.folder / "db.sqlite3.raft").glob("snapshot-*.part")), "copies that were taken over go"
+    wait_until(
+        "installed copies are removed",
+        lambda: not [part for node in cluster for part in node.folder.glob("db.sqlite3.raft/snapshot-*.part")],
+    )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 import time
 from collections import deque
 from contextlib import suppress
@@ -33,6 +34,7 @@ GIVE_UP = 10.0
 """Seconds without a piece after which another copy is taken, if there is one; what is here is kept."""
 SYNC_BYTES = 4 * 1024 * 1024
 """Written between two fsyncs, so that the log's own never wait for much."""
+FILES = "snapshot-*.part"
 
 
 @dataclass(slots=True)
@@ -65,9 +67,9 @@ class Transfer:
 class SnapshotTarget:
     """Takes one copy at a time from the member that offered it, across sessions and restarts.
 
-    What has arrived stays in a file named by the copy's SHA-256, and the transfer continues from there. The amount
-    requested and not written yet is limited by a window, which follows how long pieces queue on their way, so that
-    other messages do not (as LEDBAT does, RFC 6817).
+    What has arrived stays in a file named by the copy's log index and SHA-256, until the node is past that index, and
+    the transfer continues from there. The amount requested and not written yet is limited by a window, which follows
+    how long pieces queue on their way, so that other messages do not (as LEDBAT does, RFC 6817).
 
     A copy must have the ``layout`` of the state machine's file, unless that is to be replaced as a whole. If it has
     another one, the node becomes suspect, so that the file will be.
@@ -94,6 +96,7 @@ class SnapshotTarget:
         self.layout = layout
         self._worker = worker
         self._transfer: Transfer | None = None
+        self._kept = {path: _index_of(path) for path in folder.glob(FILES)}
         self.problem: str | None = None
         self.received_bytes = 0
 
@@ -141,7 +144,7 @@ class SnapshotTarget:
             self._host.distrust(str(self.problem))
             return
         id_, size = bytes(message["id"]), int(message["size"])
-        path = self._folder / f"snapshot-{id_.hex()[:32]}.part"
+        path = self._folder / f"snapshot-{index}-{id_.hex()[:32]}.part"
         self._transfer = transfer = Transfer(
             id_, index, int(message["term"]), size, peer, members, path, time.monotonic()
         )
@@ -173,6 +176,7 @@ class SnapshotTarget:
 
     def tick(self, view: RaftView) -> None:
         """Time passes: what was asked for may be lost with its session."""
+        self._remove_outdated()
         transfer = self._transfer
         if transfer is None or transfer.phase != "receiving":
             return
@@ -189,9 +193,17 @@ class SnapshotTarget:
 
     # Inside -----------------------------------------------------------------------------------------------
 
+    def _remove_outdated(self) -> None:
+        for path, index in list(self._kept.items()):
+            if index < self._upkeep.useful_from:
+                del self._kept[path]
+                self._worker.run(path.unlink, lambda _: None)
+
     def _open(self, transfer: Transfer) -> None:
+        self._kept.clear()
+
         def begin() -> tuple[int, int]:
-            for other in self._folder.glob("snapshot-*.part"):
+            for other in self._folder.glob(FILES):
                 if other != transfer.path:
                     other.unlink(missing_ok=True)
             descriptor = os.open(transfer.path, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, self._mode)
@@ -339,6 +351,8 @@ class SnapshotTarget:
     def _end(self, transfer: Transfer, *, keep: bool) -> None:
         self._transfer = None
         descriptor, transfer.descriptor = transfer.descriptor, -1
+        if keep:
+            self._kept[transfer.path] = transfer.index
 
         def end() -> None:
             if descriptor >= 0:
@@ -348,3 +362,9 @@ class SnapshotTarget:
                     transfer.path.unlink(missing_ok=True)
 
         self._worker.run(end, lambda _: None)
+
+
+def _index_of(path: Path) -> int:
+    """Return the log index in a file's name. The first release wrote none, so its files count as outdated."""
+    found = re.match(r"snapshot-(\d+)-", path.name)
+    return int(found[1]) if found else -1

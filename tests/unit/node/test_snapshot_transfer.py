@@ -318,6 +318,43 @@ def test_a_member_that_was_killed_goes_on_from_what_is_in_its_file(make: Callabl
     assert world.targets["member0"].received_bytes < 61 * PART
 
 
+def test_a_member_that_was_killed_just_after_installing_removes_the_copy(make, monkeypatch):
+    world, install = make(), Parts.install
+    monkeypatch.setattr(Parts, "install", lambda *arguments: install(*arguments[:-1], lambda _: None))
+    world.run_until(lambda: world.installed)
+    world.targets["member0"].close()
+    assert list((world.folder / "member0").iterdir())
+    world.start("member0")
+    world.run(1)
+    assert not list((world.folder / "member0").iterdir())
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_half_a_copy_is_kept_until_the_member_gets_as_far_by_the_log(make, restarts):
+    world = make(size=100 * PART, rate=20 * PART)
+    world.run_until(lambda: world.targets["member0"].received_bytes > 10 * PART)
+    world.cut()
+    if restarts:
+        world.targets["member0"].close()
+        world.start("member0")
+    world.applied["member0"] = world.index - 1
+    world.run(GIVE_UP + 1)
+    assert list((world.folder / "member0").iterdir())
+    world.applied["member0"] = world.index
+    world.run(1)
+    assert not list((world.folder / "member0").iterdir())
+
+
+def test_half_a_copy_that_the_first_release_left_is_removed(make):
+    world = make()
+    world.cut()
+    left = world.folder / "member0" / f"snapshot-{'9' * 32}.part"
+    left.touch()
+    world.start("member0")
+    world.run(1)
+    assert not left.exists()
+
+
 def test_a_damaged_copy_is_never_installed_but_taken_again(make: Callable[..., World]) -> None:
     """One byte, on the way or on the disk: the SHA-256 of the whole is looked at before anything else happens."""
     world = make()
