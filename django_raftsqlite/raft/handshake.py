@@ -61,6 +61,10 @@ class HandshakeError(Exception):
         self.answer: dict[str, Any] | None = {"refused": text[:_REFUSAL]} if tell else None
 
 
+class OutOfTurn(HandshakeError):
+    """A member that this node dials has dialled it, to see whether this node still knows it."""
+
+
 class Unfit(HandshakeError):
     """The other side is the member that it should be, and runs on what this one must not work with."""
 
@@ -355,7 +359,7 @@ class Handshake:
         if self._dial is not None and hello.source != self._dial:
             raise HandshakeError(f"it is {hello.source}, not {self._dial}", tell=True)
         if self._dial is None and known and hello.cluster and not dials(hello.source, identity.address):
-            raise HandshakeError(f"{hello.source} does not dial this node, this node dials it", tell=True)
+            raise OutOfTurn(f"{hello.source} does not dial this node, this node dials it", tell=True)
         if hello.target != identity.address:
             raise HandshakeError(f"it looks for {_short(hello.target)}, this is {identity.address}", tell=True)
         if identity.tls:

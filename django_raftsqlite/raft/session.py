@@ -11,7 +11,7 @@ from typing import Any, Protocol, cast
 
 from ..addresses import split_address
 from .frames import KEEPALIVE, MAX_FRAME, FrameDecoder, FrameEncoder, FrameError
-from .handshake import Certificate, Handshake, HandshakeError, Identity, NotYetKnown, Unfit
+from .handshake import Certificate, Handshake, HandshakeError, Identity, NotYetKnown, OutOfTurn, Unfit
 
 logger = logging.getLogger("django_raftsqlite.raft")
 
@@ -245,7 +245,8 @@ class Session(asyncio.Protocol):
         except HandshakeError as error:
             self.refused = True
             known = isinstance(error, Unfit) and not self._hub.unfit(handshake.claimed or "", str(error))
-            level = logging.DEBUG if known else logging.INFO if isinstance(error, NotYetKnown) else None
+            expected = known or isinstance(error, OutOfTurn)
+            level = logging.DEBUG if expected else logging.INFO if isinstance(error, NotYetKnown) else None
             self.close(f"{self._claim(handshake)}{error}", answer=error.answer, level=level)
         except (FrameError, PeerFault) as error:
             self.close(str(error), level=logging.WARNING)

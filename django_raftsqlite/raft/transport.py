@@ -29,8 +29,13 @@ MAX_STRANGERS = 32
 """Connections that have not proven themselves, at any time."""
 
 _FIRST_DELAY, _LONGEST_DELAY = 0.05, 1.0
-_UNASKED = 10.0
-"""Seconds without a session after which also the other side dials: it may not be known as a member there any more."""
+_UNASKED = 1.0
+"""Seconds without a session after which the other side dials too, since the peer may not know it any more.
+
+Together with ``_LONGEST_DELAY`` this must be less than the time that a founder with a new disk listens.
+"""
+_OVERDUE = 10.0
+"""Seconds after which a peer that should dial is no longer expected to. Until then, failing to reach it is normal."""
 _GRACE = 0.3
 _BACKLOG = 100
 
@@ -255,7 +260,6 @@ class Transport:
 
     async def _dial(self, peer: str) -> None:
         loop = asyncio.get_running_loop()
-        host, port = split_address(peer)
         delay = _FIRST_DELAY
         last: str | None = None
         missing = loop.time()
@@ -265,34 +269,38 @@ class Transport:
             elif peer in self._unfit:
                 missing = max(missing, self._unfit[peer][1])  # it knows this node, and dials
             mine = dials(self._config.address, peer) or not self.identity.cluster
-            if peer in self._open or not (mine or loop.time() - missing > _UNASKED):
+            began = loop.time()
+            if peer in self._open or not (mine or (began - missing > _UNASKED and peer not in self._unfit)):
                 await asyncio.sleep(_LONGEST_DELAY * random.uniform(0.5, 1.0))
                 continue
-            session = Session(self, dial=peer)
-            began = loop.time()
-            level, failure = logging.INFO, session.failure
-            try:
-                # Names are resolved in asyncio's executor, never on the loop (audit T3).
-                async with asyncio.timeout(HANDSHAKE_SECONDS):
-                    await loop.create_connection(lambda s=session: s, host, port)  # type: ignore[misc]
-            except (OSError, TimeoutError) as error:
-                failure = str(error) or "no answer"
-                self._receiver.on_refused(peer, None)
-            else:
-                await session.done
-                level, failure = logging.WARNING, session.failure
-                if session.refused:
-                    self._receiver.on_refused(peer, failure)
+            report = mine or began - missing > _OVERDUE
+            level, failure = await self._connect(peer, report=report)
             if failure is None:
                 last = None
                 if loop.time() - began > 2 * _LONGEST_DELAY:
                     delay = _FIRST_DELAY
-            elif failure != last:
+            elif report and failure != last:
                 # A peer that is down is tried every second; its operator reads about it once.
                 logger.log(level, "No session with %s: %s", peer, failure)
                 last = failure
             await asyncio.sleep(delay * random.uniform(0.5, 1.0))
             delay = min(2 * delay, _LONGEST_DELAY)
+
+    async def _connect(self, peer: str, *, report: bool) -> tuple[int, str | None]:
+        """Dial once and wait for the session to end. Returns a log level, and why no session began (None: it did)."""
+        session = Session(self, dial=peer)
+        try:
+            # Names are resolved in asyncio's executor, never on the loop (audit T3).
+            async with asyncio.timeout(HANDSHAKE_SECONDS):
+                await asyncio.get_running_loop().create_connection(lambda: session, *split_address(peer))
+        except (OSError, TimeoutError) as error:
+            if report:
+                self._receiver.on_refused(peer, None)
+            return logging.INFO, str(error) or "no answer"
+        await session.done
+        if session.refused and report:
+            self._receiver.on_refused(peer, session.failure)
+        return logging.WARNING, session.failure
 
     def _keep(self, due: float) -> None:
         loop = asyncio.get_running_loop()
@@ -307,7 +315,7 @@ class Transport:
             elif now - session.sent > self._interval / 2:
                 session.keep_alive()
         for peer, (_, when) in list(self._unfit.items()):
-            if now - when > _UNASKED:
+            if now - when > _OVERDUE:
                 del self._unfit[peer]
                 self._receiver.on_refused(peer, None)
         self._keeper = loop.call_later(self._interval, self._keep, now + self._interval)

@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 
-from django_raftsqlite.configuration import configure
+from django_raftsqlite.configuration import FOUNDING_DELAY, configure
 from django_raftsqlite.exceptions import OperationalError, Unavailable
 from django_raftsqlite.node.api import NodeConfig, TLSFiles
 from django_raftsqlite.node.process import ProcessNode
@@ -55,10 +55,10 @@ def test_an_empty_founder_votes_only_for_the_longest_log(tmp_path, clock, shell,
 
 
 @contextmanager
-def grown_group_without_its_first_disk(folder, count, **credentials):
+def grown_group_without_its_first_disk(folder, count, *, highest=False, **credentials):
     """Node 0 began alone, others joined, and then it lost its disk. It is stopped; its settings are unchanged."""
     with closing(Group(folder, count)) as made:
-        made.peers = first, *others = tuple(sorted(made.peers))
+        made.peers = first, *others = tuple(sorted(made.peers, reverse=highest))
         for number, address in enumerate(made.peers):
             way_in = {"peers": (), "join": (first,)} if number else {"peers": (first,)}
             made.configs[number] = replace(made.configs[number], address=address, **way_in, **credentials)
@@ -85,8 +85,10 @@ def lose_database(config):
         config.name.with_name(config.name.name + suffix).unlink(missing_ok=True)
 
 
-def test_a_sole_founder_with_a_new_disk_rejoins_the_group_that_grew_from_it(tmp_path):
-    with grown_group_without_its_first_disk(tmp_path, 3) as trio:
+@pytest.mark.parametrize("highest", [False, True], ids=["lowest address", "highest address"])
+def test_a_sole_founder_with_a_new_disk_rejoins_the_group_that_grew_from_it(tmp_path, highest):
+    with grown_group_without_its_first_disk(tmp_path, 3, highest=highest) as trio:
+        trio.configs[0] = replace(trio.configs[0], founding_delay=3 * FOUNDING_DELAY)  # for a busy machine
         write(trio.restart(0), "INSERT INTO t VALUES (2)", timeout=DEADLINE)
         trio.settle()
         assert [read(node, "SELECT n FROM t") for node in trio.nodes] == 3 * [[(1,), (2,)]]

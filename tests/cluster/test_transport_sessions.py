@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import socket
 import threading
 from collections.abc import Callable, Coroutine
@@ -88,6 +89,21 @@ def test_of_a_pair_only_the_greater_address_dials(configs: list[RaftConfig]) -> 
                 assert len(endpoint.transport._all) == 2
 
     run(main)
+
+
+def test_looking_for_a_member_that_is_about_to_dial_warns_nobody(configs, caplog):
+    caplog.set_level(logging.DEBUG, logger="django_raftsqlite.raft")
+
+    async def main():
+        async with Endpoint(configs[1]) as two:
+            two.transport._dialers.pop(configs[0].address).cancel()
+            async with Endpoint(configs[0]) as one:
+                await until(lambda: caplog.text.count("does not dial this node") >= 2, "it was turned away twice")
+                two.transport.follow(two.transport.identity)
+                await joined(one, two)
+
+    run(main)
+    assert not [record for record in caplog.records if record.levelno >= logging.WARNING]
 
 
 def test_a_session_comes_back_after_a_cut(configs: list[RaftConfig], caplog: pytest.LogCaptureFixture) -> None:

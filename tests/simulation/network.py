@@ -19,7 +19,7 @@ from .world import Process, Violation, World
 
 Pair = tuple[str, str]
 UNASKED = 2.0
-"""See the transport's own; shorter, since a run is short."""
+"""The longest that the real transport waits before it dials out of turn."""
 
 
 class Network:
