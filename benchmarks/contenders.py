@@ -56,14 +56,12 @@ class Contender:
                 waiting.append(worker.send("measure", name=operation, clients=mine, start=start, seconds=seconds))
         writes = None
         if self.writer is not None and operation in READS:
-            writes = self.writer.send("trickle", rate=WRITES_PER_SECOND, until=start + seconds)
+            writes = self.writer.send("trickle", rate=WRITES_PER_SECOND, start=start, seconds=seconds)
         time.sleep(max(start - time.monotonic(), 0))  # until all clients are connected
         before = [processor_seconds(pid) for pid in processes]
         times = [taken for future in waiting for client in future.result(seconds + 120) for taken in client]
         used = [processor_seconds(pid) - earlier for pid, earlier in zip(processes, before, strict=True)]
-        if writes is not None:
-            writes.result(120)
-        return Sample(len(times) / seconds, sorted(times), used)
+        return Sample(len(times) / seconds, sorted(times), used, writes.result(120) if writes else 0.0)
 
     def _place(self) -> None:
         for place, worker in enumerate(self.workers if PROCESSORS else ()):
@@ -87,12 +85,13 @@ def processor_seconds(pid: int) -> float:
 @dataclass
 class Sample:
     """One round: operations per second, their sorted times in microseconds, and the seconds of processor time that
-    each process used, those with clients first.
+    each process used, those with clients first. ``writes`` is the rate that the writer beside readers reached.
     """
 
     rate: float
     times: list[int]
     processor: Sequence[float] = ()
+    writes: float = 0.0
 
     @property
     def costs(self) -> list[float]:

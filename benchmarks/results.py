@@ -58,7 +58,8 @@ def table(results: Results, contenders: Sequence[Contender], operations: Sequenc
     """One line per operation and contender."""
     against = any(contender.rival for contender in contenders)
     table = Table(title=f"{clients} client{'s' * (clients > 1)}", title_justify="left")
-    for header in ("", "", "per second", "p50 ms", "p99 ms", "of sqlite3", *(["of PostgreSQL"] if against else [])):
+    rivals = ["of sqlite3", "of PostgreSQL"] if against else ["of sqlite3"]
+    for header in ("", "", "per second", "p50 ms", "p99 ms", "writer/s", *rivals):
         table.add_column(header, justify="left" if not header else "right")
     for operation in operations:
         for place, contender in enumerate(contenders):
@@ -69,6 +70,7 @@ def table(results: Results, contenders: Sequence[Contender], operations: Sequenc
                 f"{median(samples, rate):,.0f}",
                 f"{median(samples, p50):.2f}",
                 f"{median(samples, p99):.2f}",
+                f"{median(samples, lambda sample: sample.writes):.0f}" if operation in READS else "",
                 f"{ratio(results, contender.name, PLAIN, operation, clients):.2f}",
             ]
             if contender.rival:

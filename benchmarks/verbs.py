@@ -120,13 +120,15 @@ def write(count: int, clients: int) -> float:
     return time.monotonic() - began
 
 
-def trickle(rate: float, until: float) -> None:
-    """Create ``rate`` rows a second until a moment of the monotonic clock."""
-    due = time.monotonic()
-    while (now := time.monotonic()) < until:
-        time.sleep(max(due - now, 0))
+def trickle(rate: float, start: float, seconds: float) -> float:
+    """Try to create ``rate`` rows a second from ``start`` on the monotonic clock. Returns the rate reached."""
+    connection.ensure_connection()
+    written = 0
+    while (due := max(start + written / rate, now := time.monotonic())) < start + seconds:
+        time.sleep(due - now)
         Event.objects.create(text="written while others read")
-        due += 1 / rate
+        written += 1
+    return written / seconds
 
 
 def ballast(mebibytes: int) -> None:
