@@ -46,7 +46,7 @@ process of node n modulo 3. Where one process has 16 threads, they share its int
 keeps to one processor (see docs/processes.md); the other nodes and PostgreSQL's servers don't. Each is compared with
 PostgreSQL whose clients are laid out alike.
 "attached": the clients are in a process of their own beside the leader's. While reads are measured, another process
-creates 200 rows a second.
+tries to create 200 rows a second; "writer/s" is what it reaches.
 Processor time is that of the processes with clients, then that of the other nodes, or of PostgreSQL's primary and
 standbys. Each client is a thread of its own, never the main thread of its process."""
 
