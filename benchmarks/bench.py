@@ -65,6 +65,7 @@ def main() -> int:
             met = print_comparison(console, field, 50 if options.quick else 200) and met
         field.close()
         field = Field(folder / "alone")
+        field.folder.mkdir()
         met = print_idle(console, field, 5 if options.quick else 20) and met
         if not options.no_memory:
             met = print_memory(console, field, 2_000 if options.quick else 50_000) and met

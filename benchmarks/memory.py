@@ -15,7 +15,6 @@ MB = 1024 * 1024
 
 def print_memory(console: Console, field: Field, writes: int) -> bool:
     """Processes of each kind, fresh, after ``writes`` and after twice as many; whether the targets were met."""
-    field.folder.mkdir()
     plain = field.sqlite3().workers[0]
     one, three = field.group(1), field.group(3)
     leader, follower = three.wait_leader(), three.followers()[0]
