@@ -93,10 +93,10 @@ def test_an_order_that_is_sent_until_it_is_answered_counts_once_whoever_dies(
         for server in servers:
             stack.enter_context(server)
 
-        def until_done(chance: random.Random, *statements: Any, **headers: str) -> Any:
+        def until_done(chance: random.Random, *statements: Any, among: Any = servers, **headers: str) -> Any:
             def answered() -> Any:
                 with suppress(OSError, HTTPException):
-                    status, answer = chance.choice(servers).ask("/db/request", *statements, **headers)
+                    status, answer = chance.choice(among).ask("/db/request", *statements, **headers)
                     assert status in {200, 503}, answer
                     return status == 200 and answer["results"]
                 return None
@@ -124,12 +124,13 @@ def test_an_order_that_is_sent_until_it_is_answered_counts_once_whoever_dies(
                 time.sleep(rng.uniform(1.0, 3.0))
             for client in clients:
                 client.result()
-        (found,) = until_done(rng, "SELECT name FROM orders")
-        assert sorted(name for (name,) in found["values"]) == sorted(acknowledged)
+        for server in servers:
+            (found,) = until_done(rng, "SELECT name FROM orders", among=[server])
+            assert sorted(name for (name,) in found["values"]) == sorted(acknowledged)
 
 
 def test_it_ends_at_a_signal_and_leaves_a_complete_file(tmp_path: Path) -> None:
-    with HTTPServer(tmp_path) as server:
+    with HTTPServer(tmp_path, "127.0.0.1:0") as server:
         server.ask("/readyz?noleader")
         assert server.stop(signal.SIGINT) == 0
     assert not (tmp_path / "db.sqlite3-wal").exists()

@@ -13,18 +13,19 @@ from pathlib import Path
 from typing import Any
 
 from tests.process.cluster import TESTPROJECT, node_environment, wait_until
+from tests.support.ports import free_range
 
 TIMEOUT = 20.0
 
 
 class HTTPServer:
-    """A server at ``bind``; to be used in a ``with``. ``settings`` are its node's, else it has one of its own in
-    ``folder``. It may be killed and started again, at the same address.
+    """A server at ``bind`` or on a free port; to be used in a ``with``. ``settings`` are its node's, else it has one
+    of its own in ``folder``. It may be killed and started again, at the same address.
     """
 
-    def __init__(self, folder: Path, bind: str = "127.0.0.1:0", settings: Mapping[str, Any] | None = None) -> None:
+    def __init__(self, folder: Path, bind: str | None = None, settings: Mapping[str, Any] | None = None) -> None:
         self._log = folder / "http.log"
-        self._bind = bind
+        self._bind = bind or f"127.0.0.1:{free_range(1)}"
         self._settings = settings or {"NAME": str(folder / "db.sqlite3")}
         self._process: subprocess.Popen[bytes] | None = None
         self.port = 0
