@@ -9,9 +9,11 @@ from typing import NamedTuple
 from rich.console import Console
 from rich.table import Table
 
-from .contenders import READS, Contender, Sample
+from .contenders import READS, WRITES_PER_SECOND, Contender, Sample
 
 PLAIN = "sqlite3"
+PACE = 0.95
+"""The share of its rows that the writer beside readers must manage."""
 Results = dict[tuple[str, str, int], list[Sample]]
 """The rounds' samples by contender, operation and number of clients."""
 Measure = Callable[[Sample], float]
@@ -138,12 +140,20 @@ def against_sqlite3(results: Results, ours: Sequence[Contender], operations: Seq
         Target("create", 16, rate, 1.0),
         *(Target(each, 16, p99, 0.2) for each in ("create", "update", "transfer")),
     ]
-    return [
+    checks = [
         target.check(results, contender.name, PLAIN, PLAIN)
         for contender in ours
         for target in reads + (three if contender.replicated else one)
         if target.operation in operations
     ]
+    return checks + [writer_beside(results, each.name, read) for each in ours for read in READS if read in operations]
+
+
+def writer_beside(results: Results, name: str, read: str) -> Check:
+    """Whether the writer kept its pace: readers that starve it look faster than they are."""
+    found = median(results[name, read, 1], lambda sample: sample.writes) / WRITES_PER_SECOND
+    text = f"{read}, {name}, 1 client: the writer manages at least {PACE:g} of {WRITES_PER_SECOND} rows a second"
+    return text, found, found >= PACE
 
 
 def against_postgresql(results: Results, ours: Sequence[Contender], operations: Sequence[str]) -> list[Check]:

@@ -20,6 +20,7 @@ from ..exceptions import (
     TransactionConflict,
 )
 from ..node.api import Allowance, LeaseLost, Node
+from ..priority import Courtesy
 from ..sqlite import pragmas
 from ..sqlite.classify import Classified, Kind, classify, may_count
 from ..sqlite.computing import LOCAL_TIME, borrowed_by
@@ -64,6 +65,7 @@ class Executor:
         self.counting = Counting()
         self._node = node
         self._readers = readers
+        self._courtesy = Courtesy()
         self._reads = reads
         self._committed = committed or (lambda: None)
         self._transaction_mode = transaction_mode or ""
@@ -118,6 +120,7 @@ class Executor:
 
     def _read_alone(self, reader: Reader, sql: str, parameters: Any, classified: Classified) -> Answer:
         """A read in autocommit."""
+        self._courtesy.give_way()
         self._freshen()
         if reader.open or not self._readers.serves(reader):
             reader = self._readers.idle()
@@ -173,6 +176,7 @@ class Executor:
             if self._reads is not None:
                 self._reads()  # scratch is as new as any level demands, but the caller is to know of the read
             return _answer(self._execute_in(transaction, sql, parameters, classified, writes=False))
+        self._courtesy.give_way()
         reader = transaction.reader
         if reader is None:
             reader = self._open_snapshot(transaction)

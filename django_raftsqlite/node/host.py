@@ -90,7 +90,7 @@ class HostedNode(Calls):
     Threads: the *loop* thread (the driver's) runs consensus and :class:`Core`. The *apply* thread is the only one
     that changes the database, and settles the requests of this process and of attached ones. Callers' threads run
     their own statements on scratch, through the lane, and wait for the two others with a deadline (:class:`Calls`).
-    SQL never runs on the loop.
+    The only SQL that runs on the loop is that of brief entries (:class:`Applier`).
 
     =======  ==============================  ==========================================  =====================
     a node   because                         it still                                    reads and writes

@@ -18,6 +18,7 @@ import msgpack
 from pysyncobj.journal import Journal
 
 from .. import files
+from ..priority import PRIORITY
 from ..unhooked import UnhookedConnection
 from . import flatfile
 from .members import Members
@@ -373,11 +374,15 @@ class RaftLog(Journal):  # type: ignore[misc]
         if not self.dirty:
             return
         began = time.monotonic()
+        PRIORITY.expect_writes()
+        had_work = PRIORITY.end_work()  # readers are not to wait for the disk
         if self._must_commit or not self._append_record():
             if self._flat is not None:
                 self._flat.rewind()
                 self.set_meta(_SALT, self._flat.salt)
             self._run("COMMIT")
+        if had_work:
+            PRIORITY.begin_work()
         self._unsynced = []
         self.dirty = self._must_commit = False
         self.durable_index = self.last_index

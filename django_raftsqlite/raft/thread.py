@@ -15,6 +15,8 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from typing import Any, Protocol
 
+from ..priority import PRIORITY
+
 logger = logging.getLogger("django_raftsqlite.raft")
 
 SWITCH_INTERVAL = 0.0005
@@ -34,6 +36,17 @@ class Owner(Protocol):
 
     def settle(self) -> None:
         """Follows each batch of calls."""
+
+
+class _Selector(selectors.DefaultSelector):
+    """Gives the loop priority over readers, except while it waits for events."""
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        if timeout != 0:
+            PRIORITY.end_work()
+        ready = super().select(timeout)
+        PRIORITY.begin_work()
+        return ready
 
 
 class LoopThread:
@@ -65,7 +78,7 @@ class LoopThread:
         """Return when the loop runs; raises what ``on_start`` raised, after the thread has ended."""
         if self._thread is not None:
             raise RuntimeError("a thread starts once")
-        self._selector = selectors.DefaultSelector()
+        self._selector = _Selector()
         self._loop = asyncio.SelectorEventLoop(self._selector)
         _threads.add(self)
         started: Future[None] = Future()
@@ -158,6 +171,7 @@ class LoopThread:
             loop.run_until_complete(self._close())
         finally:
             asyncio.set_event_loop(None)
+            PRIORITY.end_work()
             loop.close()
 
     async def _close(self) -> None:

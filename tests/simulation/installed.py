@@ -17,7 +17,7 @@ from unittest import mock
 import apsw
 import pysyncobj.syncobj as library
 
-from django_raftsqlite import files
+from django_raftsqlite import files, priority
 from django_raftsqlite.node import calls, host, process
 from django_raftsqlite.node.integrity import note, suspect
 from django_raftsqlite.node.log import archive, snapshot_source, snapshot_target
@@ -162,6 +162,8 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
         put(driver, "Transport", partial(Transport, network))
         put(driver, "RaftLog", BoundLog)
         put(driver, "lower_switch_interval", lambda: None)
+        put(priority.Priority, "begin_work", lambda _: None)  # greenlets do not compete for the interpreter lock
+        put(priority.Priority, "expect_writes", lambda _: None)
         put(replay_vfs, "NAME", disk.VFS_NAME)
         put(clock, "_system_random", chance)
         put(raft_log, "UnhookedConnection", partial(tracked, raft_log.UnhookedConnection, vfs=disk.VFS_NAME))

@@ -63,3 +63,11 @@ def test_the_slowest_of_16_writers_may_take_a_fifth_of_sqlite3s_time(millisecond
     for contender in OURS:
         found[contender.name, "transfer", 16] = rounds(100, milliseconds)
     assert [met for *_, met in against_sqlite3(found, OURS, ["transfer"])] == [met, met]
+
+
+@pytest.mark.parametrize(("writes", "met"), [(198, True), (40, False)])
+def test_fast_reads_do_not_count_unless_the_writer_keeps_its_pace(writes: float, met: bool) -> None:
+    found: Results = {
+        (name, "get", 1): [Sample(100, [1], writes=writes)] for name in ("sqlite3", "three: at the leader")
+    }
+    assert [met for *_, met in against_sqlite3(found, OURS[:1], ["get"])] == [True, met]

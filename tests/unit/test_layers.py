@@ -27,11 +27,12 @@ BELOW: dict[str, set[str]] = {
     "exceptions": set(),
     "files": set(),
     "logs": set(),
+    "priority": set(),
     "unhooked": set(),
 }
 """What a layer may import besides itself and LEAVES."""
 
-LEAVES = {"addresses", "exceptions", "files", "logs", "unhooked"}
+LEAVES = {"addresses", "exceptions", "files", "logs", "priority", "unhooked"}
 """Modules of the package that every layer may import."""
 
 FOREIGN: dict[str, set[str]] = {
@@ -44,6 +45,7 @@ FOREIGN: dict[str, set[str]] = {
     "exceptions": set(),
     "files": set(),
     "logs": set(),
+    "priority": set(),
     "unhooked": {"apsw"},
 }
 """What it may import of what this rule is about (see WATCHED)."""

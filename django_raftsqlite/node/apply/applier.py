@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 
 import apsw
 
+from ...priority import PRIORITY
 from ...sqlite.copying import Layout
 from ...sqlite.entry import Base
 from ...sqlite.errors import Distrust, ForeignWrite, NodeFault, NotInGroup
@@ -356,8 +357,11 @@ class Applier:
         self._attempts.begin(self._present[0], position)
 
     def _run(self) -> None:
-        with self._working:
-            self._work()
+        try:
+            with self._working:
+                self._work()
+        finally:
+            PRIORITY.end_work()
 
     def _work(self) -> None:
         while (task := self._next()) is not None:
@@ -591,9 +595,11 @@ class Applier:
 
     def _wait(self, timeout: float | None) -> Task:
         self._working.release()
+        PRIORITY.end_work()
         try:
             return self._queue.get(timeout=timeout)
         finally:
+            PRIORITY.begin_work()
             self._working.acquire()
 
     def _tend(self, chore: Callable[[], None]) -> None:

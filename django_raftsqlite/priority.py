@@ -1,0 +1,111 @@
+"""Lets a node's own threads go ahead of threads that read without a pause.
+
+CPython takes the interpreter lock from a thread only if that thread has held it for a whole switch interval. A thread
+that runs one query after another releases it for a few microseconds in each, and has it back before a waiting thread
+is awake. A write needs the lock some thirty times, so one such reader in the leader's process would hold up the
+writes of the whole group.
+
+Like the interpreter lock, this state belongs to the process, and any thread may change it. It affects speed only:
+every wait ends on its own, and a lost update costs one wait more or less.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections import deque
+from contextlib import suppress
+from math import inf
+
+LONGEST_WAIT = 0.01
+"""Seconds that one read waits at most."""
+PAUSE = 0.05
+"""Seconds between two reads after which a connection no longer counts as reading without a pause."""
+NAP_EVERY = 0.002
+NAP = 0.00001
+"""Seconds asked of the system, whose timer slack adds enough for another thread to wake up."""
+WRITES_LAST = 0.25
+"""Seconds after a write to a Raft log for which more writes are expected."""
+
+
+class Priority:
+    """Knows which threads of this process's nodes have work, and holds readers back meanwhile.
+
+    A thread that is woken by the network or the disk needs the interpreter lock even to say that it has work. So
+    while writes are expected, readers also take a nap every ``NAP_EVERY`` seconds.
+    """
+
+    def __init__(self) -> None:
+        self._working: set[int] = set()
+        self._waiting: deque[threading.Lock] = deque()
+        self._written = self._napped = -inf
+
+    def begin_work(self) -> None:
+        """Note that the calling thread, one of a node's, has work."""
+        self._working.add(threading.get_ident())
+
+    def end_work(self) -> bool:
+        """Note that the calling thread is about to wait or to end. Returns whether it had work."""
+        try:
+            self._working.remove(threading.get_ident())
+        except KeyError:
+            return False
+        if self._waiting and not self._working:
+            with suppress(IndexError):  # some have stopped waiting meanwhile
+                for _ in range(len(self._waiting)):
+                    self._waiting.popleft().release()
+        return True
+
+    def expect_writes(self) -> None:
+        """Note that a Raft log was written."""
+        self._written = time.monotonic()
+
+    def hold_back(self, now: float, seconds: float) -> bool:
+        """Let the nodes' threads run, for ``seconds`` at most. Returns whether the calling thread has waited."""
+        naps = now - self._written < WRITES_LAST and min(seconds, now - self._napped) >= NAP_EVERY
+        if naps:
+            time.sleep(NAP)
+            self._napped = time.monotonic()
+        if not self._working:
+            return naps
+        wake = threading.Lock()
+        wake.acquire()
+        self._waiting.append(wake)
+        # Looked at again after the append, as end_work() looks for waiters after its own change.
+        if not (self._working and wake.acquire(timeout=seconds)):
+            with suppress(ValueError):
+                self._waiting.remove(wake)
+        return True
+
+    def forget_threads(self) -> None:
+        """Start over in a forked child, which has none of its parent's threads."""
+        self._working.clear()
+        self._waiting.clear()
+
+
+PRIORITY = Priority()
+os.register_at_fork(after_in_child=PRIORITY.forget_threads)
+
+
+class Courtesy:
+    """Makes the reads of one connection give way to the nodes' threads. Used by one thread at a time.
+
+    A connection waits only as long as it has been running since its last pause. So a single read does not wait at
+    all, and a series of reads spends at most half of its time waiting.
+    """
+
+    __slots__ = ("_credit", "_last_read")
+
+    def __init__(self) -> None:
+        self._credit = 0.0
+        self._last_read = -inf
+
+    def give_way(self) -> None:
+        """Wait before a read, if a node's thread may need the interpreter lock."""
+        now = time.monotonic()
+        ran, self._last_read = now - self._last_read, now
+        self._credit = min(self._credit + ran, LONGEST_WAIT) if ran < PAUSE else 0.0
+        if self._credit > 0 and PRIORITY.hold_back(now, self._credit):
+            self._last_read = time.monotonic()
+            self._credit -= self._last_read - now

@@ -1,0 +1,114 @@
+"""Readers give way to a node's threads, and never for long."""
+
+from concurrent.futures import ThreadPoolExecutor
+from math import inf
+
+import pytest
+
+from django_raftsqlite import priority
+from django_raftsqlite.priority import LONGEST_WAIT, NAP_EVERY, PAUSE, WRITES_LAST, Courtesy, Priority
+from tests.support.forks import in_child
+from tests.support.nodes import eventually
+
+FOREVER = 600.0
+
+
+class Clock:
+    def __init__(self):
+        self.now = 100.0
+        self.naps = 0
+
+    def monotonic(self):
+        return self.now
+
+    def sleep(self, _seconds):
+        self.naps += 1
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    monkeypatch.setattr(priority, "time", clock := Clock())
+    return clock
+
+
+@pytest.fixture
+def waits(monkeypatch, clock):
+    """The waits for a node that is never idle."""
+    waited = []
+
+    def hold_back(_now, seconds):
+        waited.append(seconds)
+        clock.now += seconds
+        return True
+
+    monkeypatch.setattr(priority.PRIORITY, "hold_back", hold_back)
+    return waited
+
+
+def test_readers_wait_until_the_last_thread_has_done_its_work():
+    state = Priority()
+    with ThreadPoolExecutor(1) as other, ThreadPoolExecutor(3) as readers:
+        state.begin_work()
+        other.submit(state.begin_work).result()
+        held = [readers.submit(state.hold_back, 0.0, FOREVER) for _ in range(3)]
+        eventually(lambda: len(state._waiting) == 3, "the readers wait")
+        assert state.end_work()
+        still_waiting = len(state._waiting)
+        other.submit(state.end_work).result()
+        assert still_waiting == 3
+        assert [each.result(20) for each in held] == [True] * 3
+
+
+def test_a_wait_ends_on_its_own_and_leaves_nothing_behind():
+    state = Priority()
+    state.begin_work()
+    assert state.hold_back(0.0, 0.001)
+    assert not state._waiting
+
+
+def test_nobody_waits_while_the_nodes_are_idle():
+    state = Priority()
+    assert not state.end_work()
+    assert not state.hold_back(0.0, FOREVER)
+
+
+def test_a_read_after_a_pause_does_not_wait(clock, waits):
+    courtesy = Courtesy()
+    for _ in range(5):
+        courtesy.give_way()
+        clock.now += 2 * PAUSE
+    assert waits == []
+
+
+@pytest.mark.parametrize("each", [0.0002, 0.004, PAUSE / 2])
+def test_a_series_of_reads_spends_at_most_half_of_its_time_waiting(clock, waits, each):
+    courtesy = Courtesy()
+    for _ in range(100):
+        courtesy.give_way()
+        clock.now += each
+    assert len(waits) == 99
+    assert sum(waits) <= 100 * each
+    assert max(waits) <= LONGEST_WAIT
+
+
+def test_readers_nap_now_and_then_and_only_while_writes_are_expected(clock):
+    state = Priority()
+    assert not state.hold_back(clock.now, LONGEST_WAIT)
+    state.expect_writes()
+    assert not state.hold_back(clock.now, NAP_EVERY / 2), "it has not been reading for long enough"
+    assert state.hold_back(clock.now, LONGEST_WAIT)
+    assert not state.hold_back(clock.now + NAP_EVERY / 2, LONGEST_WAIT)
+    assert state.hold_back(clock.now + NAP_EVERY * 2, LONGEST_WAIT)
+    assert not state.hold_back(clock.now + WRITES_LAST * 2, LONGEST_WAIT)
+    assert clock.naps == 2
+
+
+def test_a_forked_child_does_not_wait_for_its_parents_threads():
+    def check():
+        assert not priority.PRIORITY.hold_back(inf, 0.001)
+
+    priority.PRIORITY.begin_work()
+    try:
+        in_child(check)
+    finally:
+        priority.PRIORITY.end_work()
