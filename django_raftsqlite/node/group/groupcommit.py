@@ -17,6 +17,10 @@ COMPANY = 0.006
 BEHIND = 0.010
 """The same, while the group before is under way: what left sooner would for the most part wait for that elsewhere."""
 
+CROWD = 4
+"""With this many transactions queued, both times are doubled. The queue then takes longer than the wait, and larger
+groups shorten it by more than the wait adds."""
+
 MOST = 16
 """COMMITs that leave together; more would all be run again by the next transaction of the node, were they to wait."""
 
@@ -26,9 +30,9 @@ class GroupCommit:
 
     An additional entry costs every node more than another transaction in the same one: each flushes its log for it,
     and scratch is built again. The first COMMIT of a group waits :data:`COMPANY` seconds at most, or :data:`BEHIND`
-    while the leader, which has one entry under way at a time, would not take it yet. If nobody waits for a turn, a
-    COMMIT leaves at once, so a single client never waits. They leave in order, and before whatever follows a
-    :meth:`flush`. Any thread.
+    while the leader, which has one entry under way at a time, would not take it yet; twice that in a :data:`CROWD`. If
+    nobody waits for a turn, a COMMIT leaves at once, so a single client never waits. They leave in order, and before
+    whatever follows a :meth:`flush`. Any thread.
     """
 
     def __init__(self, driver: RaftDriver, core: Core, turns: Turns) -> None:
@@ -60,7 +64,8 @@ class GroupCommit:
         with self._mutex:
             now = time.monotonic()
             if not self._held:
-                self._until = now + (BEHIND if self._before is not None and not self._before.decided else COMPANY)
+                wait = BEHIND if self._before is not None and not self._before.decided else COMPANY
+                self._until = now + (2 * wait if len(self._turns) >= CROWD else wait)
             self._held.append(attempt)
             if len(self._turns) > 0 and now < self._until and len(self._held) < MOST:
                 return len(self._held) == 1

@@ -8,7 +8,7 @@ import pytest
 
 from django_raftsqlite.node.exactly_once import Origin
 from django_raftsqlite.node.group import groupcommit
-from django_raftsqlite.node.group.groupcommit import BEHIND, COMPANY, MOST, GroupCommit
+from django_raftsqlite.node.group.groupcommit import BEHIND, COMPANY, CROWD, MOST, GroupCommit
 from django_raftsqlite.node.requests import Attempt
 from django_raftsqlite.sqlite.entry import Outcome, Status
 from django_raftsqlite.sqlite.parts import Encoded
@@ -97,17 +97,28 @@ def test_what_follows_the_commits_is_preceded_by_all_of_them(node: Node) -> None
 
 def test_one_that_comes_when_the_time_of_the_first_is_over_takes_them_along(node: Node) -> None:
     attempts = [node.attempt() for _ in range(2)]
-    node.waiting = 5
+    node.waiting = CROWD - 1
     node.commits.add(attempts[0])
     node.now += COMPANY
     assert not node.commits.add(attempts[1])
     assert node.sent == [attempts]
 
 
+def test_a_long_queue_doubles_the_wait(node: Node) -> None:
+    attempts = [node.attempt() for _ in range(3)]
+    node.waiting = CROWD
+    node.commits.add(attempts[0])
+    node.now += 1.9 * COMPANY
+    assert not node.commits.add(attempts[1]) and node.sent == []
+    node.now += 0.2 * COMPANY
+    assert not node.commits.add(attempts[2])
+    assert node.sent == [attempts]
+
+
 def test_a_group_that_lies_on_what_is_under_way_may_wait_longer_but_not_for_ever(node: Node) -> None:
     before, *attempts = [node.attempt() for _ in range(4)]
     node.commits.add(before)
-    node.waiting = 5
+    node.waiting = CROWD - 1
     node.commits.add(attempts[0])
     node.now += COMPANY
     assert not node.commits.add(attempts[1]) and node.sent == [[before]]
