@@ -30,9 +30,9 @@ class GroupCommit:
 
     An additional entry costs every node more than another transaction in the same one: each flushes its log for it,
     and scratch is built again. The first COMMIT of a group waits :data:`COMPANY` seconds at most, or :data:`BEHIND`
-    while the leader, which has one entry under way at a time, would not take it yet; twice that in a :data:`CROWD`. If
-    nobody waits for a turn, a COMMIT leaves at once, so a single client never waits. They leave in order, and before
-    whatever follows a :meth:`flush`. Any thread.
+    while the leader, which has one entry under way at a time, would not take it yet; twice that in a :data:`CROWD`.
+    If nobody waits for a turn, a COMMIT leaves at once, so a single client never waits. They leave in order, and
+    before whatever follows a :meth:`flush`. Any thread.
     """
 
     def __init__(self, driver: RaftDriver, core: Core, turns: Turns) -> None:
