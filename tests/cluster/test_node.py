@@ -425,6 +425,7 @@ def test_what_a_transaction_has_locked_stays_locked_while_leadership_moves(
     with group(tmp_path, 3, lease_timeout=None) as trio:
         write(trio.nodes[0], "CREATE TABLE t (id INTEGER PRIMARY KEY, x)")
         write(trio.nodes[0], "INSERT INTO t VALUES (1, 0)")
+        trio.quiet()  # in protocol 1, with which a group begins, a claim does not say that it is held
         failures: list[BaseException] = []
         done: list[int] = []
         stop = threading.Event()
