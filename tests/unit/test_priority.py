@@ -7,28 +7,16 @@ import pytest
 
 from django_raftsqlite import priority
 from django_raftsqlite.priority import LONGEST_WAIT, NAP_EVERY, PAUSE, WRITES_LAST, Courtesy, Priority
+from tests.support.clocks import Clock, set_time
 from tests.support.forks import in_child
 from tests.support.nodes import eventually
 
 FOREVER = 600.0
 
 
-class Clock:
-    def __init__(self):
-        self.now = 100.0
-        self.naps = 0
-
-    def monotonic(self):
-        return self.now
-
-    def sleep(self, _seconds):
-        self.naps += 1
-
-
 @pytest.fixture
-def clock(monkeypatch):
-    monkeypatch.setattr(priority, "time", clock := Clock())
-    return clock
+def clock():
+    return Clock(Priority, now=100.0)
 
 
 @pytest.fixture
@@ -92,6 +80,8 @@ def test_a_series_of_reads_spends_at_most_half_of_its_time_waiting(clock, waits,
 
 
 def test_readers_nap_now_and_then_and_only_while_writes_are_expected(clock):
+    naps = []
+    set_time(Priority, monotonic=lambda: clock.now, sleep=naps.append)
     state = Priority()
     assert not state.hold_back(clock.now, LONGEST_WAIT)
     state.expect_writes()
@@ -100,7 +90,7 @@ def test_readers_nap_now_and_then_and_only_while_writes_are_expected(clock):
     assert not state.hold_back(clock.now + NAP_EVERY / 2, LONGEST_WAIT)
     assert state.hold_back(clock.now + NAP_EVERY * 2, LONGEST_WAIT)
     assert not state.hold_back(clock.now + WRITES_LAST * 2, LONGEST_WAIT)
-    assert clock.naps == 2
+    assert len(naps) == 2
 
 
 def test_a_forked_child_does_not_wait_for_its_parents_threads():
