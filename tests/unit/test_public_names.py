@@ -1,4 +1,4 @@
-"""What programs, settings, scripts and dashboards may name stays: here is all that the first release documented.
+"""What programs, settings, scripts and dashboards may name stays: here is all that any release documented.
 
 A name may be added to a list, and is never removed from one. To rename something, keep the old name beside the new.
 """
@@ -17,8 +17,10 @@ from pathlib import Path
 import pytest
 
 from django_raftsqlite import access, metrics, urls
+from django_raftsqlite.cache import backend as cache
 from django_raftsqlite.configuration.environment import environment_variable
 from django_raftsqlite.configuration.given import OPTIONS
+from django_raftsqlite.http.api import ROUTES
 from django_raftsqlite.management.commands import raft, runcluster
 from django_raftsqlite.signals import SIGNALS, send_backup_finished
 
@@ -39,8 +41,17 @@ NAMES = """
     django_raftsqlite.batches: Result execute flush send
     django_raftsqlite.keys: Entry Namespace
     django_raftsqlite.later: flush insert update
-    django_raftsqlite.errors: CommitOutcomeUnknown HostLost LeaseTimeout TransactionConflict Unavailable
-    django_raftsqlite.exceptions: CommitOutcomeUnknown HostLost LeaseTimeout TransactionConflict Unavailable
+    django_raftsqlite.locks: Held lock
+    django_raftsqlite.notices: Listener Notice anotify listen notify
+    django_raftsqlite.consistency: reads
+    django_raftsqlite.retrying: retry
+    django_raftsqlite.status: node_status
+    django_raftsqlite.tokens: session_token
+    django_raftsqlite.views: livez metrics readyz status
+    django_raftsqlite.errors: CommitOutcomeUnknown HostLost LeaseTimeout LockLost LockTimeout
+      TransactionConflict Unavailable
+    django_raftsqlite.exceptions: CommitOutcomeUnknown HostLost LeaseTimeout LockLost LockTimeout
+      TransactionConflict Unavailable
     django_raftsqlite.apps: RaftSQLiteConfig
     django_raftsqlite.health_check: RaftNode
     django_raftsqlite.metrics: Collector
@@ -74,6 +85,42 @@ ARGUMENTS = """
     django_raftsqlite.node_status: using
     django_raftsqlite.health_check.RaftNode: alias leader max_lag sync
     django_raftsqlite.middleware.SessionConsistencyMiddleware.unavailable: request exception
+    django_raftsqlite.batches.execute: statements atomic using timeout
+    django_raftsqlite.batches.send: statements atomic using timeout failed
+    django_raftsqlite.batches.flush: using timeout
+    django_raftsqlite.later.insert: instance using
+    django_raftsqlite.later.update: queryset values
+    django_raftsqlite.later.flush: using timeout
+    django_raftsqlite.locks.lock: name lease wait using
+    django_raftsqlite.locks.Held.atomic: self
+    django_raftsqlite.locks.Held.check: self
+    django_raftsqlite.notices.notify: channel payload using
+    django_raftsqlite.notices.anotify: channel payload using
+    django_raftsqlite.notices.listen: channels after using
+    django_raftsqlite.notices.Listener.wait: timeout
+    django_raftsqlite.notices.Notice: channel payload place missed
+    django_raftsqlite.keys.Entry: value version ttl
+    django_raftsqlite.keys.Namespace: name using
+    django_raftsqlite.keys.Namespace.get: key default
+    django_raftsqlite.keys.Namespace.entry: key
+    django_raftsqlite.keys.Namespace.get_many: keys
+    django_raftsqlite.keys.Namespace.keys: prefix after limit
+    django_raftsqlite.keys.Namespace.set: key value ttl version
+    django_raftsqlite.keys.Namespace.set_many: values ttl
+    django_raftsqlite.keys.Namespace.incr: key by ttl
+    django_raftsqlite.keys.Namespace.delete: key version
+    django_raftsqlite.keys.Namespace.clear: self
+    django_raftsqlite.cache.GroupCache.set: key value timeout version nx
+    django_raftsqlite.cache.GroupCache.aset: key value timeout version nx
+    django_raftsqlite.cache.GroupCache.ttl: key version
+    django_raftsqlite.cache.GroupCache.attl: key version
+    django_raftsqlite.cache.GroupCache.delete_pattern: pattern version
+    django_raftsqlite.cache.GroupCache.adelete_pattern: pattern version
+    django_raftsqlite.cache.GroupCache.lock: key version timeout sleep blocking_timeout
+    django_raftsqlite.cache.lock.Lock.acquire: blocking
+    django_raftsqlite.cache.lock.Lock.aacquire: blocking
+    django_raftsqlite.cache.lock.Lock.release: self
+    django_raftsqlite.cache.lock.Lock.arelease: self
 """
 
 SIGNAL_ARGUMENTS = """
@@ -86,6 +133,11 @@ SIGNAL_ARGUMENTS = """
 
 COMMANDS = """
     raft status --format json --database default
+    raft status --wait 300
+    raft status --watch
+    raft transactions --format json --database default
+    raft end 3f2a9c --timeout 10 --database default
+    raft retry --timeout 10 --database default
     raft verify --format json --timeout 600 --database default
     raft snapshot --timeout 60 --database default
     raft add 10.0.0.4:7100 --learner --timeout 10 --database default
@@ -93,17 +145,30 @@ COMMANDS = """
     raft transfer --timeout 10 --database default
     raft transfer 10.0.0.3:7100
     raft recover --members 10.0.0.1:7100 10.0.0.2:7100 --yes --database default
+    raft recover --members 10.0.0.1:7100 --fail-request
+    raft readdress 10.0.0.1:7100=10.1.0.1:7100 --database default
     raft node --database default
+    raft locks --format json --database default
+    raft unlock reports --yes --database default
+    raft only beat --lease 10 --database default -- celery beat
+    raft once report --every 1h --attempts 3 --lease 10 --database default -- report.sh
+    raft worker --queue mail --backend default --lease 10 --batch --max-tasks 100 --database default
     raft keys get settings mode --database default
     raft keys set settings limit 5 --json --ttl 60 --database default
     raft keys delete settings mode --database default
     raft keys list settings m --database default
+    raft keys set settings limit 5 --if-version 3
+    raft keys delete settings mode --if-version 3
+    raft keys incr counters visits 2 --ttl 60 --database default
+    raft keys version settings mode --database default
+    raft keys get-many settings mode limit --database default
+    raft keys set-many settings --ttl 60 --database default
     raft cert init --name shop --dir certificates --days 3650
     raft cert issue db1.example.com 10.0.0.1 --dir certificates --days 730 --out db1
     raft backup /srv/backups --compress --keep 14 --database default
     raft backup --storage backups
     raft backups /srv/backups --format json --database default
-    raft backups --storage backups
+    raft backups --storage backups --adopt 'default-*'
     raft restore /srv/backups --yes --timeout 600 --database default
     raft restore --storage backups --to 2026-11-20T14:03:00Z
     raft restore --to-index 81233
@@ -117,19 +182,34 @@ COMMANDS = """
 SETTINGS = """
     node peers join role readmit secret tls reads max_staleness timeout lease_timeout transaction_mode init_command
     functions election_timeout apply_timeout max_transaction_bytes wal_limit log_entries log_bytes snapshot_rate
-    on_divergence archive mode host
+    on_divergence archive mode host group slow_statement
 """
 """Keys of OPTIONS."""
 
+CACHE_OPTIONS = "wait MAX_BYTES MAX_ENTRIES CULL_FREQUENCY"
+
+HTTP_ROUTES = """
+    /db/execute: POST
+    /db/query: GET POST
+    /db/request: POST
+    /db/load: POST
+    /db/backup: GET
+    /keys/: GET PUT POST DELETE
+    /status: GET
+    /nodes: GET
+    /leader: GET
+    /readyz: GET
+"""
+
 CHECKS = """
-    E001 E002 E003 E004 E005 E006 E007 E008 E009 E010 E011 E012
-    W001 W002 W003 W004 W005 W006 W007 W008 W009 W010 W011 W012 W013 W014
+    E001 E002 E003 E004 E005 E006 E007 E008 E009 E010 E011 E012 E013 E014
+    W001 W002 W003 W004 W005 W006 W007 W008 W009 W010 W011 W012 W013 W014 W015 W016 W017
 """
 
 EVENTS = """
     connection_refused divergence_undecided leader_changed member_added member_learner member_promoted
     member_readmitted member_removed node_failed node_ready node_restored node_suspect session_began session_ended
-    snapshot_begun snapshot_made snapshot_taken
+    snapshot_begun snapshot_made snapshot_taken lock_lost node_goes_on node_stuck
 """
 """Values of ``raft_event`` in log records."""
 
@@ -184,6 +264,11 @@ METRICS = """
     raftsqlite_attached_processes
     raftsqlite_origins
     raftsqlite_outcomes
+    raftsqlite_stuck
+    raftsqlite_archive_failing
+    raftsqlite_member_copy_bytes member
+    raftsqlite_member_copy_received_bytes member
+    raftsqlite_member_catch_up_seconds member
 """
 """Metrics, with their labels besides ``alias``."""
 
@@ -250,6 +335,15 @@ def test_the_documented_settings_are_known() -> None:
         f'"{name}"' in text
         for name in ("RAFTSQLITE_STATUS_TOKEN", "RAFTSQLITE_STATUS_ACCESS", "RAFTSQLITE_HTTP_USERS")
     )
+
+
+def test_the_documented_options_of_the_cache_are_accepted() -> None:
+    assert set(CACHE_OPTIONS.split()) <= set(cache._OPTIONS)
+
+
+def test_the_documented_routes_of_the_http_api_take_their_methods() -> None:
+    there = {(route.path, method) for route in ROUTES for method in route.methods}
+    assert {(path, method) for path, methods in listed(HTTP_ROUTES) for method in methods} <= there
 
 
 def test_the_documented_checks_can_be_silenced_by_their_ids() -> None:
