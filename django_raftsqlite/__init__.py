@@ -8,7 +8,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from . import logs as _logs  # noqa: F401 - before any module has a logger
+from .common import logs as _logs  # noqa: F401 - before any module has a logger
 
 if TYPE_CHECKING:
     from .consistency import reads

@@ -14,8 +14,8 @@ class RaftSQLiteConfig(AppConfig):
     verbose_name = "SQLite (Raft)"
 
     def ready(self) -> None:
-        from .serving import open_nodes_of_servers  # noqa: PLC0415 - after the settings
         from .validation import check_deployment, check_settings  # noqa: PLC0415
+        from .web.serving import open_nodes_of_servers  # noqa: PLC0415 - after the settings
 
         checks.register(check_settings)
         checks.register(check_deployment, deploy=True)

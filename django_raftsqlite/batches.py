@@ -23,7 +23,7 @@ from . import exceptions as driver
 from .base import DatabaseWrapper, driver_style
 from .configuration import configure
 from .consistency import AliasUsage
-from .dbapi import batches
+from .gateway import batches
 from .node.api import Node
 from .node.registry import open_node
 from .retrying import note_commit

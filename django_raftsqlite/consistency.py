@@ -11,10 +11,10 @@ from typing import Any, NamedTuple, TypeVar, cast, overload
 
 from django.utils.connection import ConnectionDoesNotExist
 
+from .common.wording import listed
 from .dbapi.freshness import LEVELS, LOCAL, Freshness, Level, Seen
 from .node.api import NodeConfig
 from .retrying import note_commit
-from .wording import listed
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -14,10 +14,10 @@ from typing import Any
 import apsw
 from django.db.backends.sqlite3.creation import DatabaseCreation as SQLiteDatabaseCreation
 
+from .common.unhooked import UnhookedConnection
 from .configuration import TEST
 from .node.registry import close_node
 from .sqlite.tables import PREFIX
-from .unhooked import UnhookedConnection
 
 
 class DatabaseCreation(SQLiteDatabaseCreation):

@@ -17,7 +17,7 @@ from asgiref.sync import sync_to_async
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.transaction import TransactionManagementError
 
-from .dbapi import locks
+from .gateway import locks
 from .sqlite.locks import LONGEST_LEASE, LONGEST_NAME
 from .status import node_of
 

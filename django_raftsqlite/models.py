@@ -6,7 +6,7 @@ from typing import Any
 
 from django.db import models
 
-from .access import PERMISSIONS
+from .web.access import PERMISSIONS
 
 
 class _Nothing(models.Manager[Any]):

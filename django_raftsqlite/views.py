@@ -8,8 +8,8 @@ from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_safe
 
-from .access import guarded
 from .status import Demands, aliases, node_status, why_not_ready
+from .web.access import guarded
 
 PLAIN = "text/plain; charset=utf-8"
 

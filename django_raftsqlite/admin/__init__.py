@@ -16,11 +16,11 @@ from django.urls import path, reverse
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_POST, require_safe
 
-from ..access import APP, MODEL
-from ..access import CHANGE as MAY_ACT
-from ..access import VIEW as MAY_LOOK
 from ..models import Raft
 from ..status import aliases, node_figures, node_status
+from ..web.access import APP, MODEL
+from ..web.access import CHANGE as MAY_ACT
+from ..web.access import VIEW as MAY_LOOK
 from .actions import ACTIONS, Action, ActionFailed, find
 from .leaderless import seen_without_a_leader
 from .picture import Picture, broken, picture

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from ..wording import UNKNOWN, rate, seconds
+from ..common.wording import UNKNOWN, rate, seconds
 
 SPANS = (60.0, 120.0, 300.0, 600.0)
 """Seconds that a chart shows: the least of these that holds all points, or the last."""

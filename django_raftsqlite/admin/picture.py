@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ..checks.node import BACKUP_AGE, CLOCKS_APART
+from ..common.wording import UNKNOWN, catching_up, known, left_archive, rate, seconds, size
 from ..status import has_leader, votes
-from ..wording import UNKNOWN, catching_up, known, left_archive, rate, seconds, size
 from .charts import Chart, latency, writes, writes_per_second
 
 OLD_READER = 60.0

@@ -14,7 +14,7 @@ from typing import IO, Protocol
 
 from django.core.files.storage import InvalidStorageError, Storage, storages
 
-from .. import files
+from ..common import files
 from ..node.api import ArchiveStore
 from .object_stores import store_of
 

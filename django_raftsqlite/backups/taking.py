@@ -18,7 +18,8 @@ from pathlib import Path
 
 import apsw
 
-from .. import __version__, files
+from .. import __version__
+from ..common import files
 from ..exceptions import Error, LeaseTimeout, NotSupportedError, Unavailable
 from ..node.api import NodeConfig
 from ..node.integrity.suspect import Mark

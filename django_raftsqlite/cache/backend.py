@@ -18,9 +18,9 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DataError, Error, connections
 
 from .. import exceptions
+from ..common.wording import listed
 from ..consistency import user_session
 from ..sqlite.entry import Result
-from ..wording import listed
 from .lock import Lock
 from .share import Change, Key, Share, share_of
 from .statements import (

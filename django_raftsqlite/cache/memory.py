@@ -10,9 +10,9 @@ from typing import Any
 
 import apsw
 
+from ..common.unhooked import UnhookedConnection
 from ..dbapi.errors import from_reader
 from ..sqlite.entry import GROUPS_SINCE, Result
-from ..unhooked import UnhookedConnection
 from .statements import Asked
 from .store import Batches
 

@@ -17,13 +17,13 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
 from .. import dbapi
+from ..common.wording import listed
 from ..configuration import TEST
-from ..dbapi.batches import Answer
 from ..exceptions import Error, Unavailable
+from ..gateway.batches import Answer
 from ..node.telemetry.clocks import LogTime
 from ..sqlite import forking
 from ..sqlite.entry import GROUPS_SINCE, Result
-from ..wording import listed
 from .memory import Memory
 from .statements import CLEAR_PASSING, CREATE, GET, KNOWN, Asked, Stored, deletes, looks
 from .store import NodeStore, Store, lacks_table

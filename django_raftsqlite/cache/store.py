@@ -11,11 +11,11 @@ from typing import Any, Protocol
 import apsw
 
 from ..consistency import AliasUsage
-from ..dbapi.batches import Answer, sender
 from ..dbapi.errors import from_reader
 from ..dbapi.freshness import LOCAL, ensure
 from ..dbapi.reading import Readers
 from ..exceptions import Error, Unavailable
+from ..gateway.batches import Answer, sender
 from ..node.api import NodeConfig
 from ..node.process import ProcessNode
 from ..node.registry import open_node

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from django.core import checks
 
-from ..addresses import parse_address
+from ..common.addresses import parse_address
 from ..node.api import NodeConfig
 
 if TYPE_CHECKING:

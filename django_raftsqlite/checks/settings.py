@@ -17,7 +17,7 @@ import django
 from django.conf import settings
 from django.core import checks
 
-from ..access import TOKEN_MINIMUM
+from ..common.unhooked import UnhookedConnection
 from ..configuration import Configuration
 from ..node import members_file
 from ..node.api import NodeConfig
@@ -25,7 +25,7 @@ from ..node.ownership import find_closed
 from ..sqlite.classify import Kind, classify
 from ..sqlite.pragmas import IGNORED
 from ..sqlite.room import lacking, temporary_folder
-from ..unhooked import UnhookedConnection
+from ..web.access import TOKEN_MINIMUM
 from . import certificates
 
 NEWEST_TESTED_DJANGO = (6, 1)

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from django.conf import settings
 
 from ..backups.places import OpenStorage
+from ..common.wording import kind, listed, suggest
 from ..node.api import ArchiveConfig
-from ..wording import kind, listed, suggest
 from .given import Given
 
 KEYS = ("storage", "interval", "hold")

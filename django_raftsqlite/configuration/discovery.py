@@ -9,8 +9,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from urllib.parse import parse_qsl, urlsplit
 
-from ..addresses import is_loopback, parse_address
-from ..wording import suggest
+from ..common.addresses import is_loopback, parse_address
+from ..common.wording import suggest
 
 SCHEMES = ("dns://", "dns+srv://")
 SECONDS = 3.0

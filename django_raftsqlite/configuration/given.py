@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from ..wording import suggest
+from ..common.wording import suggest
 
 OPTIONS = (
     "node",

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ..addresses import parse_address
-from ..wording import kind
+from ..common.addresses import parse_address
+from ..common.wording import kind
 from .discovery import Discovery, Misspelt, is_url
 from .discovery import parse as parse_discovery
 from .given import Given

@@ -6,8 +6,8 @@ import os
 import re
 from pathlib import Path
 
+from ..common.wording import kind
 from ..node.ownership import find_closed_way
-from ..wording import kind
 from .given import Given
 from .values import DEFAULTS
 

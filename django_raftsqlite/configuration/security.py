@@ -10,10 +10,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from .. import files
-from ..addresses import is_loopback, parse_address
+from ..common import files
+from ..common.addresses import is_loopback, parse_address
+from ..common.wording import kind, suggest
 from ..node.api import TLSFiles
-from ..wording import kind, suggest
 from .given import Given
 
 SECRET_MINIMUM = 16

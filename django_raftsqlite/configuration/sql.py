@@ -8,9 +8,9 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.sqlite3._functions import register  # type: ignore[import-untyped]
 from django.utils.module_loading import import_string
 
+from ..common.wording import kind, listed, suggest
 from ..dbapi.freshness import LEVELS, Level
 from ..sqlite.functions import Registrar
-from ..wording import kind, listed, suggest
 from .given import Given
 
 if TYPE_CHECKING:

@@ -6,8 +6,8 @@ import math
 from dataclasses import fields
 from typing import Any, Literal
 
+from ..common.wording import suggest
 from ..node.api import NodeConfig
-from ..wording import suggest
 from .given import Given
 
 _ANY = (0.0, math.inf)

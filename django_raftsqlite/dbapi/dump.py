@@ -14,11 +14,11 @@ from typing import Any
 import apsw
 import apsw.shell
 
+from ..common.unhooked import UnhookedConnection
 from ..exceptions import NotSupportedError
 from ..sqlite.room import best_place
 from ..sqlite.tables import PREFIX
 from ..sqlite.text import statements
-from ..unhooked import UnhookedConnection
 
 
 def dump(source: apsw.Connection) -> Iterator[str]:

@@ -9,6 +9,7 @@ from typing import Any
 
 import apsw
 
+from ..common.priority import Courtesy
 from ..exceptions import (
     CommitOutcomeUnknown,
     Error,
@@ -20,7 +21,6 @@ from ..exceptions import (
     TransactionConflict,
 )
 from ..node.api import Allowance, LeaseLost, Node
-from ..priority import Courtesy
 from ..sqlite import pragmas
 from ..sqlite.classify import Classified, Kind, classify, may_count
 from ..sqlite.computing import LOCAL_TIME, borrowed_by

@@ -9,8 +9,8 @@ from __future__ import annotations
 import hashlib
 from dataclasses import dataclass
 
-from ..dbapi.batches import sender
 from ..dbapi.connection import Connection
+from ..gateway.batches import sender
 from ..node.api import Node
 from ..node.registry import open_node
 from .limits import LONGEST_KEY, MIB, MOST_KEPT, Refused

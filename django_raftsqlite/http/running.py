@@ -12,9 +12,9 @@ from itertools import groupby
 from typing import Any, NamedTuple
 
 from ..batches import count_dropped
-from ..dbapi.batches import Answer, Limit, Sender, ended_after, run, run_together, sender
 from ..dbapi.connection import Connection
 from ..exceptions import CommitOutcomeUnknown
+from ..gateway.batches import Answer, Limit, Sender, ended_after, run, run_together, sender
 from ..node.api import Ended as EndedByNode
 from ..node.api import Node
 from ..sqlite.entry import Result

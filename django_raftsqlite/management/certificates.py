@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 from django.core.management.base import CommandError
 
-from django_raftsqlite import files
-from django_raftsqlite.addresses import parse_address
+from django_raftsqlite.common import files
+from django_raftsqlite.common.addresses import parse_address
 
 if TYPE_CHECKING:
     from argparse import ArgumentParser

@@ -12,7 +12,7 @@ from typing import Any
 
 from django.core.management.base import CommandError
 
-from django_raftsqlite.addresses import is_loopback, parse_address
+from django_raftsqlite.common.addresses import is_loopback, parse_address
 from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.registry import open_node

@@ -10,13 +10,13 @@ from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
 
+from django_raftsqlite.common.wording import UNKNOWN, seconds
 from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.registry import open_node
 from django_raftsqlite.sqlite.locks import Act, Wish
-from django_raftsqlite.wording import UNKNOWN, seconds
 
-from . import once, only, worker
+from ..jobs import once, only, worker
 from .text import table
 
 VERBS = ("locks", "unlock", "only", "once", "worker")

@@ -7,8 +7,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from ..common.wording import catching_up, known, left_archive, seconds
 from ..status import votes
-from ..wording import catching_up, known, left_archive, seconds
 
 FAR = 0.005
 """Seconds of a round trip that are worth a word."""

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
-from .. import files
+from ..common import files
 from ..raft.handshake import Difference, Hello
 from ..raft.history import FACT as HISTORY
 from ..sqlite.computing import LOCAL_TIME

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 import apsw
 
-from .. import files
+from ..common import files
 from ..exceptions import HostLost, OperationalError, Unavailable
 from ..sqlite import forking
 from ..sqlite.connections import Snapshot

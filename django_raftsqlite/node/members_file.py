@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from .. import files
+from ..common import files
 from ..raft.members import Members
 from .api import NodeConfig
 

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import apsw
 
+from ..common.unhooked import UnhookedConnection
 from ..exceptions import OperationalError
 from ..raft.bootstrap import begin_anew, decided, note_decision
 from ..raft.bootstrap import readdress as known_at
@@ -23,7 +24,6 @@ from ..sqlite.entry import Entry, Item, ItemKind, encode_entry
 from ..sqlite.errors import NodeFault
 from ..sqlite.summary import requests_in
 from ..sqlite.tables import State, load_state
-from ..unhooked import UnhookedConnection
 from . import members_file
 from .api import NodeConfig
 from .apply.attempts import last_attempt

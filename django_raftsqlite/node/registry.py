@@ -8,7 +8,7 @@ import os
 import threading
 from pathlib import Path
 
-from .. import logs
+from ..common import logs
 from ..exceptions import HostLost, OperationalError
 from ..sqlite import forking
 from .api import NodeConfig

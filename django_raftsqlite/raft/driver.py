@@ -12,7 +12,7 @@ from typing import Any
 
 import msgpack
 
-from .. import files
+from ..common import files
 from .admission import CLUSTER
 from .bootstrap import check_decision, check_members, note_unlogged
 from .config import RaftConfig, RaftView

@@ -9,7 +9,7 @@ import struct
 import zlib
 from pathlib import Path
 
-from .. import files
+from ..common import files
 
 SIZE = 256 * 1024
 """Bytes of the file. It never grows, so a sync has no metadata to write."""

@@ -34,7 +34,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from ..addresses import split_address
+from ..common.addresses import split_address
 from .frames import MAX_HELLO
 from .members import ID_BYTES
 

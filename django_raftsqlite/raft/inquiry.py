@@ -9,7 +9,7 @@ from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
-from ..addresses import split_address
+from ..common.addresses import split_address
 from .config import RaftConfig
 from .frames import FrameDecoder, FrameEncoder, FrameError
 from .handshake import MAGIC, Identity

@@ -17,9 +17,9 @@ import apsw
 import msgpack
 from pysyncobj.journal import Journal
 
-from .. import files
-from ..priority import PRIORITY
-from ..unhooked import UnhookedConnection
+from ..common import files
+from ..common.priority import PRIORITY
+from ..common.unhooked import UnhookedConnection
 from . import flatfile
 from .members import Members
 from .milestones import Milestones

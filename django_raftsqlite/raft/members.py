@@ -9,7 +9,7 @@ from functools import cached_property
 
 import msgpack
 
-from ..addresses import parse_address
+from ..common.addresses import parse_address
 
 ID_BYTES = 16
 MOST = 64

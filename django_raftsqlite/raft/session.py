@@ -9,7 +9,7 @@ import socket
 import ssl
 from typing import Any, Protocol, cast
 
-from ..addresses import split_address
+from ..common.addresses import split_address
 from .frames import KEEPALIVE, MAX_FRAME, FrameDecoder, FrameEncoder, FrameError
 from .handshake import Certificate, Handshake, HandshakeError, Identity, NotYetKnown, OutOfTurn, Unfit
 

@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from typing import Any, Protocol
 
-from ..priority import PRIORITY
+from ..common.priority import PRIORITY
 
 logger = logging.getLogger("django_raftsqlite.raft")
 

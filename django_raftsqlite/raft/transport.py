@@ -15,8 +15,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Protocol
 
-from .. import files
-from ..addresses import split_address
+from ..common import files
+from ..common.addresses import split_address
 from .config import RaftConfig
 from .frames import FrameEncoder, FrameError
 from .handshake import Identity, dials

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import apsw
 
-from ..unhooked import UnhookedConnection
+from ..common.unhooked import UnhookedConnection
 from . import forking
 from .entry import Parameters
 from .functions import Registrar, register

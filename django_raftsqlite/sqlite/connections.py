@@ -14,8 +14,8 @@ from typing import Any, NamedTuple
 
 import apsw
 
-from .. import files
-from ..unhooked import UnhookedConnection
+from ..common import files
+from ..common.unhooked import UnhookedConnection
 from . import forking, vfs
 from .functions import FunctionRegistry, Registrar, StatementCounters, register
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import apsw
 
-from .. import files
+from ..common import files
 from . import forking
 from .connections import Connection, open_reader
 from .tables import load_state

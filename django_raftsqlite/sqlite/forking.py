@@ -22,8 +22,8 @@ from pathlib import Path
 
 import apsw
 
+from ..common.unhooked import UnhookedConnection
 from ..exceptions import OperationalError
-from ..unhooked import UnhookedConnection
 
 OPENING_PATIENCE = 5.0
 """Seconds that a fork waits for another thread to have opened or closed a connection."""

@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 import apsw
 import msgpack
 
-from .. import files
+from ..common import files
 from . import forking
 from .connections import BUSY_TIMEOUT_MS, Connection
 from .copying import Layout, layout_of

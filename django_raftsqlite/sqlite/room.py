@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import apsw
 
-from ..unhooked import UnhookedConnection
+from ..common.unhooked import UnhookedConnection
 from . import forking
 
 logger = logging.getLogger("django_raftsqlite.sqlite")

@@ -7,7 +7,7 @@ import logging
 
 import apsw
 
-from ..unhooked import UnhookedConnection
+from ..common.unhooked import UnhookedConnection
 from . import clock, forking
 
 logger = logging.getLogger("django_raftsqlite.sqlite")

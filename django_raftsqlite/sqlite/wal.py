@@ -12,7 +12,7 @@ from struct import Struct
 
 import apsw
 
-from .. import files
+from ..common import files
 from .connections import BUSY_TIMEOUT_MS, Connection
 from .errors import Damaged, LostWrite
 

@@ -15,9 +15,9 @@ from typing import Any
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.dbapi import locks
-from django_raftsqlite.dbapi.locks import Held, take
 from django_raftsqlite.exceptions import LockLost, NotSupportedError, OperationalError
+from django_raftsqlite.gateway import locks
+from django_raftsqlite.gateway.locks import Held, take
 from django_raftsqlite.node.fences import environment
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.sqlite import locks as applied

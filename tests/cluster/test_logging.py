@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 import django_raftsqlite
-from django_raftsqlite import dbapi, logs
+from django_raftsqlite import dbapi
+from django_raftsqlite.common import logs
 from django_raftsqlite.node.process import ProcessNode
 from tests.support.nodes import eventually, group, read, write
 

@@ -18,7 +18,6 @@ import apsw
 import pytest
 
 from django_raftsqlite import __version__
-from django_raftsqlite.dbapi.batches import sender
 from django_raftsqlite.dbapi.reading import Readers
 from django_raftsqlite.dbapi.transaction import Transaction
 from django_raftsqlite.exceptions import (
@@ -28,6 +27,7 @@ from django_raftsqlite.exceptions import (
     TransactionConflict,
     Unavailable,
 )
+from django_raftsqlite.gateway.batches import sender
 from django_raftsqlite.node import host
 from django_raftsqlite.node.api import LeaseLost, Moved, NodeConfig, WriteSession
 from django_raftsqlite.node.attach import wire

@@ -6,7 +6,7 @@ from concurrent.futures import Future
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.priority import PRIORITY, Courtesy
+from django_raftsqlite.common.priority import PRIORITY, Courtesy
 from django_raftsqlite.raft.log import RaftLog
 from django_raftsqlite.sqlite.machine import StateMachine
 from tests.support.nodes import eventually, group, write

@@ -129,7 +129,7 @@ def test_a_batch_worker_does_not_exit_while_tasks_are_locked(
     place = tmp_path / "done"
     code = f"""
 from django.core.management import call_command
-from django_raftsqlite.management.worker import Worker
+from django_raftsqlite.jobs.worker import Worker
 from tests.process.jobs import enqueue
 enqueue(1, {str(place)!r})
 Worker._claim = lambda self, *_, real=Worker._claim: setattr(type(self), "_claim", real)

@@ -17,7 +17,7 @@ from unittest import mock
 import apsw
 import pysyncobj.syncobj as library
 
-from django_raftsqlite import files, priority
+from django_raftsqlite.common import files, priority
 from django_raftsqlite.node import calls, host, process
 from django_raftsqlite.node.integrity import note, suspect
 from django_raftsqlite.node.log import archive, snapshot_source, snapshot_target

@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from django_raftsqlite.addresses import split_address
+from django_raftsqlite.common.addresses import split_address
 from django_raftsqlite.raft.admission import cluster_id
 from django_raftsqlite.raft.config import RaftConfig
 from django_raftsqlite.raft.frames import FrameEncoder

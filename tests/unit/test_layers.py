@@ -23,16 +23,12 @@ BELOW: dict[str, set[str]] = {
     "node": {"raft", "sqlite"},
     "raft": set(),
     "sqlite": set(),
-    "addresses": set(),
+    "common": set(),
     "exceptions": set(),
-    "files": set(),
-    "logs": set(),
-    "priority": set(),
-    "unhooked": set(),
 }
 """What a layer may import besides itself and LEAVES."""
 
-LEAVES = {"addresses", "exceptions", "files", "logs", "priority", "unhooked"}
+LEAVES = {"common", "exceptions"}
 """Modules of the package that every layer may import."""
 
 FOREIGN: dict[str, set[str]] = {
@@ -41,12 +37,8 @@ FOREIGN: dict[str, set[str]] = {
     "node": {"apsw", "msgpack"},
     "raft": {"apsw", "msgpack", "pysyncobj"},
     "sqlite": {"apsw", "msgpack"},
-    "addresses": set(),
+    "common": {"apsw"},
     "exceptions": set(),
-    "files": set(),
-    "logs": set(),
-    "priority": set(),
-    "unhooked": {"apsw"},
 }
 """What it may import of what this rule is about (see WATCHED)."""
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from django_raftsqlite import logs
+from django_raftsqlite.common import logs
 from tests.support.nodes import eventually
 
 logger = logging.getLogger("django_raftsqlite.node")

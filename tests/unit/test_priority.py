@@ -5,8 +5,8 @@ from math import inf
 
 import pytest
 
-from django_raftsqlite import priority
-from django_raftsqlite.priority import LONGEST_WAIT, NAP_EVERY, PAUSE, WRITES_LAST, Courtesy, Priority
+from django_raftsqlite.common import priority
+from django_raftsqlite.common.priority import LONGEST_WAIT, NAP_EVERY, PAUSE, WRITES_LAST, Courtesy, Priority
 from tests.support.clocks import Clock, set_time
 from tests.support.forks import in_child
 from tests.support.nodes import eventually

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 import apsw
 
-from ...priority import PRIORITY
+from ...common.priority import PRIORITY
 from ...sqlite.copying import Layout
 from ...sqlite.entry import Base
 from ...sqlite.errors import Distrust, ForeignWrite, NodeFault, NotInGroup

@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ... import files
+from ...common import files
 from ..integrity import note
 
 logger = logging.getLogger("django_raftsqlite.node")

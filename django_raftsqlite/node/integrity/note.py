@@ -11,7 +11,7 @@ from typing import Any
 
 import apsw
 
-from ... import files
+from ...common import files
 from ...sqlite import wal
 from ...sqlite.whole import Whole, look, look_beneath, sound_beneath
 from ..api import NodeConfig

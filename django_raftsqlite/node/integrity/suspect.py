@@ -14,7 +14,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from ... import files
+from ...common import files
 from ...exceptions import Unavailable
 from ..api import NodeConfig
 from ..events import Events

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.dbapi.locks import take
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, LeaseTimeout, LockTimeout, Unavailable
+from django_raftsqlite.gateway.locks import take
 from django_raftsqlite.sqlite import locks
 from django_raftsqlite.sqlite.locks import Wish, read_claims
 from tests.support.direct_node import DirectNode

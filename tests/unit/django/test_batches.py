@@ -178,7 +178,7 @@ def test_a_queue_that_is_full_keeps_nobody_waiting(monkeypatch: pytest.MonkeyPat
         assert not patient
         raise driver.Unavailable("too many", "too slow")
 
-    monkeypatch.setattr("django_raftsqlite.dbapi.batches.Sender.send", send)
+    monkeypatch.setattr("django_raftsqlite.gateway.batches.Sender.send", send)
     batches.send([(INSERT, ["a", 1])], failed=told.append)
     assert [type(error) for error in told] == [Unavailable]
 

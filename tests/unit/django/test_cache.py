@@ -24,8 +24,8 @@ from django.test.utils import setup_test_environment, teardown_test_environment
 from django_raftsqlite.cache import GroupCache, backend, share
 from django_raftsqlite.cache.statements import TABLE
 from django_raftsqlite.configuration import TEST, configure
-from django_raftsqlite.dbapi import batches
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, Unavailable
+from django_raftsqlite.gateway import batches
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.registry import close_node, open_node
 from tests.support.forks import in_child

@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from django_raftsqlite.management import leased
-from django_raftsqlite.management.leased import clock
+from django_raftsqlite.jobs import leased
+from django_raftsqlite.jobs.leased import clock
 
 LEASE = 30.0
 SLEEP = f"60.{os.getpid()}"

@@ -28,8 +28,8 @@ from django.test import TestCase
 from ledger.models import Event
 
 from django_raftsqlite import locks as module
-from django_raftsqlite.dbapi import locks as driver
 from django_raftsqlite.errors import LockLost, LockTimeout
+from django_raftsqlite.gateway import locks as driver
 from django_raftsqlite.locks import lock
 from django_raftsqlite.management.commands import raft
 from django_raftsqlite.sqlite import locks as applied

@@ -15,9 +15,9 @@ from django.core.management import CommandError, call_command
 from django.db import connection
 
 from django_raftsqlite.exceptions import OperationalError
-from django_raftsqlite.management import once, only
-from django_raftsqlite.management.leased import FORWARDED
-from django_raftsqlite.management.once import TABLE
+from django_raftsqlite.jobs import once, only
+from django_raftsqlite.jobs.leased import FORWARDED
+from django_raftsqlite.jobs.once import TABLE
 from django_raftsqlite.status import node_of
 from tests.support.nodes import eventually
 
@@ -143,7 +143,7 @@ def test_a_lock_that_was_granted_late_is_renewed_before_the_command_starts(
 ) -> None:
     """The request waited behind a long transaction, and a lease counts from when its request was sent."""
     monkeypatch.setattr(
-        "django_raftsqlite.dbapi.locks.Held",
+        "django_raftsqlite.gateway.locks.Held",
         lambda node, wish, token, sent, tell: only.Held(node, wish, token, sent - 60, tell),
     )
     assert run("only", "slow", "--", "sh", "-c", "exit 7")[0] == 7

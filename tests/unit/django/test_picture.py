@@ -9,7 +9,7 @@ import pytest
 
 from django_raftsqlite.admin.charts import nice, path
 from django_raftsqlite.admin.picture import picture
-from django_raftsqlite.wording import rate, seconds, size
+from django_raftsqlite.common.wording import rate, seconds, size
 
 NOW = 1_800_000_000.0
 PEERS = ["10.0.0.1:7100", "10.0.0.2:7100", "10.0.0.3:7100"]

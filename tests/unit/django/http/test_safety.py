@@ -15,8 +15,8 @@ from django.contrib.auth.hashers import MD5PasswordHasher
 from django.test import override_settings
 
 from django_raftsqlite import tokens
-from django_raftsqlite.dbapi import batches
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, LeaseTimeout, Unavailable
+from django_raftsqlite.gateway import batches
 from django_raftsqlite.http import api as api_module
 from django_raftsqlite.http import limits, parsing, repeated, running, users
 from django_raftsqlite.http.api import Api

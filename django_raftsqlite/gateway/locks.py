@@ -12,12 +12,12 @@ from typing import NoReturn
 
 import apsw
 
+from ..dbapi.errors import from_reader, from_statement
 from ..exceptions import CommitOutcomeUnknown, Error, LeaseTimeout, LockLost, LockTimeout, Unavailable
 from ..node.api import Node
 from ..sqlite.entry import Fence
 from ..sqlite.errors import StatementError
 from ..sqlite.locks import LONGEST_NAME, Act, Claim, Wish, read_claims, read_left
-from .errors import from_reader, from_statement
 
 logger = logging.getLogger("django_raftsqlite.locks")
 

@@ -13,10 +13,10 @@ from typing import Any, NamedTuple
 from django.core.management.base import BaseCommand, CommandError
 from django.db import connections
 
+from django_raftsqlite.common.wording import seconds
 from django_raftsqlite.errors import CommitOutcomeUnknown, LeaseTimeout, LockLost, TransactionConflict, Unavailable
 from django_raftsqlite.locks import Held
 from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.wording import seconds
 
 from .only import PAUSE, add_arguments, make_runner
 

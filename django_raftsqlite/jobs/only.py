@@ -18,8 +18,8 @@ from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
 
-from django_raftsqlite.dbapi.locks import RENEWALS, Held, clock, take
 from django_raftsqlite.exceptions import Error, LockTimeout, NotSupportedError
+from django_raftsqlite.gateway.locks import RENEWALS, Held, clock, take
 from django_raftsqlite.locks import SHORTEST_LEASE
 from django_raftsqlite.node.api import Node, NodeConfig
 from django_raftsqlite.node.fences import environment

@@ -13,6 +13,9 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from multiprocessing.util import Finalize
 from typing import Any, NamedTuple
 
+from ..dbapi import reading
+from ..dbapi.connection import Connection
+from ..dbapi.errors import from_statement
 from ..exceptions import (
     CommitOutcomeUnknown,
     Error,
@@ -27,9 +30,6 @@ from ..node.registry import open_node
 from ..sqlite.entry import Column, Result, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.text import CONTROL, traits
-from . import reading
-from .connection import Connection
-from .errors import from_statement
 
 Asked = tuple[str, Any]
 """A statement's text, and its parameters."""

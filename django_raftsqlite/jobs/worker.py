@@ -20,10 +20,10 @@ from django.utils import timezone
 
 from ..errors import LockLost
 from ..locks import Held, lock
+from ..management.service import StopSignals
 from ..retrying import retry
 from ..status import node_of
 from .only import check_lease
-from .service import StopSignals
 
 if TYPE_CHECKING:
     from django_tasks_db.models import DBTaskResult, DBTaskResultQuerySet

@@ -21,13 +21,13 @@ from django.core.handlers.asgi import ASGIHandler
 from django.core.handlers.wsgi import WSGIHandler
 from django.db import connections
 
-from .configuration import configure
-from .exceptions import OperationalError
-from .node.greenlets import who_replaced_threads
-from .node.members_file import is_alone
-from .node.process import ProcessNode
-from .node.registry import open_node
-from .status import aliases
+from ..configuration import configure
+from ..exceptions import OperationalError
+from ..node.greenlets import who_replaced_threads
+from ..node.members_file import is_alone
+from ..node.process import ProcessNode
+from ..node.registry import open_node
+from ..status import aliases
 
 logger = logging.getLogger("django_raftsqlite.node")
 

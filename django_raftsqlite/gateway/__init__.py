@@ -1,0 +1,1 @@
+"""The one way from the services to the core."""

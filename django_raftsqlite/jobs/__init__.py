@@ -1,0 +1,1 @@
+"""Background jobs: the task worker, and commands that run on one machine at a time."""
