@@ -160,7 +160,7 @@ def operations(name: str) -> dict[str, Callable[[], int]]:
     """What is measured: each call returns how much it did."""
     from django.core.cache import caches
 
-    from django_raftsqlite.cache.share import share_of
+    from django_raftsqlite.cache.process import share_of
 
     cache: Any = caches[name]
     cache.set_many(dict.fromkeys(MANY, VALUE), timeout=None)

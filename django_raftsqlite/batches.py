@@ -1,6 +1,6 @@
 """Several writes as one request, and writes that nobody waits for, for an alias of ``DATABASES``.
 
-What a process hands over takes effect in that order. See :mod:`~.dbapi.batches` for how.
+What a process hands over takes effect in that order. See :mod:`~.gateway.batches` for how.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, TypeVar, cast, overload
 from django.utils.connection import ConnectionDoesNotExist
 
 from .common.wording import listed
-from .dbapi.freshness import LEVELS, LOCAL, Freshness, Level, Seen
+from .dbapi.freshness import LEVELS, LOCAL, Freshness, Level, SeenState
 from .node.api import NodeConfig
 from .retrying import note_commit
 
@@ -24,7 +24,7 @@ class _Setting(NamedTuple):
 
     level: Level
     max_staleness: float | None
-    seen: Mapping[str, Seen] | None
+    seen: Mapping[str, SeenState] | None
 
 
 class _Frame(NamedTuple):
@@ -96,7 +96,7 @@ class reads:
         self.max_staleness = max_staleness
         self._seen = None if session is None else self._decoded(session)
 
-    def _decoded(self, token: str) -> Mapping[str, Seen]:
+    def _decoded(self, token: str) -> Mapping[str, SeenState]:
         from .tokens import decode  # noqa: PLC0415 - needs settings
 
         seen = decode(token)
@@ -174,8 +174,8 @@ class UserSession:
     ``unread`` says why the user's own session could not be read from the cache; nobody knows who that user is then.
     """
 
-    def __init__(self, seen: Mapping[str, Seen] | None = None) -> None:
-        self.seen: Mapping[str, Seen] = seen or {}
+    def __init__(self, seen: Mapping[str, SeenState] | None = None) -> None:
+        self.seen: Mapping[str, SeenState] = seen or {}
         self.used: dict[str, NodeConfig] = {}
         self.wrote: set[str] = set()
         self.unread: Exception | None = None

@@ -34,7 +34,7 @@ Values = Iterable[tuple[tuple[str, ...], Any]]
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class Sample:
     """A node's status and figures."""
 
     status: Mapping[str, Any]
@@ -56,7 +56,7 @@ class Figure:
     kind: type[Metric]
     name: str
     help: str
-    read: Callable[[Seen], Values]
+    read: Callable[[Sample], Values]
     labels: tuple[str, ...] = ()
 
     @property
@@ -66,23 +66,23 @@ class Figure:
         return f"{PREFIX}{self.name}{suffix}"
 
 
-def _one(read: Callable[[Mapping[str, Any]], Any]) -> Callable[[Seen], Values]:
+def _one(read: Callable[[Mapping[str, Any]], Any]) -> Callable[[Sample], Values]:
     return lambda seen: [((), read(seen.status))]
 
 
-def _of_members(read: Callable[[Mapping[str, Any]], Any]) -> Callable[[Seen], Values]:
+def _of_members(read: Callable[[Mapping[str, Any]], Any]) -> Callable[[Sample], Values]:
     return lambda seen: seen.members(read)
 
 
-def _counter(name: str) -> Callable[[Seen], Values]:
+def _counter(name: str) -> Callable[[Sample], Values]:
     return lambda seen: [((), seen.figures["counters"].get(name))]  # None where an older release hosts the node
 
 
-def _histogram(name: str) -> Callable[[Seen], Values]:
+def _histogram(name: str) -> Callable[[Sample], Values]:
     return lambda seen: [((), seen.figures["histograms"][name])]
 
 
-def _info(seen: Seen) -> Values:
+def _info(seen: Sample) -> Values:
     status = seen.status
     yield (
         (),
@@ -433,11 +433,11 @@ class Collector(BaseCollector):
 
     def collect(self) -> Iterator[Metric]:
         """Ask all nodes; called by prometheus_client."""
-        seen: dict[str, Seen] = {}
+        seen: dict[str, Sample] = {}
         up = GaugeMetricFamily(UP, UP_HELP, labels=["alias"])
         for alias in aliases():
             try:
-                seen[alias] = Seen(node_status(alias), node_figures(alias))
+                seen[alias] = Sample(node_status(alias), node_figures(alias))
             except (Error, ImproperlyConfigured):
                 up.add_metric([alias], 0)
             else:

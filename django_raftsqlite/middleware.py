@@ -12,7 +12,7 @@ from django.http import HttpRequest, HttpResponse, HttpResponseBase, StreamingHt
 from django.utils.cache import add_never_cache_headers, patch_vary_headers
 
 from .consistency import UserSession, user_session
-from .dbapi.freshness import Seen
+from .dbapi.freshness import SeenState
 from .errors import Unavailable
 from .exceptions import Error
 from .tokens import committed, decode, encode
@@ -96,8 +96,8 @@ class SessionConsistencyMiddleware:
         add_never_cache_headers(response)
         return response
 
-    def _seen(self, request: HttpRequest) -> Mapping[str, Seen]:
-        found: dict[str, Seen] = {}
+    def _seen(self, request: HttpRequest) -> Mapping[str, SeenState]:
+        found: dict[str, SeenState] = {}
         for where, token in (
             ("header", request.headers.get(self.header_name)),
             ("cookie", request.COOKIES.get(self.cookie_name)),
@@ -128,9 +128,9 @@ class SessionConsistencyMiddleware:
             self._stream_within(response, session)
         return response
 
-    def _newer(self, session: UserSession) -> dict[str, Seen]:
+    def _newer(self, session: UserSession) -> dict[str, SeenState]:
         """Return what the user has seen by now, of the aliases where that is more than before."""
-        newer: dict[str, Seen] = {}
+        newer: dict[str, SeenState] = {}
         for alias, node in session.used.items():
             before = session.seen.get(alias)
             if before is None and alias not in session.wrote:

@@ -213,7 +213,7 @@ def _read_newest(connection: apsw.Connection) -> _Place:
     return _Place(lineage, rows[0][0] or 0)
 
 
-class Bell:
+class Notifier:
     """Wakes those who listen in this process when there may be a notice for them.
 
     Its thread waits for log entries, looks for a newer notice at most every :data:`PAUSE` seconds, and ends when
@@ -297,11 +297,11 @@ class Bell:
                 continue
 
 
-_bells: dict[str, Bell] = {}
+_bells: dict[str, Notifier] = {}
 
 
-def _bell(using: str) -> Bell:
-    return _bells.get(using) or _bells.setdefault(using, Bell(using))
+def _bell(using: str) -> Notifier:
+    return _bells.get(using) or _bells.setdefault(using, Notifier(using))
 
 
 os.register_at_fork(after_in_child=_bells.clear)

@@ -10,7 +10,7 @@ from django.core.signing import BadSignature, Signer
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from .dbapi.errors import from_reader
-from .dbapi.freshness import Seen
+from .dbapi.freshness import SeenState
 from .node.api import NodeConfig
 from .node.registry import open_node
 from .sqlite.tables import read_base
@@ -34,7 +34,7 @@ def session_token(using: str = DEFAULT_DB_ALIAS) -> str:
         return encode({using: committed(node_of(using).config)})
 
 
-def committed(config: NodeConfig) -> Seen:
+def committed(config: NodeConfig) -> SeenState:
     """Return the state that a read would see that begins now on this node. Raises the driver's OperationalError."""
     pool = open_node(config).readers
     try:
@@ -45,19 +45,19 @@ def committed(config: NodeConfig) -> Seen:
             pool.release(connection)
     except apsw.Error as error:
         raise from_reader(error) from error
-    return Seen(base.lineage, base.version)
+    return SeenState(base.lineage, base.version)
 
 
-def encode(seen: Mapping[str, Seen]) -> str:
+def encode(seen: Mapping[str, SeenState]) -> str:
     """A token of what was seen of these aliases."""
     value = {alias: [urlsafe_b64encode(one.lineage).decode(), one.version] for alias, one in seen.items()}
     return Signer(salt=SALT).sign_object(value)
 
 
-def decode(token: str) -> dict[str, Seen]:
+def decode(token: str) -> dict[str, SeenState]:
     """The inverse of :func:`encode`. Raises ValueError for a token that was not signed with this project's keys."""
     try:
         value = Signer(salt=SALT).unsign_object(token)
     except BadSignature as error:
         raise ValueError("a session token that this project has not signed, or that was altered") from error
-    return {alias: Seen(urlsafe_b64decode(lineage), int(version)) for alias, (lineage, version) in value.items()}
+    return {alias: SeenState(urlsafe_b64decode(lineage), int(version)) for alias, (lineage, version) in value.items()}

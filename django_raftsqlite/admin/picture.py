@@ -19,7 +19,7 @@ Status = Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
-class Warned:
+class PageWarning:
     """A warning on the page; ``grave`` means that something does not work."""
 
     text: str
@@ -52,7 +52,7 @@ class Picture:
     alias: str
     summary: str
     grave: bool
-    warnings: list[Warned]
+    warnings: list[PageWarning]
     facts: list[tuple[str, str, str]] = field(default_factory=list)
     """Title, value, and a few words below it."""
     members: list[Row] = field(default_factory=list)
@@ -71,7 +71,7 @@ class Picture:
 
 def broken(alias: str, error: object) -> Picture:
     """Describe a node that does not answer."""
-    return Picture(alias, "The node does not answer.", True, [Warned(str(error), grave=True)])
+    return Picture(alias, "The node does not answer.", True, [PageWarning(str(error), grave=True)])
 
 
 def picture(alias: str, status: Status, recent: Sequence[Mapping[str, Any]], now: float | None = None) -> Picture:
@@ -100,63 +100,63 @@ def picture(alias: str, status: Status, recent: Sequence[Mapping[str, Any]], now
     )
 
 
-def warnings_of(status: Status, now: float) -> Iterator[Warned]:
+def warnings_of(status: Status, now: float) -> Iterator[PageWarning]:
     """Yield everything that somebody should know, in plain words."""
     yield from _of_this_node(status)
     yield from _of_members(status)
     if status["snapshots"].get("problem"):
-        yield Warned(str(status["snapshots"]["problem"]))
+        yield PageWarning(str(status["snapshots"]["problem"]))
     yield from _of_archive(status["archive"], status["last_backup"])
     applying = status["applying"]
     if applying:
         what = applying["statement"] or "a transaction"
-        yield Warned(
+        yield PageWarning(
             f"One long statement has been running for {seconds(applying['seconds'])}, and writes wait: {what}"
         )
     oldest, wal = status["oldest_snapshot"] or 0.0, status["wal_bytes"] or 0
     if oldest > OLD_READER and wal > LARGE_WAL:
-        yield Warned(
+        yield PageWarning(
             f"A reader that is {seconds(oldest)} old keeps the -wal file ({size(wal)}) from shrinking. The log of "
             "its process names the statement."
         )
     last = status["last_backup"]
     if last is None:
-        yield Warned("No backup has been taken, as far as the members know.")
+        yield PageWarning("No backup has been taken, as far as the members know.")
     elif now - last["time"] > BACKUP_AGE:
-        yield Warned(f"The last backup is {seconds(now - last['time'])} old.")
+        yield PageWarning(f"The last backup is {seconds(now - last['time'])} old.")
 
 
-def _of_this_node(status: Status) -> Iterator[Warned]:
+def _of_this_node(status: Status) -> Iterator[PageWarning]:
     if status["role"] == "failed":
-        yield Warned(f"This node stopped itself: {status['reason']}", grave=True)
+        yield PageWarning(f"This node stopped itself: {status['reason']}", grave=True)
     if status["suspect"]:
-        yield Warned(
+        yield PageWarning(
             f"This node serves neither reads nor writes, since its content differs: {status['suspect']}", grave=True
         )
     if status["stuck"]:
-        yield Warned(f"This node refuses writes, and keeps trying: {status['stuck']}", grave=True)
+        yield PageWarning(f"This node refuses writes, and keeps trying: {status['stuck']}", grave=True)
     for reason in (status["differs"] or {}).values():
-        yield Warned(str(reason), grave=True)
+        yield PageWarning(str(reason), grave=True)
     if not has_leader(status):
-        yield Warned("No leader is in reach: nothing can be written here.", grave=True)
+        yield PageWarning("No leader is in reach: nothing can be written here.", grave=True)
     elif not status["ready"]:
-        yield Warned("This node has yet to catch up with its group.")
+        yield PageWarning("This node has yet to catch up with its group.")
 
 
-def _of_archive(archive: Status | None, backup: Status | None) -> Iterator[Warned]:
+def _of_archive(archive: Status | None, backup: Status | None) -> Iterator[PageWarning]:
     if archive is None:
         return
     for problem in (archive["problem"], left_archive(archive, backup)):
         if problem:
-            yield Warned(f"{str(problem)[:1].upper()}{str(problem)[1:]}")
+            yield PageWarning(f"{str(problem)[:1].upper()}{str(problem)[1:]}")
     if archive["gap"] is not None:
-        yield Warned(
+        yield PageWarning(
             f"The archive lacks what was committed before log index {archive['gap']}: take a backup, since moments "
             "before the next one cannot all be restored."
         )
 
 
-def _of_members(status: Status) -> Iterator[Warned]:
+def _of_members(status: Status) -> Iterator[PageWarning]:
     members = status["members"]
     voters = [member for member in members if votes(member)]
     away = [member["address"] for member in members if not member["reachable"]]
@@ -164,40 +164,42 @@ def _of_members(status: Status) -> Iterator[Warned]:
         left = (len(voters) - 1) // 2 - sum(not member["reachable"] for member in voters)
         none_left = " One more lost, and nothing can be written." if left == 0 else " No majority is left."
         rest = "" if left > 0 or len(voters) == 1 else none_left
-        yield Warned(f"Not in reach: {', '.join(away)}.{rest}", grave=left < 0)
+        yield PageWarning(f"Not in reach: {', '.join(away)}.{rest}", grave=left < 0)
     for problem in (status["waiting_to_join"], status["problem"]):
         if problem:
-            yield Warned(str(problem))
+            yield PageWarning(str(problem))
     versions = {member["sqlite"] for member in members if member["sqlite"]}
     if len(versions) > 1:
-        yield Warned(f"The members run different versions of SQLite: {', '.join(sorted(versions))}.")
+        yield PageWarning(f"The members run different versions of SQLite: {', '.join(sorted(versions))}.")
     for member in members:
         yield from _of_member(member, own=member["address"] == status["node"])
 
 
-def _of_member(member: Status, *, own: bool) -> Iterator[Warned]:
+def _of_member(member: Status, *, own: bool) -> Iterator[PageWarning]:
     address = member["address"]
     if not own:
         if member["failed"]:
-            yield Warned(f"{address} stopped itself: {member['failed']}", grave=True)
+            yield PageWarning(f"{address} stopped itself: {member['failed']}", grave=True)
         if member["suspect"]:
-            yield Warned(f"{address} serves nothing, since its content differs: {member['suspect']}", grave=True)
+            yield PageWarning(f"{address} serves nothing, since its content differs: {member['suspect']}", grave=True)
         if member["stuck"]:
-            yield Warned(f"{address} refuses writes, and keeps trying: {member['stuck']}", grave=True)
+            yield PageWarning(f"{address} refuses writes, and keeps trying: {member['stuck']}", grave=True)
     if member["catching_up"] is not None:
-        yield Warned(f"{address} is catching up: {catching_up(member['catching_up'])}.")
+        yield PageWarning(f"{address} is catching up: {catching_up(member['catching_up'])}.")
     offset = member["clock_offset"] or 0.0
     if abs(offset) > CLOCKS_APART:
-        yield Warned(f"The clock of {address} is {seconds(abs(offset))} {'ahead' if offset > 0 else 'behind'}.")
+        yield PageWarning(f"The clock of {address} is {seconds(abs(offset))} {'ahead' if offset > 0 else 'behind'}.")
     space = member["space"]
     if "free" in space and space["free"] < 2 * space["database"]:
-        yield Warned(f"The disk of {address} has {size(space['free'])} left; a copy needs {size(space['database'])}.")
+        yield PageWarning(
+            f"The disk of {address} has {size(space['free'])} left; a copy needs {size(space['database'])}."
+        )
     verified = member["verified"] or {}
     if verified.get("problem"):
-        yield Warned(f"{address} could not verify its content: {verified['problem']}")
+        yield PageWarning(f"{address} could not verify its content: {verified['problem']}")
 
 
-def _summary(status: Status, warnings: Sequence[Warned], *, grave: bool) -> str:
+def _summary(status: Status, warnings: Sequence[PageWarning], *, grave: bool) -> str:
     state = "Something does not work" if grave else "Something to look at" if warnings else "All is well"
     leader = f"{status['leader']} leads" if has_leader(status) else "there is no leader"
     reachable = sum(member["reachable"] for member in status["members"])

@@ -10,7 +10,7 @@ from ..node.log.archive_segments import BadSegment, LogEntry, SegmentName, decod
 from ..sqlite.entry import decode_entry
 from ..sqlite.machine import StateMachine
 from .manifest import Manifest
-from .ownership import Left, Owner, Whose
+from .ownership import Left, Owner, OwnerDescription
 from .places import Place
 
 
@@ -135,7 +135,7 @@ def prune_archive(backups: Iterable[Manifest], archive: Place, owner: Owner) -> 
     removed = 0
     known = {each.archive for each in backups}
     following = {left.next for name, left in owner.left.items() if name in known}  # needed from their beginning on
-    for name in {each.archive for each in backups if owner.whose(each) is Whose.OWN} - {None, *following}:
+    for name in {each.archive for each in backups if owner.whose(each) is OwnerDescription.OWN} - {None, *following}:
         assert name is not None
         oldest = min(each.index for each in backups if each.archive == name)
         for segment in Log(archive, name).segments():

@@ -15,7 +15,7 @@ from io import BufferedIOBase
 from pathlib import Path
 
 from .manifest import LARGEST, SUFFIX, Manifest, ManifestError, decode_manifest
-from .ownership import Owner, Whose
+from .ownership import Owner, OwnerDescription
 from .places import BLOCK, Place, PlaceError
 
 UNFINISHED_KEPT = timedelta(hours=24)
@@ -181,7 +181,7 @@ def adopt(place: Place, owner: Owner, patterns: Iterable[str]) -> list[Manifest]
         if not named:
             raise NoBackup(f"there is no backup {pattern} in {place}; `manage.py raft backups` lists them")
         chosen.update((each.file, each) for each in named)
-    return [each for each in chosen.values() if owner.whose(each) is not Whose.OWN]
+    return [each for each in chosen.values() if owner.whose(each) is not OwnerDescription.OWN]
 
 
 __all__ = [

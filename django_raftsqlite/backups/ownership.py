@@ -28,7 +28,7 @@ class Left(NamedTuple):
     next: str
 
 
-class Whose(enum.Enum):
+class OwnerDescription(enum.Enum):
     """The owner of a backup, in words."""
 
     OWN = "this database"
@@ -52,13 +52,13 @@ class Owner:
     empty: bool = True
     left: Mapping[str, Left] = field(default_factory=dict)
 
-    def whose(self, manifest: Manifest) -> Whose:
+    def whose(self, manifest: Manifest) -> OwnerDescription:
         """Return whose backup that is."""
         if manifest.identity in self.backups:
-            return Whose.OWN
+            return OwnerDescription.OWN
         if manifest.database is None:
-            return Whose.UNKNOWN
-        return Whose.COPY if manifest.database == self.database else Whose.OTHER
+            return OwnerDescription.UNKNOWN
+        return OwnerDescription.COPY if manifest.database == self.database else OwnerDescription.OTHER
 
     def removable(self, manifests: Iterable[Manifest]) -> list[Manifest]:
         """Return the backups that belong to this database alone.
@@ -66,9 +66,9 @@ class Owner:
         If a copy of it keeps backups in the same place, those from before the copy was made may be the copy's, too.
         """
         manifests = list(manifests)
-        copies = [each.index for each in manifests if self.whose(each) is Whose.COPY]
+        copies = [each.index for each in manifests if self.whose(each) is OwnerDescription.COPY]
         parted = min(copies, default=0)
-        return [each for each in manifests if self.whose(each) is Whose.OWN and each.index >= parted]
+        return [each for each in manifests if self.whose(each) is OwnerDescription.OWN and each.index >= parted]
 
     def restorable(self, manifests: Iterable[Manifest]) -> list[Manifest]:
         """Return the backups to choose from when the user names none: this database's, or none if that is unclear.
@@ -77,14 +77,14 @@ class Owner:
         other database with the same alias count. Backups of unknown origin count if they can be this database's.
         """
         manifests = list(manifests)
-        found = {each for each in manifests if self.whose(each) is Whose.OWN}
+        found = {each for each in manifests if self.whose(each) is OwnerDescription.OWN}
         same = [each for each in manifests if each.alias == self.alias]
         if not found and self.empty:
             others = {each for each in same if each.database is not None}
             if len({each.database for each in others}) > 1:
                 return []
             found = others
-        old = [each for each in same if self.whose(each) is Whose.UNKNOWN]
+        old = [each for each in same if self.whose(each) is OwnerDescription.UNKNOWN]
         archives = {self.archive, *self.left, *(each.archive for each in found)} - {None}
         found |= {each for each in old if each.archive in archives}
         if found:

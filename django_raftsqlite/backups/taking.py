@@ -22,7 +22,7 @@ from .. import __version__
 from ..common import files
 from ..exceptions import Error, LeaseTimeout, NotSupportedError, Unavailable
 from ..node.api import NodeConfig
-from ..node.integrity.suspect import Mark
+from ..node.integrity.suspect import SuspectMarker
 from ..node.registry import open_node
 from ..node.telemetry.measures import LAST_BACKUP
 from ..signals import send_backup_finished
@@ -162,11 +162,11 @@ class _Taking:
     def _copy(self, copy: Path, identity: str) -> Manifest:
         config = self.config
         open_node(config).readers.permit()  # not before the file is as new as it ever was
-        generation = Mark(config.folder).permit()
+        generation = SuspectMarker(config.folder).permit()
         moment = datetime.now(UTC).replace(microsecond=0)
         with self.progress.step("copying", config.name.stat().st_size) as told:
             copied = copy_database(config.name, copy, config.mode, lambda: told(PAGES_AT_ONCE * 4096))
-        if Mark(config.folder).permit() != generation:
+        if SuspectMarker(config.folder).permit() != generation:
             raise BackupFailed("this node's file was replaced while it was copied")
         state, archive, database = self._check(copy)
         with copy.open("rb") as file:

@@ -22,7 +22,7 @@ from ..common.wording import listed
 from ..consistency import user_session
 from ..sqlite.entry import Result
 from .lock import Lock
-from .share import Change, Key, Share, share_of
+from .process import Change, Key, ProcessCache, share_of
 from .statements import (
     ADD,
     CLEAR,
@@ -160,7 +160,7 @@ class GroupCache(BaseCache):
             left = share_of(self._alias).seconds_left(self._space, name)
         return None if left == inf else ceil(left)
 
-    def _get_newest(self, share: Share, name: str, *, session: bool) -> Stored | None:
+    def _get_newest(self, share: ProcessCache, name: str, *, session: bool) -> Stored | None:
         """As the user of this request has left it, on whatever node. Raises only for a session.
 
         Django takes a session that cannot be read for one that has ended, and deletes its cookie. So the middleware
@@ -387,14 +387,14 @@ class GroupCache(BaseCache):
     def _size(name: str, stored: Stored) -> int:
         return len(name) + ROW + (len(stored) if type(stored) is bytes else 8)
 
-    def _upkeep(self, share: Share, entries: int, size: int) -> list[Asked]:
+    def _upkeep(self, share: ProcessCache, entries: int, size: int) -> list[Asked]:
         limits = Limits(self._max_entries if self._limited else inf, self._max_bytes, self._cull_frequency)
         try:
             return [*share.upkeep.bury(entries), *share.upkeep.make_room(self._space, limits, entries, size)]
         except exceptions.Error:
             return []
 
-    def _there(self, share: Share, name: str) -> Stored | None:
+    def _there(self, share: ProcessCache, name: str) -> Stored | None:
         try:
             return share.get(self._space, name)
         except exceptions.Error:

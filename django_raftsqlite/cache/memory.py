@@ -26,8 +26,8 @@ def _time(*_: Any) -> int:
     return int(time.monotonic() * 1000)
 
 
-class Memory:
-    """A :class:`~.share.Store` that everybody else is spared. Any thread; gone with the process."""
+class MemoryStore:
+    """A :class:`~.process.Store` that everybody else is spared. Any thread; gone with the process."""
 
     closed = False
 

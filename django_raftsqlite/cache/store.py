@@ -29,7 +29,7 @@ PAUSE = 1.0
 
 
 class Batches(Protocol):
-    """See :class:`~..dbapi.batches.Sender`."""
+    """See :class:`~..gateway.batches.Sender`."""
 
     def send(self, statements: Sequence[Asked], *, patient: bool = True) -> Future[list[Answer]]: ...
 

@@ -13,7 +13,7 @@ from django.utils.module_loading import import_string
 
 from ..cache import GroupCache
 from ..cache.backend import alias_of
-from ..cache.share import wrapper_of
+from ..cache.process import wrapper_of
 from ..configuration import configure
 from ..middleware import SessionConsistencyMiddleware
 

@@ -88,7 +88,7 @@ PRIORITY = Priority()
 os.register_at_fork(after_in_child=PRIORITY.forget_threads)
 
 
-class Courtesy:
+class ReadThrottle:
     """Makes the reads of one connection give way to the nodes' threads. Used by one thread at a time.
 
     A connection waits only as long as it has been running since its last pause. So a single read does not wait at

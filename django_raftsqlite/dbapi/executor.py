@@ -9,7 +9,7 @@ from typing import Any
 
 import apsw
 
-from ..common.priority import Courtesy
+from ..common.priority import ReadThrottle
 from ..exceptions import (
     CommitOutcomeUnknown,
     Error,
@@ -65,7 +65,7 @@ class Executor:
         self.counting = Counting()
         self._node = node
         self._readers = readers
-        self._courtesy = Courtesy()
+        self._courtesy = ReadThrottle()
         self._reads = reads
         self._committed = committed or (lambda: None)
         self._transaction_mode = transaction_mode or ""

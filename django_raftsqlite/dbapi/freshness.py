@@ -15,7 +15,7 @@ LEVELS: tuple[Level, ...] = get_args(Level)
 SHORTEST_WAIT = 0.05
 
 
-class Seen:
+class SeenState:
     """A state of the database that somebody has seen, on whatever node: at or before ``version`` of ``lineage``.
 
     ``reached``: True once this machine's node is known to have applied it; False once it is known that the group
@@ -48,7 +48,7 @@ class Freshness(NamedTuple):
 
     level: Level
     max_staleness: float = 5.0
-    seen: Seen | None = None
+    seen: SeenState | None = None
 
 
 LOCAL = Freshness("local")

@@ -17,7 +17,7 @@ from ..exceptions import CommitOutcomeUnknown, Error, LeaseTimeout, LockLost, Lo
 from ..node.api import Node
 from ..sqlite.entry import Fence
 from ..sqlite.errors import StatementError
-from ..sqlite.locks import LONGEST_NAME, Act, Claim, Wish, read_claims, read_left
+from ..sqlite.locks import LONGEST_NAME, Claim, LockAction, LockRequest, read_claims, read_left
 
 logger = logging.getLogger("django_raftsqlite.locks")
 
@@ -61,7 +61,7 @@ class Held:
     def __init__(
         self,
         node: Node,
-        wish: Wish,
+        wish: LockRequest,
         token: int,
         renewed: float,
         tell: Callable[[float], object] = lambda _renewed: None,
@@ -71,7 +71,7 @@ class Held:
         self.renewed = renewed
         self.lost: str | None = None
         self._node = node
-        self._wish = wish._replace(act=Act.RENEW)
+        self._wish = wish._replace(act=LockAction.RENEW)
         self._tell = tell
         self._over = threading.Event()
         self._release_later = False
@@ -167,7 +167,9 @@ def take(
     """
     thread = " ".join(threading.current_thread().name.split())
     who = f"process {os.getpid()} of {node.config.address}, {thread}"[:LONGEST_NAME]
-    wish = Wish(Act.TAKE if wait > 0 else Act.TRY, name, os.urandom(16), round(lease * 1000), who)
+    wish = LockRequest(
+        LockAction.TAKE if wait > 0 else LockAction.TRY, name, os.urandom(16), round(lease * 1000), who
+    )
     line = _Line(node, wish, time.monotonic() + wait, given_up or threading.Event())
     try:
         while True:
@@ -184,7 +186,7 @@ def take(
             if not line.wait():
                 raise LockTimeout(f"the lock {name!r} is not free: {holder} has it, or is next in line")
     except BaseException as error:
-        if wish.act is Act.TAKE or not isinstance(error, LockTimeout):
+        if wish.act is LockAction.TAKE or not isinstance(error, LockTimeout):
             _leave(node, wish, FAREWELL, claim)
         raise
 
@@ -195,7 +197,7 @@ class _Line:
     A waiter asks the group when its turn has come, and repeatedly if the one ahead of it may have died.
     """
 
-    def __init__(self, node: Node, wish: Wish, deadline: float, given_up: threading.Event) -> None:
+    def __init__(self, node: Node, wish: LockRequest, deadline: float, given_up: threading.Event) -> None:
         self._node = node
         self._wish = wish
         self._deadline = deadline
@@ -248,13 +250,13 @@ def _reader(node: Node) -> Iterator[apsw.Connection]:
         raise from_reader(error) from error
 
 
-def _ask(node: Node, wish: Wish, timeout: float, claim: bytes | None = None) -> tuple[int, str]:
+def _ask(node: Node, wish: LockRequest, timeout: float, claim: bytes | None = None) -> tuple[int, str]:
     try:
         return node.ask_lock(wish, timeout=timeout, claim=claim)
     except StatementError as error:
         raise from_statement(error) from error
 
 
-def _leave(node: Node, wish: Wish, timeout: float, claim: bytes | None) -> None:
+def _leave(node: Node, wish: LockRequest, timeout: float, claim: bytes | None) -> None:
     with contextlib.suppress(Error, StatementError):
-        node.ask_lock(wish._replace(act=Act.RELEASE), timeout=timeout, claim=claim)
+        node.ask_lock(wish._replace(act=LockAction.RELEASE), timeout=timeout, claim=claim)

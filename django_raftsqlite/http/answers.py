@@ -62,7 +62,7 @@ class Written(NamedTuple):
     changes: int
 
 
-class Told(NamedTuple):
+class StatementOutcome(NamedTuple):
     """What became of a statement, after how many seconds. ``reads``: it was one that returns rows."""
 
     found: Table | Written | Exception
@@ -88,12 +88,12 @@ def logged(said: str, error: Exception) -> str:
     return f"{said} (error {number} in the node's log)"
 
 
-def results_of(told: Sequence[Told], options: Options) -> list[dict[str, Any]]:
+def results_of(told: Sequence[StatementOutcome], options: Options) -> list[dict[str, Any]]:
     """The value of ``results``."""
     return [_result(each, options) for each in told]
 
 
-def _result(told: Told, options: Options) -> dict[str, Any]:
+def _result(told: StatementOutcome, options: Options) -> dict[str, Any]:
     found, seconds, reads = told
     result: dict[str, Any] = {}
     match found:

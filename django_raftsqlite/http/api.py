@@ -24,7 +24,7 @@ from ..node.api import Node, NodeConfig
 from ..node.registry import open_node
 from ..sqlite.copying import NoSpace
 from ..sqlite.tables import load_state
-from .answers import OUTAGES, Told, encode, explain, logged, results_of
+from .answers import OUTAGES, StatementOutcome, encode, explain, logged, results_of
 from .copies import MAGIC, copy_of, load_file, statements_of_dump
 from .keys import answer_key
 from .limits import MIB, MOST_BODY, Refused
@@ -32,7 +32,7 @@ from .nodes import VERSION, members_of, readiness, status_of
 from .pages import why_foreign
 from .parsing import BadRequest, Options, parse_options, parse_statements
 from .repeated import AnsweredBefore, OtherRequest, repeatable
-from .running import Numbers, Runner, units_of
+from .running import Numbers, RequestRunner, units_of
 from .sessions import StaleRead, catch_up, hand_out, seen_by
 from .statements import Guard
 from .users import TooManyChecks, Users, UsersFault
@@ -48,7 +48,7 @@ class TooLarge(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Asking:
+class ApiRequest:
     """A request: the node it is for, who asks (empty: nobody in particular), its path and parameters."""
 
     http: HttpRequest
@@ -145,22 +145,22 @@ class Api:
             return response
         query = request.GET.dict()
         options = replace(parse_options(query), seen=seen_by(request, self._alias))
-        answer = route.answer(self, Asking(request, open_node(self._config), user, path, query, options))
+        answer = route.answer(self, ApiRequest(request, open_node(self._config), user, path, query, options))
         if path.startswith(("/db/", KEYS)) and answer.status_code < 300:
             hand_out(answer, self._alias, self._config, options.seen)
         return answer
 
     # ---- statements
 
-    def execute(self, asking: Asking) -> HttpResponse:
+    def execute(self, asking: ApiRequest) -> HttpResponse:
         """Run writes."""
         return self._queue(asking) if asking.options.queue else self._run(asking, tables=False)
 
-    def request(self, asking: Asking) -> HttpResponse:
+    def request(self, asking: ApiRequest) -> HttpResponse:
         """Run reads and writes."""
         return self._run(asking, tables=True)
 
-    def query(self, asking: Asking) -> HttpResponse:
+    def query(self, asking: ApiRequest) -> HttpResponse:
         """Run reads."""
         if asking.http.method == "GET":
             if not asking.query.get("q"):
@@ -174,7 +174,7 @@ class Api:
         except StaleRead:
             return _json({"results": [], "error": "stale read"})
 
-    def _run(self, asking: Asking, *, tables: bool) -> HttpResponse:
+    def _run(self, asking: ApiRequest, *, tables: bool) -> HttpResponse:
         body = asking.body()
         units = units_of(parse_statements(body, asking.http.headers.get("Content-Type", "")))
         runner, key = self._runner(asking, body), asking.http.headers.get("Idempotency-Key")
@@ -187,7 +187,7 @@ class Api:
         once = repeatable(asking.node, asking.user, key, *said)
         told: list[bytes] = []
 
-        def keep(connection: Any, answers: list[Told]) -> None:
+        def keep(connection: Any, answers: list[StatementOutcome]) -> None:
             told[:] = [encode(_answer_of(asking, answers))]
             once.keep(connection, told[0])
 
@@ -206,7 +206,7 @@ class Api:
         failed = any(isinstance(each.found, Exception) for each in answers)
         return _tell(asking, answers) if failed else _indexed(asking, json.loads(told[0]))
 
-    def _queue(self, asking: Asking) -> HttpResponse:
+    def _queue(self, asking: ApiRequest) -> HttpResponse:
         body = asking.body()
         try:
             asked = parse_statements(body, asking.http.headers.get("Content-Type", ""))
@@ -226,15 +226,15 @@ class Api:
             self._sequence += 1
             return _json({"results": [], "sequence_number": self._sequence})
 
-    def _runner(self, asking: Asking, body: bytes) -> Runner:
+    def _runner(self, asking: ApiRequest, body: bytes) -> RequestRunner:
         with self._mutex:
             if self._guard is None or self._guard.node is not asking.node:  # another one after a fork
                 self._guard = Guard(asking.node)
-            return Runner(asking.node, self._guard, self._numbers, asking.options, len(body))
+            return RequestRunner(asking.node, self._guard, self._numbers, asking.options, len(body))
 
     # ---- files
 
-    def backup(self, asking: Asking) -> HttpResponseBase:
+    def backup(self, asking: ApiRequest) -> HttpResponseBase:
         """The whole database, complete before the first byte is sent."""
         if "noleader" not in asking.query:
             asking.node.read_barrier(timeout=self._config.timeout)
@@ -245,7 +245,7 @@ class Api:
         kind = "application/sql" if asking.query.get("fmt", "").lower() == "sql" else "application/octet-stream"
         return FileResponse(file, content_type=kind)
 
-    def load(self, asking: Asking) -> HttpResponse:
+    def load(self, asking: ApiRequest) -> HttpResponse:
         """Replace the whole content by a SQLite file, or run a dump."""
         if self._backups is None:
             return _plain(403, "loading is off: start the server with --allow-load BACKUP_FOLDER\n")
@@ -260,7 +260,7 @@ class Api:
             return _json({"results": [{"error": logged("the file was not loaded", error)}]})
         return _json({"results": []})
 
-    def _load_text(self, asking: Asking, body: bytes) -> HttpResponse:
+    def _load_text(self, asking: ApiRequest, body: bytes) -> HttpResponse:
         try:
             units = units_of(statements_of_dump(body.decode("utf-8-sig")))
         except UnicodeDecodeError:
@@ -273,7 +273,7 @@ class Api:
 
     # ---- keys
 
-    def keys(self, asking: Asking) -> HttpResponse:
+    def keys(self, asking: ApiRequest) -> HttpResponse:
         """The keys of a namespace, which have their own permissions."""
         method, path = str(asking.http.method), asking.path.removeprefix(KEYS)
         needed = "keys-read" if method == "GET" else "keys-write"
@@ -293,25 +293,25 @@ class Api:
 
     # ---- the node
 
-    def readyz(self, asking: Asking) -> HttpResponse:
+    def readyz(self, asking: ApiRequest) -> HttpResponse:
         """Whether the node is ready."""
         ready, text = readiness(asking.node, asking.query, asking.options.timeout or self._config.timeout)
         return _plain(200 if ready else 503, text)
 
-    def nodes(self, asking: Asking) -> HttpResponse:
+    def nodes(self, asking: ApiRequest) -> HttpResponse:
         """The members of the group."""
         members = members_of(asking.node.status(), asking.url)
         members = [member for member in members if member["voter"] or "nonvoters" in asking.query]
         new = asking.query.get("ver") == "2"
         return _json({"nodes": members} if new else {member["id"]: member for member in members}, asking.options)
 
-    def leader(self, asking: Asking) -> HttpResponse:
+    def leader(self, asking: ApiRequest) -> HttpResponse:
         """The member that leads."""
         members = members_of(asking.node.status(), asking.url)
         found = next((member for member in members if member["leader"]), None)
         return _plain(503, "leader not found\n") if found is None else _json(found, asking.options)
 
-    def status(self, asking: Asking) -> HttpResponse:
+    def status(self, asking: ApiRequest) -> HttpResponse:
         """The state of the node, or with `key=` a part of it."""
         told: Any = status_of(
             asking.node.status(), asking.url, users=self._users is not None, sequence=self._sequence
@@ -323,18 +323,18 @@ class Api:
         return _json(told, asking.options)
 
 
-def _tell(asking: Asking, told: list[Told]) -> HttpResponse:
+def _tell(asking: ApiRequest, told: list[StatementOutcome]) -> HttpResponse:
     return _indexed(asking, _answer_of(asking, told))
 
 
-def _answer_of(asking: Asking, told: list[Told]) -> dict[str, Any]:
+def _answer_of(asking: ApiRequest, told: list[StatementOutcome]) -> dict[str, Any]:
     answer: dict[str, Any] = {"results": results_of(told, asking.options)}
     if asking.options.timings:
         answer["time"] = max(time.monotonic() - asking.began, 1e-9)
     return answer
 
 
-def _indexed(asking: Asking, answer: dict[str, Any]) -> HttpResponse:
+def _indexed(asking: ApiRequest, answer: dict[str, Any]) -> HttpResponse:
     """The response to statements that are committed: only then does the log index include them."""
     if asking.options.raft_index:
         with suppress(*OUTAGES):  # status 503 would say that nothing was written
@@ -364,7 +364,7 @@ class Route(NamedTuple):
     path: str
     methods: tuple[str, ...]
     permissions: tuple[str, ...]
-    answer: Callable[[Api, Asking], HttpResponseBase]
+    answer: Callable[[Api, ApiRequest], HttpResponseBase]
 
 
 KEYS = "/keys/"

@@ -25,7 +25,7 @@ from ..sqlite.functions import register
 from ..sqlite.tables import PREFIX
 from ..sqlite.text import quoted, statements, traits
 from .limits import MIB, MOST_LOADED, Refused
-from .parsing import Asked
+from .parsing import ClientStatement
 from .statements import ANSWERS, OURS
 
 MAGIC = b"SQLite format 3\x00"
@@ -136,7 +136,7 @@ def _has_migrations(path: Path) -> bool:
         return bool(connection.execute("SELECT 1 FROM sqlite_schema WHERE name = 'django_migrations'").fetchall())
 
 
-def statements_of_dump(text: str) -> list[Asked]:
+def statements_of_dump(text: str) -> list[ClientStatement]:
     """What is to be run of a dump.
 
     It brings a transaction of its own, and turns foreign keys off, so that rows may come before the tables that they
@@ -149,7 +149,7 @@ def statements_of_dump(text: str) -> list[Asked]:
     ]
     if _FOREIGN_KEYS.match(text):
         found.sort(key=lambda sql: not _TABLE.match(sql))
-    return [Asked(sql) for sql in found]
+    return [ClientStatement(sql) for sql in found]
 
 
 _FOREIGN_KEYS = re.compile(r"\s*PRAGMA\s+foreign_keys\s*=", re.IGNORECASE)

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple
 
-from ..dbapi.freshness import Seen
+from ..dbapi.freshness import SeenState
 from ..sqlite.entry import SQLiteValue
 from .limits import MOST_LISTS, MOST_STATEMENTS
 
@@ -21,7 +21,7 @@ class BadRequest(Exception):
     """The request makes no sense; the text says why."""
 
 
-class Asked(NamedTuple):
+class ClientStatement(NamedTuple):
     """A text of SQL, and its values: placed or named ones, or none."""
 
     sql: str
@@ -51,7 +51,7 @@ class Options:
     timeout: float | None = None
     longest: float | None = None
     ttl: float | None = None
-    seen: Seen | None = None
+    seen: SeenState | None = None
 
 
 def parse_options(query: Mapping[str, str]) -> Options:
@@ -102,14 +102,14 @@ def _duration(query: Mapping[str, str], name: str) -> float | None:
     return sum(float(number) * _UNITS[unit] for number, unit in found) or None
 
 
-def parse_statements(body: bytes, content_type: str) -> list[Asked]:
+def parse_statements(body: bytes, content_type: str) -> list[ClientStatement]:
     """A list of texts, each alone or in a list with its values; or plain text, which is one statement.
 
     Raises BadRequest.
     """
     if content_type.partition(";")[0].strip().lower() == "text/plain":
         try:
-            return [_checked(Asked(body.decode("utf-8-sig")))]
+            return [_checked(ClientStatement(body.decode("utf-8-sig")))]
         except UnicodeDecodeError:
             raise BadRequest("the body is not UTF-8") from None
     if body.count(b"[") + body.count(b"{") > MOST_LISTS:
@@ -127,7 +127,7 @@ def parse_statements(body: bytes, content_type: str) -> list[Asked]:
     return [_checked(_statement(each)) for each in found]
 
 
-def _checked(asked: Asked) -> Asked:
+def _checked(asked: ClientStatement) -> ClientStatement:
     if "\0" in asked.sql or _HALF.search(asked.sql):
         raise BadRequest("a statement contains a null character or half of a surrogate pair: use parameters for data")
     return asked
@@ -137,20 +137,20 @@ def _refuse_constant(name: str) -> None:
     raise ValueError(f"{name} is not JSON")
 
 
-def _statement(found: Any) -> Asked:
+def _statement(found: Any) -> ClientStatement:
     if isinstance(found, str):
-        return Asked(found)
+        return ClientStatement(found)
     if not isinstance(found, list) or not found or not isinstance(found[0], str):
         raise BadRequest("invalid request")
     sql, *values = found
     if not any(isinstance(value, dict) for value in values):
-        return Asked(sql, tuple(map(_value, values)))
+        return ClientStatement(sql, tuple(map(_value, values)))
     named: dict[str, SQLiteValue] = {}
     for value in values:
         if not isinstance(value, dict):
             raise BadRequest("a statement cannot mix positional and named values")
         named |= {name: _value(each) for name, each in value.items()}
-    return Asked(sql, named)
+    return ClientStatement(sql, named)
 
 
 def _value(value: Any) -> SQLiteValue:

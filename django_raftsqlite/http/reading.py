@@ -17,7 +17,7 @@ from ..sqlite.entry import Row
 from ..sqlite.text import quoted, renamed
 from .answers import Table
 from .limits import MOST_ANSWER, Refused, Room, overdue, time_limit
-from .parsing import Asked
+from .parsing import ClientStatement
 from .statements import LISTED, OURS, Rules, check_text
 
 STEPS = 10_000
@@ -56,10 +56,10 @@ class Reader:
         table = Table((), (), ())
         for sql in parts:
             check_text(sql)
-            table = self._select(Asked(sql, values))
+            table = self._select(ClientStatement(sql, values))
         return table
 
-    def _select(self, asked: Asked) -> Table:
+    def _select(self, asked: ClientStatement) -> Table:
         rules = Rules()
         columns: Sequence[Any] = ()
 

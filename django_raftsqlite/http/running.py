@@ -19,9 +19,9 @@ from ..node.api import Ended as EndedByNode
 from ..node.api import Node
 from ..sqlite.entry import Result
 from ..sqlite.text import is_blank, statements, tokens, traits, without_comments
-from .answers import OUTAGES, Table, Told, Written, logged
+from .answers import OUTAGES, StatementOutcome, Table, Written, logged
 from .limits import LONGEST_WAIT, SLOWEST, Refused, Room, overdue, time_limit
-from .parsing import Asked, Options
+from .parsing import ClientStatement, Options
 from .reading import reader_of
 from .sessions import catch_up
 from .statements import Checked, Guard, cleaned
@@ -30,7 +30,7 @@ _READS = frozenset({"SELECT", "VALUES", "EXPLAIN", "PRAGMA"})
 
 
 class Ended(Exception):
-    """Raised within :meth:`Runner.transact` to end the transaction; nothing of it is kept."""
+    """Raised within :meth:`RequestRunner.transact` to end the transaction; nothing of it is kept."""
 
 
 class Unit(NamedTuple):
@@ -53,7 +53,7 @@ def _is_unbounded(sql: str) -> bool:
     return any(word in upper for word in words) and any(token.text.upper() in words for token in tokens(sql))
 
 
-def units_of(asked: Sequence[Asked]) -> list[Unit]:
+def units_of(asked: Sequence[ClientStatement]) -> list[Unit]:
     """What there is to run; empty texts are left out."""
     found = []
     for sql, values in asked:
@@ -102,7 +102,7 @@ def _limited(connection: Connection, seconds: float) -> Iterator[None]:
     raise overdue(seconds) if late.is_set() else Refused("not written: an operator ended the transaction")
 
 
-class Runner:
+class RequestRunner:
     """Runs the statements of one request, which has ``size`` bytes.
 
     ``numbers`` are those of all requests of this process.
@@ -117,7 +117,7 @@ class Runner:
         self._fresh = False
         self._timeout = min(options.timeout or node.config.timeout + size / SLOWEST, LONGEST_WAIT)
 
-    def read(self, units: Sequence[Unit]) -> list[Told]:
+    def read(self, units: Sequence[Unit]) -> list[StatementOutcome]:
         """Run them on this node's file, all in one state. Raises StaleRead and Unavailable."""
         if not self._fresh:  # after a write, this node has all that came before it
             catch_up(self._node, self._options, self._timeout)
@@ -131,10 +131,10 @@ class Runner:
                     found = reader.run(unit.parts, unit.values)
                 except Exception as error:
                     found = error
-                told.append(Told(found, time.monotonic() - began, reads=True))
+                told.append(StatementOutcome(found, time.monotonic() - began, reads=True))
         return told
 
-    def run(self, units: Sequence[Unit], *, tables: bool) -> list[Told]:
+    def run(self, units: Sequence[Unit], *, tables: bool) -> list[StatementOutcome]:
         """Run reads and writes. ``tables``: reads return their rows, otherwise only what a write does.
 
         Raises StaleRead, and what an outage of the group raises when nothing was written.
@@ -151,16 +151,16 @@ class Runner:
         self,
         units: Sequence[Unit],
         before: Callable[[Connection], None] = lambda _: None,
-        after: Callable[[Connection, list[Told]], None] = lambda *_: None,
-    ) -> list[Told]:
+        after: Callable[[Connection, list[StatementOutcome]], None] = lambda *_: None,
+    ) -> list[StatementOutcome]:
         """Run all in one transaction, in which reads see what was written; at an error, nothing of it is kept.
 
         ``before`` and ``after`` are parts of the transaction. It is run again where another one came first.
         """
         refused = self._refusal(units)
         if refused is not None:
-            return [Told(refused, 0.0, reads=False)]
-        told: list[Told] = []
+            return [StatementOutcome(refused, 0.0, reads=False)]
+        told: list[StatementOutcome] = []
         connection = Connection(self._node, timeout=self._timeout)
         seconds, room = time_limit(self._options.longest), self._room
 
@@ -172,7 +172,7 @@ class Runner:
                 for unit in units:
                     began = time.monotonic()
                     found = self._found(unit, self._run_in(connection, unit))
-                    told.append(Told(found, time.monotonic() - began, unit.reads))
+                    told.append(StatementOutcome(found, time.monotonic() - began, unit.reads))
             after(connection, told)
 
         try:
@@ -183,7 +183,7 @@ class Runner:
         except Exception as error:
             self._room = room
             # An open foreign key is found by COMMIT, when all have answered.
-            return [*told[: len(units) - 1], Told(error, 0.0, reads=False)]
+            return [*told[: len(units) - 1], StatementOutcome(error, 0.0, reads=False)]
         finally:
             connection.close()
         return told
@@ -241,17 +241,17 @@ class Runner:
     def _refusal(self, units: Sequence[Unit]) -> Refused | None:
         return next(filter(None, self._checked(units)), None)
 
-    def _run_together(self, units: Sequence[Unit]) -> list[Told]:
+    def _run_together(self, units: Sequence[Unit]) -> list[StatementOutcome]:
         if any(unit.unbounded for unit in units):
             return self.transact(units)
         refused = self._refusal(units)
         if refused is not None:
-            return [Told(refused, 0.0, reads=False)]
+            return [StatementOutcome(refused, 0.0, reads=False)]
         return self._send(units, atomic=True)
 
-    def _run_each(self, units: Sequence[Unit]) -> list[Told]:
+    def _run_each(self, units: Sequence[Unit]) -> list[StatementOutcome]:
         """Reads run between the writes before and after them."""
-        told: list[Told] = []
+        told: list[StatementOutcome] = []
         pairs = zip(units, list(self._checked(units)), strict=True)
 
         def way(pair: tuple[Unit, Refused | None]) -> tuple[bool, bool, int]:
@@ -264,7 +264,9 @@ class Runner:
             some = list(group)
             try:
                 if refused:
-                    told += [Told(refusal, 0.0, unit.reads) for unit, refusal in some if refusal is not None]
+                    told += [
+                        StatementOutcome(refusal, 0.0, unit.reads) for unit, refusal in some if refusal is not None
+                    ]
                 elif reads:
                     told += self.read([unit for unit, _ in some])
                 elif some[0][0].unbounded:
@@ -275,13 +277,13 @@ class Runner:
                 if not self._fresh and not isinstance(error, CommitOutcomeUnknown):
                     raise
                 # What was written before stays, so the client has to hear of both.
-                told += [Told(error, 0.0, reads)] * len(some)
+                told += [StatementOutcome(error, 0.0, reads)] * len(some)
                 untried = Refused("not written: an earlier statement could not reach the group")
-                told += [Told(untried, 0.0, unit.reads) for unit in units[len(told) :]]
+                told += [StatementOutcome(untried, 0.0, unit.reads) for unit in units[len(told) :]]
                 break
         return told
 
-    def _send(self, units: Sequence[Unit], *, atomic: bool) -> list[Told]:
+    def _send(self, units: Sequence[Unit], *, atomic: bool) -> list[StatementOutcome]:
         """Write. Those of one text belong together, and so do all if it is ``atomic``."""
         began = time.monotonic()
         asked = [(part, unit.values) for unit in units for part in unit.parts]
@@ -292,7 +294,7 @@ class Runner:
         for unit in units:
             found = [answer for _, answer in zip(unit.parts, answers, strict=False)]
             if found:
-                told.append(Told(self._found(unit, found), seconds, reads=False))
+                told.append(StatementOutcome(self._found(unit, found), seconds, reads=False))
             if len(found) < len(unit.parts) or (isinstance(found[-1], Exception) and atomic):
                 break
         return told
@@ -335,7 +337,7 @@ class Runner:
         found: Any = run(connection, (probe, values)).rows[0]
         self._room.need(found[0], sum(found[1:]))
 
-    def _untabled(self, unit: Unit, told: Told) -> Told:
+    def _untabled(self, unit: Unit, told: StatementOutcome) -> StatementOutcome:
         """A SELECT that was sent as a write tells no rows."""
         if unit.reads and isinstance(told.found, Table):
             return told._replace(found=self._numbers.after("SELECT", Result()), reads=False)

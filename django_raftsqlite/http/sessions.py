@@ -8,7 +8,7 @@ from django.http import HttpRequest
 from django.http.response import HttpResponseBase
 
 from .. import tokens
-from ..dbapi.freshness import Freshness, Seen, ensure
+from ..dbapi.freshness import Freshness, SeenState, ensure
 from ..dbapi.reading import Readers
 from ..exceptions import Error, Unavailable
 from ..middleware import SessionConsistencyMiddleware
@@ -22,7 +22,7 @@ class StaleRead(Exception):
     """This node's state is older than the client allows."""
 
 
-def seen_by(request: HttpRequest, alias: str) -> Seen | None:
+def seen_by(request: HttpRequest, alias: str) -> SeenState | None:
     """What the client's token says it has seen. Raises BadRequest."""
     token = request.headers.get(HEADER)
     try:
@@ -31,7 +31,7 @@ def seen_by(request: HttpRequest, alias: str) -> Seen | None:
         raise BadRequest(f"{HEADER} is not a valid token: send the one from the last response, or none") from None
 
 
-def hand_out(response: HttpResponseBase, alias: str, config: NodeConfig, seen: Seen | None) -> None:
+def hand_out(response: HttpResponseBase, alias: str, config: NodeConfig, seen: SeenState | None) -> None:
     """Add a token for what the client has seen by now, which is never less than before."""
     with suppress(Error):  # the request itself is done
         now = tokens.committed(config)

@@ -61,12 +61,12 @@ def add_arguments(parser: ArgumentParser) -> None:
     )
 
 
-def make_runner(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) -> Runner:
+def make_runner(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) -> CommandRunner:
     """What runs the command. Raises CommandError for bad arguments."""
     if not 1 <= len(options["name"]) <= LONGEST_NAME or not options["name"].isprintable():
         raise CommandError(f"NAME must have 1 to {LONGEST_NAME} characters, all of them printable")
     check_lease(options["lease"])
-    return Runner(open_node(config), options["name"], options["lease"], command.stderr.write)
+    return CommandRunner(open_node(config), options["name"], options["lease"], command.stderr.write)
 
 
 def check_lease(lease: float) -> None:
@@ -91,7 +91,7 @@ def run(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) ->
         time.sleep(PAUSE)
 
 
-class Runner:
+class CommandRunner:
     """Waits for a lock, and runs commands under it. For the main thread, since it installs signal handlers.
 
     Signals are for the command; while there is none, they end the wait. ``tell`` gets a line for each beginning and

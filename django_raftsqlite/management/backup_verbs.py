@@ -20,7 +20,7 @@ from django_raftsqlite.backups.archived_log import prune_archive
 from django_raftsqlite.backups.keeping import Found, NoBackup, adopt, choose, find_backups, prune
 from django_raftsqlite.backups.manifest import SUFFIX, Manifest
 from django_raftsqlite.backups.moments import Kept, Target, parse_moment
-from django_raftsqlite.backups.ownership import Owner, Whose, owner_of
+from django_raftsqlite.backups.ownership import Owner, OwnerDescription, owner_of
 from django_raftsqlite.backups.places import Folder, Place, PlaceError, storage_place
 from django_raftsqlite.backups.progress import Progress
 from django_raftsqlite.backups.restoring import (
@@ -153,13 +153,15 @@ class BackupVerbs:
 
     def _tell_of_others(self, place: Place, left: Sequence[Manifest], owner: Owner) -> None:
         """Say which backups --keep leaves alone, if that may surprise."""
-        unknown = [each for each in left if owner.whose(each) is Whose.UNKNOWN and each.alias == self._alias]
+        unknown = [
+            each for each in left if owner.whose(each) is OwnerDescription.UNKNOWN and each.alias == self._alias
+        ]
         if unknown:
             self._tell(
                 f"{len(unknown)} more stay, since it is not known whose they are. Adopt those that are of this "
                 "database, and they are counted: raft backups --adopt NAME"
             )
-        if any(owner.whose(each) is Whose.COPY for each in left):
+        if any(owner.whose(each) is OwnerDescription.COPY for each in left):
             self._tell(
                 f"a copy of this database keeps its backups in {place}, too, so what was taken before those stays. "
                 "Give the copy another place, and adopt what it leaves here"

@@ -14,7 +14,7 @@ from django_raftsqlite.common.wording import UNKNOWN, seconds
 from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.registry import open_node
-from django_raftsqlite.sqlite.locks import Act, Wish
+from django_raftsqlite.sqlite.locks import LockAction, LockRequest
 
 from ..jobs import once, only, worker
 from .text import table
@@ -86,7 +86,9 @@ def _unlock(config: NodeConfig, locks: Sequence[Mapping[str, Any]], name: str, *
     if not yes:
         raise CommandError(f"{who}. Nothing was changed; add --yes to release it", returncode=1)
     try:
-        open_node(config).ask_lock(Wish(Act.RELEASE, name, bytes.fromhex(found["owner"])), timeout=config.timeout)
+        open_node(config).ask_lock(
+            LockRequest(LockAction.RELEASE, name, bytes.fromhex(found["owner"])), timeout=config.timeout
+        )
     except OperationalError as error:
         raise CommandError(str(error), returncode=1) from error
     return f"{who.replace(' has ', ' had ', 1)}; it has been released"

@@ -20,7 +20,7 @@ from ..sqlite.machine import StateMachine
 from . import members_file
 from .api import NodeConfig
 from .integrity.note import REPLACED, FileNote
-from .integrity.suspect import Mark
+from .integrity.suspect import SuspectMarker
 from .telemetry.measures import last_backed_up
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -69,7 +69,7 @@ def prepare(config: NodeConfig, note: FileNote) -> None:
         for suffix in ("-wal", "-shm"):
             config.name.with_name(config.name.name + suffix).unlink(missing_ok=True)
         # Readers of the former file now open this one, which must not meet the former -wal.
-        Mark(config.folder).set(None)
+        SuspectMarker(config.folder).set(None)
 
 
 def adopt(config: NodeConfig, note: FileNote, machine: StateMachine) -> None:

@@ -13,7 +13,7 @@ from ..exceptions import OperationalError
 from ..sqlite.entry import NEWEST, OLDEST, Answer, Base, Fence, Outcome, Result, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.functions import Registrar
-from ..sqlite.locks import Wish
+from ..sqlite.locks import LockRequest
 from ..sqlite.readers import ReaderPool
 from .events import Observer
 from .requests import Request
@@ -293,7 +293,7 @@ class Node(Protocol):
         What ended as CommitOutcomeUnknown is not executed after a later one, of whatever kind.
         """
 
-    def ask_lock(self, wish: Wish, *, timeout: float, claim: bytes | None = None) -> tuple[int, str]:
+    def ask_lock(self, wish: LockRequest, *, timeout: float, claim: bytes | None = None) -> tuple[int, str]:
         """Have the group decide on a wish; the token (0: the lock is not held by the caller), and whose turn it is.
 
         It waits for no other write, but for the transaction that has the write lease, unless ``claim`` is that one's:

@@ -28,7 +28,7 @@ from .attach.client import AttachedNode
 from .attach.server import AttachServer
 from .greenlets import who_replaced_threads
 from .host import HostedNode
-from .integrity.suspect import Mark
+from .integrity.suspect import SuspectMarker
 from .lock import FolderLock
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -60,7 +60,7 @@ class Backends:
         self._mutex = threading.Lock()
         self._backend: Backend | None = None
         self._server: AttachServer | None = None
-        self._mark: Mark | None = None
+        self._mark: SuspectMarker | None = None
         self._readers: ReaderPool | None = None
         self._watch: SnapshotWatch | None = None
         self._trouble: str | None = None  # of the thread that opens it, for those that wait for that
@@ -251,7 +251,7 @@ class Backends:
             self._watch.start()
 
     def _reader_pool(self) -> ReaderPool:
-        self._mark = mark = Mark(self.config.folder)
+        self._mark = mark = SuspectMarker(self.config.folder)
 
         def permit_first() -> int:
             generation = mark.permit()

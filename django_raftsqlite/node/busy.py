@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from .apply.applier import Applier, Applying
-from .group.core import Core
+from .group.leader_client import LeaderClient
 from .messages import Host
 
 
 class Busy:
     """Tells of one long entry that is being applied, or one large transaction that is being sent. Any thread."""
 
-    def __init__(self, host: Host, applier: Applier, core: Core) -> None:
+    def __init__(self, host: Host, applier: Applier, core: LeaderClient) -> None:
         self._host = host
         self._applier = applier
         self._core = core

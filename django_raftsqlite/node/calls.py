@@ -19,23 +19,22 @@ from .apply.session import LocalSession
 from .apply.speculation import ScratchLane
 from .busy import Busy
 from .errors import locked, of_refusal, stuck, unavailable, unknown
-from .group.core import Core, Opening, Refused
 from .group.groupcommit import GroupCommit
-from .group.lease import Behind, Lost, Turn, Turns, take_turn
-from .group.member_changes import Membership, Wish
+from .group.leader_client import LeaderClient, PendingItem, RequestRefused
+from .group.lease import Behind, LeaseQueue, Turn, TurnDenied, take_turn
+from .group.member_changes import MemberChange, MemberChangeSender
 from .group.staleness import ASK_AT
-from .group.transactions import ROLLED_BACK, Endings, Transactions
-from .group.transactions import Wish as EndWish
-from .integrity.shown import Shown
-from .integrity.suspect import Trust
+from .group.transactions import ROLLED_BACK, EndRequest, EndRequests, Transactions
+from .integrity.read_gate import ReadGate
+from .integrity.suspect import FileHealth
 from .integrity.suspect import unavailable as suspect_node
 from .log.compaction import Cut
 from .log.retention import Upkeep
 from .messages import Outcomes
 from .protocol import CLAIM_BACKUP, LOCKS, RESTORE, VERIFY, Protocol, in_words
 from .report import Report
-from .requests import Attempt, OriginClosed, Request, Requests
-from .telemetry.clocks import LogTime, Patience
+from .requests import OriginClosed, PendingRequest, Request, Requests
+from .telemetry.clocks import DeadlineClock, LogTime
 from .telemetry.figures import end_of
 from .telemetry.measures import Measures
 from .threads import Applied, Latch, Stopped
@@ -60,37 +59,37 @@ class Calls:
 
     view: RaftView
     _driver: RaftDriver
-    _core: Core
+    _core: LeaderClient
     _applier: Applier
     _applied: Applied
-    _turns: Turns
+    _turns: LeaseQueue
     _group_commit: GroupCommit
     _lane: ScratchLane
-    _trust: Trust
+    _trust: FileHealth
     _busy: Busy
     _measures: Measures
     _log_time: LogTime
     _protocol: Protocol
-    _membership: Membership
+    _membership: MemberChangeSender
     _transactions: Transactions
-    _endings: Endings
-    _shown: Shown
+    _endings: EndRequests
+    _shown: ReadGate
     _upkeep: Upkeep
     _report: Report
 
     def __init__(self, config: NodeConfig) -> None:
         self.config = config
         self._requests = Requests()
-        self._patience = Patience(config.apply_timeout)
+        self._patience = DeadlineClock(config.apply_timeout)
         self._opening: set[bytes] = set()
         self._mutex = threading.Lock()
 
     def open_origin(self, origin: bytes, *, timeout: float) -> None:
         """See Backend."""
-        opening = Opening(origin, self._patience.now() + timeout)
+        opening = PendingItem(origin, self._patience.now() + timeout)
         self._driver.call(self._open, opening)
         answer = opening.wait(self._patience.until(opening.deadline + ANSWER_GRACE))
-        if isinstance(answer, Refused):
+        if isinstance(answer, RequestRefused):
             raise self._refused(answer)
         if answer is None:
             raise self._unavailable("this process could not be made known to the group")
@@ -105,10 +104,10 @@ class Calls:
             self._need(RESTORE, "a restore", timeout=timeout)
         if request.kind is ItemKind.LOCK and not request.sent:
             self._need(LOCKS, "a lock", timeout=timeout)
-        attempt = Attempt(request, self._patience.now() + timeout)
+        attempt = PendingRequest(request, self._patience.now() + timeout)
         return self._execute(attempt, lambda: self._submit(attempt))
 
-    def _submit(self, attempt: Attempt) -> None:
+    def _submit(self, attempt: PendingRequest) -> None:
         hindrance = self._applier.stuck  # the status shows it before the loop has heard of it
         if hindrance is not None and not attempt.sent:
             raise stuck(hindrance)
@@ -117,10 +116,10 @@ class Calls:
 
     def commit(self, request: Request, *, timeout: float, sent: Callable[[], None]) -> Outcome:
         """As :meth:`execute`, for the COMMIT of a session; ``sent`` is called once it is on its way."""
-        attempt = Attempt(request, self._patience.now() + timeout)
+        attempt = PendingRequest(request, self._patience.now() + timeout)
         return self._execute(attempt, lambda: self._group_commit.send(attempt, sent))
 
-    def _execute(self, attempt: Attempt, send: Callable[[], object]) -> Outcome:
+    def _execute(self, attempt: PendingRequest, send: Callable[[], object]) -> Outcome:
         began = time.monotonic()
         result: Outcome | BaseException | None = None
         try:
@@ -135,7 +134,7 @@ class Calls:
                 self._measures.figures.ended(how, time.monotonic() - began)
         return outcome
 
-    def _bring(self, attempt: Attempt, send: Callable[[], object]) -> Outcome:
+    def _bring(self, attempt: PendingRequest, send: Callable[[], object]) -> Outcome:
         """Send it, and wait for what becomes of it."""
         request = attempt.request
         self._requests.add(attempt)
@@ -150,7 +149,7 @@ class Calls:
             if settlement.status is Status.REFUSED and attempt.sent == 1:
                 raise OriginClosed
             return settlement
-        if isinstance(settlement, Refused):
+        if isinstance(settlement, RequestRefused):
             if settlement.reason == "stopped":
                 raise HostLost(str(settlement))
             if attempt.sent == 0 or settlement.reason not in {"failed", "suspect"}:
@@ -185,7 +184,7 @@ class Calls:
             self._measures.figures.waited(time.monotonic() - began)
             if granted is None:
                 raise self._not_granted(turn)
-            if isinstance(granted, Lost):
+            if isinstance(granted, TurnDenied):
                 raise self._refused(granted)
             return LocalSession(self._lane, self._turns, turn, pragmas, calls=self, transactions=self._transactions)
         except Behind:
@@ -302,10 +301,10 @@ class Calls:
         deadline = self._patience.now() + timeout
         self._need(VERIFY, "a verification", timeout=timeout)
         verification = os.urandom(16)
-        opening = Opening(verification, deadline, ItemKind.VERIFY)
+        opening = PendingItem(verification, deadline, ItemKind.VERIFY)
         self._driver.call(self._core.open_origin, opening)
         answer = opening.wait(self._patience.until(opening.deadline + ANSWER_GRACE))
-        if isinstance(answer, Refused):
+        if isinstance(answer, RequestRefused):
             raise self._refused(answer)
         if answer is None:
             raise self._unavailable("the verification was not ordered")
@@ -315,10 +314,10 @@ class Calls:
         """See Backend."""
         deadline = self._patience.now() + timeout
         self._need(CLAIM_BACKUP, "a backup that this database knows for its own", timeout=timeout)
-        opening = Opening(name, deadline, ItemKind.CLAIM_BACKUP)
+        opening = PendingItem(name, deadline, ItemKind.CLAIM_BACKUP)
         self._driver.call(self._open, opening)
         answer = opening.wait(self._patience.until(opening.deadline + ANSWER_GRACE))
-        if isinstance(answer, Refused):
+        if isinstance(answer, RequestRefused):
             raise self._refused(answer)
         if answer is None:
             raise self._unavailable("the database was not told of its backup")
@@ -364,7 +363,7 @@ class Calls:
 
     def end_transaction(self, name: str, by: str, *, timeout: float) -> str:
         """See Backend."""
-        wish = EndWish(name, by)
+        wish = EndRequest(name, by)
         self._driver.call(self._endings.ask, wish)
         answer = wish.wait(self._patience.until(self._patience.now() + timeout))
         if answer is None:
@@ -376,7 +375,7 @@ class Calls:
 
     def change_members(self, verb: str, address: str, *, learner: bool, timeout: float) -> str:
         """See Backend."""
-        wish = Wish(verb, address, learner=learner)
+        wish = MemberChange(verb, address, learner=learner)
         self._driver.call(self._membership.ask, wish)
         answer = wish.wait(self._patience.until(self._patience.now() + timeout))
         if answer is None:
@@ -442,12 +441,12 @@ class Calls:
     def _is_known(self, name: bytes) -> bool:
         return self._applier.is_open(name) or self._applier.has_backup(name)
 
-    def _open(self, opening: Opening) -> None:
+    def _open(self, opening: PendingItem) -> None:
         with self._mutex:
             self._opening.add(opening.origin)
         self._core.open_origin(opening)
 
-    def _refused(self, refused: Refused | Lost) -> Error | LeaseLost:
+    def _refused(self, refused: RequestRefused | TurnDenied) -> Error | LeaseLost:
         return of_refusal(refused, self.view, self.config.address, self._busy.anywhere())
 
     def _unavailable(self, what: str) -> Unavailable:

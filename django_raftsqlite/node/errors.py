@@ -17,9 +17,9 @@ from ..raft.config import RaftView
 from ..sqlite.entry import Outcome, Status
 from ..sqlite.errors import StatementError
 from .api import Ended, LeaseLost
-from .group.core import Refused
 from .group.leader import waits_for_copies
-from .group.lease import Lost
+from .group.leader_client import RequestRefused
+from .group.lease import TurnDenied
 from .integrity.suspect import unavailable as suspect
 
 
@@ -53,7 +53,9 @@ def raise_unless_done(outcome: Outcome) -> None:
             )
 
 
-def of_refusal(refused: Refused | Lost, view: RaftView, address: str, busy: object = None) -> Error | LeaseLost:
+def of_refusal(
+    refused: RequestRefused | TurnDenied, view: RaftView, address: str, busy: object = None
+) -> Error | LeaseLost:
     """The leader refused, or this node before it asked; the request is surely not in the log."""
     if refused.reason in _OF_THIS_NODE:
         return _OF_THIS_NODE[refused.reason](str(refused))

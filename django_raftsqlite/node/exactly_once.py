@@ -1,7 +1,7 @@
 """A process's requests: each of them ends exactly once, whichever process hosts the node meanwhile.
 
-:class:`Origin` is the name under which the process writes; :class:`Settling` sends what it has numbered until the
-outcome is known.
+:class:`Origin` is the name under which the process writes; :class:`RequestSender` sends what it has numbered until
+the outcome is known.
 """
 
 from __future__ import annotations
@@ -124,7 +124,7 @@ class Origin:
                 del self._open[request.id.sequence]
 
 
-class Settling:
+class RequestSender:
     """Numbers this process's requests (``origin``) and sends each of them, under its one id, to one backend after the
     other until its outcome is known or its deadline passes.
 

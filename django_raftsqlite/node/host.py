@@ -34,26 +34,26 @@ from .busy import Busy
 from .calls import Calls
 from .events import Events
 from .facts import handshake_facts
-from .group.core import Core, Opening
 from .group.groupcommit import GroupCommit
-from .group.lease import Turn, Turns
+from .group.leader_client import LeaderClient, PendingItem
+from .group.lease import LeaseQueue, Turn
 from .group.member_changes import PREFIX as MEMBERS
-from .group.member_changes import Membership
-from .group.member_lookup import Seeker
+from .group.member_changes import MemberChangeSender
+from .group.member_lookup import MemberLookup
 from .group.transactions import PREFIX as TRANSACTIONS
-from .group.transactions import Endings, Transactions
+from .group.transactions import EndRequests, Transactions
 from .integrity.divergence import PREFIX as DIVERGENCE
 from .integrity.divergence import Divergence
-from .integrity.doubt import ORDER_EVERY, Doubt
 from .integrity.note import FileNote
-from .integrity.shown import Shown
-from .integrity.suspect import Trust
+from .integrity.read_gate import ReadGate
+from .integrity.startup_comparison import ORDER_EVERY, StartupComparison
+from .integrity.suspect import FileHealth
 from .integrity.verification import PREFIX as VERIFIED
 from .integrity.verification import Verification
 from .lock import FolderLock
 from .log.archive import Archiver
 from .log.archive_fetch import PREFIX as MISSING
-from .log.archive_fetch import Missing
+from .log.archive_fetch import EntryFetcher
 from .log.retention import PREFIX, Upkeep
 from .members_file import is_alone
 from .messages import Message
@@ -87,8 +87,8 @@ class HostedNode(Calls):
     It makes the node's parts, is their :class:`~.messages.Host`, and is the driver's
     :class:`~django_raftsqlite.raft.delivery.Listener`. Those two protocols document its callbacks.
 
-    Threads: the *loop* thread (the driver's) runs consensus and :class:`Core`. The *apply* thread is the only one
-    that changes the database, and settles the requests of this process and of attached ones. Callers' threads run
+    Threads: the *loop* thread (the driver's) runs consensus and :class:`LeaderClient`. The *apply* thread is the only
+    one that changes the database, and settles the requests of this process and of attached ones. Callers' threads run
     their own statements on scratch, through the lane, and wait for the two others with a deadline (:class:`Calls`).
     The only SQL that runs on the loop is that of brief entries (:class:`Applier`).
 
@@ -97,7 +97,7 @@ class HostedNode(Calls):
     =======  ==============================  ==========================================  =====================
     stuck    it cannot apply the next entry  stores and votes, leads if nobody else can  local reads only
     suspect  its file is not to be relied    stores and votes, leaves leading to others  neither
-             on (:class:`Trust`)
+             on (:class:`FileHealth`)
     failed   its log or disk has lost        keeps its lock                              local reads only
              something
     =======  ==============================  ==========================================  =====================
@@ -121,12 +121,12 @@ class HostedNode(Calls):
         self._timer: asyncio.TimerHandle | None = None
         self._rests = False
         self._events = Events(config.observers, name=config.name.name)
-        self._trust = Trust(config, self, self._events)
+        self._trust = FileHealth(config, self, self._events)
         self._note = FileNote(config)
         machine, suspect = open_machine(config, self._note, self._trust.noted)
         address, name = config.address, config.name.name
         self._measures = Measures(config, self._events)
-        self._turns = Turns(self)
+        self._turns = LeaseQueue(self)
         self._transactions = Transactions(self._turns)
         self._lane = ScratchLane(Scratch(config.name, config.registrars, durable=config.durable))
         self._attempts = Attempts(config.folder, machine.applied_index)
@@ -141,7 +141,7 @@ class HostedNode(Calls):
             halted=suspect is not None,
         )
         self._applied = applier.applied
-        self._shown = Shown(self._note, self._applied)
+        self._shown = ReadGate(self._note, self._applied)
         self._agreement = Agreement(config, machine)
         raft = raft_config(config, machine.protocol, unlogged=machine.unlogged)
         self._driver = driver = RaftDriver(
@@ -153,7 +153,7 @@ class HostedNode(Calls):
             name=str(config.name),
         )
         self._log_time = LogTime(lambda: machine.time)
-        self._core = core = Core(
+        self._core = core = LeaderClient(
             address,
             self,
             driver,
@@ -167,11 +167,11 @@ class HostedNode(Calls):
         )
         self._group_commit = GroupCommit(driver, core, self._turns)
         self._protocol = Protocol(address, config.protocols, self, driver, core)
-        self._membership = Membership(address, driver)
-        self._endings = Endings(address, self._transactions, driver, core)
+        self._membership = MemberChangeSender(address, driver)
+        self._endings = EndRequests(address, self._transactions, driver, core)
         self._busy = Busy(self, applier, core)
-        self._seeker = None if config.discovery is None else Seeker(address, config.discovery, driver)
-        self._missing = Missing(address, driver, core)
+        self._seeker = None if config.discovery is None else MemberLookup(address, config.discovery, driver)
+        self._missing = EntryFetcher(address, driver, core)
         self._archiver = (
             None
             if config.archive is None
@@ -180,7 +180,7 @@ class HostedNode(Calls):
         self._upkeep = Upkeep(config, self, driver, core, applier, trust=self._trust, archiver=self._archiver)
         self._divergence = Divergence(address, applier.digests, host=self, raft=driver, trust=self._trust)
         self._verification = Verification(address, self, driver, machine, name=name)
-        self._doubt = Doubt(address, self._note, self._verification, host=self, trust=self._trust)
+        self._doubt = StartupComparison(address, self._note, self._verification, host=self, trust=self._trust)
         self._catching_up = CatchingUp()
         self._report = Report(
             config,
@@ -285,7 +285,7 @@ class HostedNode(Calls):
     def order_verification(self) -> None:
         if self._protocol.used >= VERIFY:
             deadline = self._patience.now() + ORDER_EVERY
-            self._core.open_origin(Opening(os.urandom(16), deadline, ItemKind.VERIFY))
+            self._core.open_origin(PendingItem(os.urandom(16), deadline, ItemKind.VERIFY))
 
     def on_told(self) -> None:
         """Have committed entries applied: at once if somebody here may wait for them, else every LINGER seconds."""

@@ -12,13 +12,13 @@ from typing import Any
 from ..exceptions import OperationalError
 from ..sqlite.entry import Answer, Base, Fence, Result, Statement
 from ..sqlite.errors import StatementError
-from ..sqlite.locks import SentWish, Wish
+from ..sqlite.locks import LockRequest, SentLockRequest
 from ..sqlite.readers import ReaderPool
 from ..sqlite.restoring import send_file
 from ..sqlite.tables import read_time
 from .api import NOBODY, UNLIMITED, Allowance, Author, Backend, BackendSession, Moved, NodeConfig
 from .backends import Backends
-from .exactly_once import Origin, Settling
+from .exactly_once import Origin, RequestSender
 from .group.staleness import ASK_AT, moment
 from .telemetry import tracing
 from .telemetry.clocks import LogTime
@@ -37,7 +37,7 @@ class ProcessNode:
     def __init__(self, config: NodeConfig, backends: Backends | None = None) -> None:
         self.config = config
         self._backends = Backends(config) if backends is None else backends
-        self.settling = Settling(config, self._backends)
+        self.settling = RequestSender(config, self._backends)
         self._ordered: ProcessNode | None = None
         self.before_close: list[Callable[[], object]] = []
         self._log_time: LogTime | None = None
@@ -105,9 +105,9 @@ class ProcessNode:
             raise OperationalError(LOST)
         return outcome.groups
 
-    def ask_lock(self, wish: Wish, *, timeout: float, claim: bytes | None = None) -> tuple[int, str]:
+    def ask_lock(self, wish: LockRequest, *, timeout: float, claim: bytes | None = None) -> tuple[int, str]:
         """See Node."""
-        sent, deadline = SentWish(wish), time.monotonic() + timeout
+        sent, deadline = SentLockRequest(wish), time.monotonic() + timeout
         outcome = self.settling.settle(lambda _id, _low_water: sent, solo=False, deadline=deadline, lease=claim)
         assert outcome.result is not None
         token, who = outcome.result.rows[0]
@@ -245,7 +245,7 @@ class Session:
     """A :class:`~django_raftsqlite.node.api.WriteSession`: a backend's, whose COMMIT survives that backend."""
 
     def __init__(
-        self, backends: Backends, settling: Settling, session: BackendSession, pragmas: Mapping[str, int]
+        self, backends: Backends, settling: RequestSender, session: BackendSession, pragmas: Mapping[str, int]
     ) -> None:
         self._backends = backends
         self._settling = settling

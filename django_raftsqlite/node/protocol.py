@@ -10,7 +10,7 @@ from ..sqlite.entry import OLDEST
 from .messages import Host, Message, RaftPort
 
 if TYPE_CHECKING:
-    from .group.core import Core
+    from .group.leader_client import LeaderClient
 
 VERIFY = 2
 """Verifications in the log."""
@@ -39,7 +39,7 @@ class Protocol:
     ``speaks`` are the oldest and the newest version of this node. Loop thread, but for that and :attr:`used`.
     """
 
-    def __init__(self, address: str, speaks: tuple[int, int], host: Host, raft: RaftPort, core: Core) -> None:
+    def __init__(self, address: str, speaks: tuple[int, int], host: Host, raft: RaftPort, core: LeaderClient) -> None:
         self._host = host
         self._raft = raft
         self._core = core

@@ -28,13 +28,13 @@ from . import members_file
 from .api import NodeConfig
 from .apply.attempts import last_attempt
 from .integrity.note import FileNote
-from .integrity.suspect import Mark
+from .integrity.suspect import SuspectMarker
 from .lock import FolderLock
 from .startup import open_machine, raft_config
 
 
 @dataclass(frozen=True)
-class Standing:
+class StuckRequest:
     """The request that a node was applying when it was stopped, or could not: at ``position`` in its log entry."""
 
     index: int
@@ -54,7 +54,7 @@ class Plan:
     config: NodeConfig
     others: tuple[str, ...]
     text: str
-    fails: Standing | None = None
+    fails: StuckRequest | None = None
 
     def carry_out(self) -> None:
         """Raises OperationalError; then the node is as it was, or is refused until this is done again."""
@@ -96,7 +96,7 @@ def plan_recovery(config: NodeConfig, members: Sequence[str], *, fail_request: b
         raise OperationalError("a member is named twice")
     lock = _lock(config)
     try:
-        suspect = Mark(config.folder).suspect
+        suspect = SuspectMarker(config.folder).suspect
         if suspect is not None:
             raise OperationalError(f"the content of this node is suspect ({suspect}): recover on another one")
         state = _state(config.name)
@@ -189,7 +189,7 @@ def _about(running: Mapping[str, int | None]) -> str:
     return f"These still run: {_listed(running)}.\n" if running else ""
 
 
-def _standing(folder: Path, log: RaftLog, applied: int) -> Standing | None:
+def _standing(folder: Path, log: RaftLog, applied: int) -> StuckRequest | None:
     """The request that was tried last, if it is in the first entry that is not applied."""
     attempt = last_attempt(folder)
     for index in range(max(applied + 1, log.first_index), log.last_index + 1):
@@ -200,11 +200,11 @@ def _standing(folder: Path, log: RaftLog, applied: int) -> Standing | None:
                 return None
             found = (each.text for each in requests_in(payload) if each.position == attempt.position)
             text = next(found, None)
-            return None if text is None else Standing(index, term, payload, attempt.position, text)
+            return None if text is None else StuckRequest(index, term, payload, attempt.position, text)
     return None
 
 
-def _decide(config: NodeConfig, log: RaftLog, fails: Standing) -> None:
+def _decide(config: NodeConfig, log: RaftLog, fails: StuckRequest) -> None:
     """Apply the entry without the request. Raises OperationalError; then the file is as it was."""
     note = FileNote(config)
     try:

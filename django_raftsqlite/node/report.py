@@ -14,12 +14,12 @@ from .agreement import Agreement
 from .api import NodeConfig
 from .apply.applier import Applier, Applying
 from .busy import Busy
-from .group.core import Core
-from .group.lease import Turns
+from .group.leader_client import LeaderClient
+from .group.lease import LeaseQueue
 from .group.transactions import FIELDS, Transactions, tellers
 from .integrity.divergence import Divergence
 from .integrity.note import FileNote
-from .integrity.suspect import Trust
+from .integrity.suspect import FileHealth
 from .integrity.verification import Verification
 from .log.archive import Archiver
 from .log.retention import Upkeep
@@ -41,14 +41,14 @@ class Report:
         self,
         config: NodeConfig,
         driver: RaftDriver,
-        core: Core,
+        core: LeaderClient,
         applier: Applier,
         *,
-        turns: Turns,
+        turns: LeaseQueue,
         transactions: Transactions,
         upkeep: Upkeep,
         archiver: Archiver | None,
-        trust: Trust,
+        trust: FileHealth,
         divergence: Divergence,
         verification: Verification,
         busy: Busy,

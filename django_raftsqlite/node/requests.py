@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from typing import Protocol
 
-from ..sqlite.entry import Item, ItemKind, Outcome, RequestId, Seen, with_seen
+from ..sqlite.entry import Item, ItemKind, Outcome, RequestId, SeenChanges, with_seen
 from .threads import Latch
 
 Settlement = Outcome | Exception
@@ -64,7 +64,7 @@ class Request:
         self.solo = solo
         self.lease = lease
         self.sent = sent
-        self.seen: Seen | None = None
+        self.seen: SeenChanges | None = None
 
     @property
     def item(self) -> Item:
@@ -73,7 +73,7 @@ class Request:
         return item if self.seen is None else with_seen(item, self.seen)
 
 
-class Attempt(Latch[Settlement]):
+class PendingRequest(Latch[Settlement]):
     """A request under way through this host, and the thread that waits for it.
 
     ``deadline`` is in seconds of the host's patience. ``sent`` counts how often it left for a leader: with 0 its
@@ -105,12 +105,12 @@ class Requests:
 
     def __init__(self) -> None:
         self._mutex = threading.Lock()
-        self._open: dict[RequestId, tuple[Attempt, ...]] = {}
+        self._open: dict[RequestId, tuple[PendingRequest, ...]] = {}
 
     def __len__(self) -> int:
         return len(self._open)
 
-    def add(self, attempt: Attempt) -> None:
+    def add(self, attempt: PendingRequest) -> None:
         """Remember it until it is settled or forgotten. To be called before it is sent."""
         with self._mutex:
             self._open[attempt.id] = (*self._open.get(attempt.id, ()), attempt)
@@ -125,12 +125,12 @@ class Requests:
         for attempt in attempts:
             attempt.set(settlement)
 
-    def refuse(self, attempt: Attempt, refusal: Exception) -> None:
+    def refuse(self, attempt: PendingRequest, refusal: Exception) -> None:
         """Settle this attempt alone."""
         self.forget(attempt)
         attempt.set(refusal)
 
-    def forget(self, attempt: Attempt) -> None:
+    def forget(self, attempt: PendingRequest) -> None:
         """Its thread gave up or has its answer."""
         with self._mutex:
             left = tuple(other for other in self._open.get(attempt.id, ()) if other is not attempt)
@@ -139,11 +139,11 @@ class Requests:
             else:
                 self._open.pop(attempt.id, None)
 
-    def find(self, request_id: RequestId) -> tuple[Attempt, ...]:
+    def find(self, request_id: RequestId) -> tuple[PendingRequest, ...]:
         """The attempts of a request."""
         return self._open.get(request_id, ())
 
-    def open(self) -> list[Attempt]:
+    def open(self) -> list[PendingRequest]:
         """All attempts under way, oldest first."""
         with self._mutex:
             return [attempt for attempts in self._open.values() for attempt in attempts]

@@ -26,7 +26,7 @@ class ProtocolViolation(Exception):
     """A peer sent what no correct peer sends; its connection is to be closed, and nothing else happens."""
 
 
-class State(Protocol):
+class MemberState(Protocol):
     """The state that the filter looks at; all of it belongs to the member that filters."""
 
     @property
@@ -188,7 +188,7 @@ class Filter:
         self._voters_term = -1
         self._reset_floor: dict[str, int] = {}
 
-    def incoming(self, peer: str, message: Message, state: State) -> Message | None:
+    def incoming(self, peer: str, message: Message, state: MemberState) -> Message | None:
         """The message as pysyncobj may see it, or None if it must not. Raises ProtocolViolation."""
         match message["type"]:
             case "append_entries":
@@ -203,7 +203,7 @@ class Filter:
             case _:
                 return message
 
-    def _append_entries(self, peer: str, message: Message, state: State) -> Message | None:
+    def _append_entries(self, peer: str, message: Message, state: MemberState) -> Message | None:
         if message["term"] < state.term:
             return None
         if message["term"] == state.term and (state.is_leader or state.leader not in (None, peer)):
@@ -214,7 +214,7 @@ class Filter:
         message["commit_index"] = min(message["commit_index"], verified)
         return message
 
-    def _next_node_idx(self, peer: str, message: Message, state: State) -> Message | None:
+    def _next_node_idx(self, peer: str, message: Message, state: MemberState) -> Message | None:
         if not state.is_leader or message["term"] != state.term:
             return None  # It answers an earlier leadership (audit R7).
         if message["success"] and message["next_node_idx"] - 1 > state.last_index:
@@ -230,7 +230,7 @@ class Filter:
         )
         return message
 
-    def _response_vote(self, peer: str, message: Message, state: State) -> Message | None:
+    def _response_vote(self, peer: str, message: Message, state: MemberState) -> Message | None:
         """One vote per peer and term (audit R12)."""
         if message["term"] != state.term:
             return None
@@ -241,7 +241,7 @@ class Filter:
         self._voters.add(peer)
         return message
 
-    def outgoing(self, message: Message, state: State, *, transfer: bool) -> Message:
+    def outgoing(self, message: Message, state: MemberState, *, transfer: bool) -> Message:
         """Stamp a message of pysyncobj's. ``transfer``: the leader asked for the election being held."""
         match message["type"]:
             case "next_node_idx":
@@ -259,7 +259,7 @@ class Filter:
         return message
 
 
-def _without_what_is_held(message: Message, state: State) -> Message:
+def _without_what_is_held(message: Message, state: MemberState) -> Message:
     """Move an append_entries forward over entries this log already holds.
 
     If the entry before matches, equal index and term mean an equal entry and equal logs up to it (Log Matching,
@@ -284,7 +284,7 @@ def _without_what_is_held(message: Message, state: State) -> Message:
     return message
 
 
-def _without_what_was_compacted(message: Message, state: State) -> None:
+def _without_what_was_compacted(message: Message, state: MemberState) -> None:
     """Move an append_entries that begins before this log does to its beginning, or behind what is committed.
 
     What was compacted is committed, so it is in the log of whoever leads (Leader Completeness) and need not be

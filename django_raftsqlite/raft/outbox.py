@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from .filter import ANSWERS, PROMISES, QUESTIONS, Filter, Message, State
+from .filter import ANSWERS, PROMISES, QUESTIONS, Filter, MemberState, Message
 from .log import RaftLog
 from .peers import Peers
 
@@ -26,7 +26,7 @@ class Outbox:
         log: RaftLog,
         peers: Peers,
         rules: Filter,
-        state: State,
+        state: MemberState,
         transmit: Callable[[str, dict[str, Any]], bool],
     ) -> None:
         self._log = log

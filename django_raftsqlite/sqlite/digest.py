@@ -9,7 +9,7 @@ from typing import Any
 import apsw
 import msgpack
 
-from .entry import SEEN_BYTES, Outcome, RequestId, Seen, Way, new_packer, pack
+from .entry import SEEN_BYTES, Outcome, RequestId, SeenChanges, Way, new_packer, pack
 from .rowids import LARGEST_BYTES
 from .tables import PREFIX
 
@@ -98,7 +98,7 @@ class Recorder:
         session.changeset_stream(update)
         return True
 
-    def seen(self, *, disturbed: bool) -> Seen | None:
+    def seen(self, *, disturbed: bool) -> SeenChanges | None:
         """Return what the author of a transaction reports about its changes so far; None if they cannot be compared.
 
         ``disturbed``: something was undone that apply will never do.
@@ -107,19 +107,19 @@ class Recorder:
         if session is None:
             return None
         if not self.complete:
-            return Seen(Way.COUNTED, b"")
+            return SeenChanges(Way.COUNTED, b"")
         try:
             return self._seen(session, disturbed)
         except apsw.SQLError:
-            return Seen(Way.COUNTED, b"")
+            return SeenChanges(Way.COUNTED, b"")
 
-    def _seen(self, session: apsw.Session, disturbed: bool) -> Seen | None:
+    def _seen(self, session: apsw.Session, disturbed: bool) -> SeenChanges | None:
         if not disturbed:
             digest = hashlib.blake2b(digest_size=32)
             self.feed(digest)
-            return Seen(Way.RECORDED, digest.digest()[:SEEN_BYTES])
+            return SeenChanges(Way.RECORDED, digest.digest()[:SEEN_BYTES])
         by_row = self.by_row() if session.changeset_size < _MOST_BY_ROW else None
-        return None if by_row is None else Seen(Way.BY_ROW, by_row)
+        return None if by_row is None else SeenChanges(Way.BY_ROW, by_row)
 
     def by_row(self) -> bytes | None:
         """Return a digest of the changes so far that does not depend on their order, which undone changes affect.

@@ -19,7 +19,7 @@ from .entry import (
 )
 from .errors import MalformedEntry
 from .ledger import Ledger
-from .locks import Asked, Locks
+from .locks import Locks, LoggedLockRequest
 from .parts import Part, PartTable
 from .tables import (
     Archive,
@@ -77,7 +77,7 @@ class Draft:
             if origin is None or request.sequence < origin.low_water:
                 self.parts.drop(request)
 
-    def ask_lock(self, asked: Asked) -> Outcome:
+    def ask_lock(self, asked: LoggedLockRequest) -> Outcome:
         """Decide what a process asks of a lock."""
         ledger, state, locks = self.ledger, self.state, self.locks
         ledger.heard_of(asked.request, asked.low_water, state.version, state.time)

@@ -136,7 +136,7 @@ class Way(enum.IntEnum):
     """In an order of their own. That of SQLite's knows of what was undone, which the log does not."""
 
 
-class Seen(NamedTuple):
+class SeenChanges(NamedTuple):
     """The changes that a transaction's author saw: a digest of :data:`SEEN_BYTES` bytes, empty if ``way`` is COUNTED.
 
     See :class:`~.digest.Recorder`.
@@ -258,18 +258,18 @@ class Item(NamedTuple):
     database; an encoded :class:`~.restoring.Restore`; for LEAVE_ARCHIVE, the name of the archive, that of the one
     that takes its place, and the last index (8 bytes) of which the former one has this group's entries; msgpack
     ``[version]``: from here on the group uses this version of the protocol; the 16 bytes of a new lineage; for SEEN,
-    what :func:`with_seen` makes of a transaction; for LOCK, an encoded :class:`~.locks.Asked`."""
+    what :func:`with_seen` makes of a transaction; for LOCK, an encoded :class:`~.locks.LoggedLockRequest`."""
 
     kind: ItemKind
     payload: bytes
 
 
-def with_seen(item: Item, seen: Seen) -> Item:
+def with_seen(item: Item, seen: SeenChanges) -> Item:
     """A transaction, whole or in parts, together with what its author saw it change."""
     return Item(ItemKind.SEEN, bytes([item.kind, seen.way]) + seen.digest + item.payload)
 
 
-def without_seen(item: Item) -> tuple[Item, Seen | None]:
+def without_seen(item: Item) -> tuple[Item, SeenChanges | None]:
     """The inverse of :func:`with_seen`; other items as they are. Raises MalformedEntry."""
     if item.kind is not ItemKind.SEEN:
         return item, None
@@ -280,7 +280,7 @@ def without_seen(item: Item) -> tuple[Item, Seen | None]:
     end = 2 if way is Way.COUNTED else 2 + SEEN_BYTES
     if kind not in {ItemKind.TRANSACTION, ItemKind.PARTED_TRANSACTION} or len(item.payload) < end:
         raise MalformedEntry(f"what an item of the kind {kind.name} changed is told")
-    return Item(kind, item.payload[end:]), Seen(way, item.payload[2:end])
+    return Item(kind, item.payload[end:]), SeenChanges(way, item.payload[2:end])
 
 
 @dataclass(slots=True)

@@ -48,7 +48,7 @@ CREATE TABLE IF NOT EXISTS {_TABLE}(
 """
 
 
-class Act(enum.IntEnum):
+class LockAction(enum.IntEnum):
     """What is asked for."""
 
     TAKE = 1  # the lock, or else a place in the line; asked again, it renews what there is
@@ -57,13 +57,13 @@ class Act(enum.IntEnum):
     RELEASE = 4  # the lock, or the place
 
 
-class Wish(NamedTuple):
+class LockRequest(NamedTuple):
     """What a process asks of a lock. ``owner`` are 16 random bytes that name this claim, ``who`` is for people.
 
     ``lease`` (milliseconds) is for how long the claim lasts without another word.
     """
 
-    act: Act
+    act: LockAction
     name: str
     owner: bytes
     lease: int = 0
@@ -89,19 +89,19 @@ Line = tuple[Claim, ...]
 """The claims to one lock: who holds it, and then who waits, in order of arrival."""
 
 
-class Asked(NamedTuple):
+class LoggedLockRequest(NamedTuple):
     """A wish as a request in the log."""
 
     request: RequestId
     low_water: int
-    wish: Wish
+    wish: LockRequest
 
 
 @dataclass(slots=True)
-class SentWish:
+class SentLockRequest:
     """A wish as its author sends it; what :class:`~.parts.Encoded` is to a transaction."""
 
-    wish: Wish
+    wish: LockRequest
     pieces: list[bytes] = field(default_factory=list)
 
     def named(self, request: RequestId, low_water: int) -> tuple[ItemKind, bytes]:
@@ -109,8 +109,8 @@ class SentWish:
         return ItemKind.LOCK, pack((*request, low_water, *self.wish))
 
 
-def decode_asked(data: bytes) -> Asked:
-    """The inverse of :meth:`SentWish.named`; raises MalformedEntry."""
+def decode_asked(data: bytes) -> LoggedLockRequest:
+    """The inverse of :meth:`SentLockRequest.named`; raises MalformedEntry."""
     try:
         origin, sequence, low_water, act, name, owner, lease, who = unpack(data)
         if [type(each) for each in (origin, owner, name, who)] != [bytes, bytes, str, str]:
@@ -121,13 +121,15 @@ def decode_asked(data: bytes) -> Asked:
             raise ValueError("a number is out of range")
         if lease > LONGEST_LEASE:
             raise ValueError("a lease is too long")
-        return Asked(RequestId(origin, sequence), low_water, Wish(Act(act), name, owner, lease, who))
+        return LoggedLockRequest(
+            RequestId(origin, sequence), low_water, LockRequest(LockAction(act), name, owner, lease, who)
+        )
     except (TypeError, ValueError) as error:
         raise MalformedEntry(f"what is asked of a lock cannot be decoded: {error}") from error
 
 
 @dataclass(slots=True)
-class Known:
+class LockState:
     """What is committed. ``last`` is the newest number that was given, ``stood`` for how long (ms) the time of locks
     has stood still while that of the log went on."""
 
@@ -139,7 +141,7 @@ class Known:
 class Locks:
     """The locks while one entry is applied; nothing is written before :meth:`save`. ``now`` is the time of locks."""
 
-    def __init__(self, known: Known, before: int, time: int) -> None:
+    def __init__(self, known: LockState, before: int, time: int) -> None:
         """``before`` is the log time of the previous entry, ``time`` that of this one."""
         self._known = known
         self._changed: dict[str, Line] = {}
@@ -158,21 +160,21 @@ class Locks:
         claims = self._changed[name] if name in self._changed else self._known.lines.get(name, ())
         return tuple(claim for claim in claims if claim.until > self.now)
 
-    def decide(self, wish: Wish) -> Outcome:
+    def decide(self, wish: LockRequest) -> Outcome:
         """Do what is asked. The result is one row: the token (0 unless it is held), and whose turn it is."""
         line = self.line(wish.name)
         mine = next((claim for claim in line if claim.owner == wish.owner), None)
         others = tuple(claim for claim in line if claim is not mine)
-        if wish.act is Act.RELEASE:
+        if wish.act is LockAction.RELEASE:
             mine = None
         elif mine is not None:
             mine = mine._replace(until=max(mine.until, self.now + wish.lease), lease=wish.lease)
-        elif wish.act is Act.TAKE or (wish.act is Act.TRY and not others):
+        elif wish.act is LockAction.TAKE or (wish.act is LockAction.TRY and not others):
             if self._room() <= 0:
                 return Outcome(Status.ERROR, code=apsw.SQLITE_FULL, message=f"there are {MOST} locks already")
             mine = Claim(wish.name, self._next(), False, wish.owner, self.now + wish.lease, wish.lease, wish.who)
         first = not any(claim.held or claim.number < mine.number for claim in others) if mine is not None else False
-        if mine is not None and not mine.held and first and wish.act is not Act.RENEW:
+        if mine is not None and not mine.held and first and wish.act is not LockAction.RENEW:
             mine = mine._replace(number=self._next(), held=True)  # now, and not before: who asks is there
         if mine is not None:
             others = tuple(sorted((*others, mine), key=lambda claim: (not claim.held, claim.number)))
@@ -213,7 +215,7 @@ class Locks:
         self._changed = dict.fromkeys(self._known.lines.keys() | self._changed.keys(), ())
         self._last = max(self._last, other) + NEW_LINEAGE
 
-    def save(self, connection: apsw.Connection) -> Known:
+    def save(self, connection: apsw.Connection) -> LockState:
         """Write it, within the entry's transaction, and return what is known once that is committed."""
         known = self._known
         if self._last != known.last:
@@ -229,7 +231,7 @@ class Locks:
         elif (self._last, self._stood) == (known.last, known.stood):
             return known
         lines = {name: line for name, line in {**known.lines, **self._changed}.items() if line}
-        return Known(lines, self._last, self._stood)
+        return LockState(lines, self._last, self._stood)
 
     def _next(self) -> int:
         self._last += 1
@@ -243,12 +245,12 @@ class Locks:
         return MOST - sum(map(len, lines.values()))
 
 
-def load_known(connection: apsw.Connection) -> Known:
+def load_known(connection: apsw.Connection) -> LockState:
     """All of it, as it is committed."""
     lines: dict[str, Line] = {}
     for claim in read_claims(connection):
         lines[claim.name] = (*lines.get(claim.name, ()), claim)
-    return Known(lines, load_number(connection, "tokens"), load_number(connection, "stood"))
+    return LockState(lines, load_number(connection, "tokens"), load_number(connection, "stood"))
 
 
 def read_claims(connection: apsw.Connection, name: str | None = None) -> list[Claim]:

@@ -39,7 +39,7 @@ from .entry import (
     ItemKind,
     Outcome,
     RequestId,
-    Seen,
+    SeenChanges,
     Status,
     Transaction,
     decode_entry,
@@ -50,7 +50,7 @@ from .entry import (
 from .errors import MalformedEntry, NodeFault, NotInGroup
 from .functions import Registrar
 from .ledger import Ledger
-from .locks import Asked, Known, Locks, decode_asked, load_known
+from .locks import Locks, LockState, LoggedLockRequest, decode_asked, load_known
 from .parts import Incomplete, Part, Parted, PartTable, decode_part, decode_parted
 from .restoring import Restore, decode_restore, give_state, left_tokens, put_together, unfit
 from .tables import (
@@ -78,7 +78,7 @@ from .tables import (
     save_state,
     save_unlogged,
 )
-from .transactions import Decision, Runner, TransactionLost, fault, verbs
+from .transactions import Decision, TransactionLost, TransactionRunner, fault, verbs
 from .wal import WriteAheadLog
 from .watch import Watch
 from .whole import Whole, fold, known_by
@@ -140,7 +140,7 @@ class StateMachine:
         try:
             room.make_use_of(self._path)
             create(self._connection)
-            self._runner = Runner(self._connection)
+            self._runner = TransactionRunner(self._connection)
             self._wal = WriteAheadLog(
                 self._connection,
                 durable=self._durable,
@@ -608,7 +608,7 @@ class StateMachine:
             if outcome is None:
                 if isinstance(asked, Part):
                     outcome = draft.keep_part(asked)
-                elif isinstance(asked, Asked):
+                elif isinstance(asked, LoggedLockRequest):
                     outcome = draft.ask_lock(asked)
                 else:
                     suspected = position in forced and forced[position] is None
@@ -650,7 +650,7 @@ class StateMachine:
                 self.watch.note()
         return alone
 
-    def _save(self, draft: Draft) -> Known:
+    def _save(self, draft: Draft) -> LockState:
         draft.drop_parts()
         draft.ledger.save()
         save_state(self._connection, draft.state)
@@ -745,7 +745,7 @@ class StateMachine:
         self,
         draft: Draft,
         asked: Transaction | Parted | Restore,
-        seen: Seen | None,
+        seen: SeenChanges | None,
         forced: Decision | None,
         position: int,
         *,
@@ -794,8 +794,8 @@ def _decided() -> Decision:
     return Decision(Outcome(Status.ERROR, code=apsw.SQLITE_ABORT, message=message))
 
 
-_Request = Transaction | Parted | Part | Restore | Asked
-_Decoded = tuple[Item, Seen | None, _Request | None]
+_Request = Transaction | Parted | Part | Restore | LoggedLockRequest
+_Decoded = tuple[Item, SeenChanges | None, _Request | None]
 
 
 def _wanted(item: Item) -> _Request | None:

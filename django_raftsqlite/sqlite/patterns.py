@@ -65,7 +65,7 @@ def limited(search: Search, limit: float) -> Search:
 # What a pattern costs ----------------------------------------------------------------------------------------
 
 
-class Price(NamedTuple):
+class PatternCost(NamedTuple):
     """The cost of a pattern: ``steps`` for one way to match at one place of a text, times the number of ``ways``,
     times
     the length of the text for each of the ``loops``.
@@ -80,7 +80,9 @@ class Price(NamedTuple):
         return self.steps * self.ways * (len(text) + 1.0) ** self.loops
 
 
-_ALONE: Final = dict.fromkeys(("ANY", "AT", "IN", "LITERAL", "NOT_LITERAL"), Price()) | {"GROUPREF": Price(loops=1)}
+_ALONE: Final = dict.fromkeys(("ANY", "AT", "IN", "LITERAL", "NOT_LITERAL"), PatternCost()) | {
+    "GROUPREF": PatternCost(loops=1)
+}
 _WITHIN: Final[dict[str, Callable[[Any], Any]]] = {
     "SUBPATTERN": itemgetter(3),
     "ASSERT": itemgetter(1),
@@ -91,7 +93,7 @@ _WITHIN: Final[dict[str, Callable[[Any], Any]]] = {
 
 
 @lru_cache(maxsize=1024)
-def _price(pattern: str) -> Price:
+def _price(pattern: str) -> PatternCost:
     try:
         parsed = importlib.import_module("re._parser").parse(pattern)
         items = list(parsed)
@@ -101,37 +103,37 @@ def _price(pattern: str) -> Price:
                 items[-1:] = repeated  # behind it nothing can fail, so that it is gone through once
         price = _sum(items)
     except re.error:
-        return Price(0.0)  # which `re` is to say
+        return PatternCost(0.0)  # which `re` is to say
     except Exception:
-        return Price(inf)  # nested too deep for this process, or a Python that is newer than this
+        return PatternCost(inf)  # nested too deep for this process, or a Python that is newer than this
     anchored = items and str(items[0][1]).startswith("AT_BEGINNING") and not parsed.state.flags & re.MULTILINE
     return price if anchored else price._replace(loops=price.loops + 1)  # it is tried at each place
 
 
-def _sum(items: Iterable[Any]) -> Price:
+def _sum(items: Iterable[Any]) -> PatternCost:
     prices = [_price_of_item(str(operation), argument) for operation, argument in items]
     steps, ways = sum(price.steps for price in prices), prod(price.ways for price in prices)
-    return Price(steps, ways, sum(price.loops for price in prices))
+    return PatternCost(steps, ways, sum(price.loops for price in prices))
 
 
-def _price_of_item(operation: str, argument: Any) -> Price:
+def _price_of_item(operation: str, argument: Any) -> PatternCost:
     if operation in _WITHIN:
         return _sum(_WITHIN[operation](argument))
     if operation == "BRANCH":
         prices = [_sum(items) for items in argument[1]]
         steps, ways = sum(price.steps for price in prices), sum(price.ways for price in prices)
-        return Price(steps, ways, max(price.loops for price in prices))
+        return PatternCost(steps, ways, max(price.loops for price in prices))
     if operation in _REPEATS:
         return _price_of_repeat(*argument)
-    return _ALONE.get(operation, Price(inf))
+    return _ALONE.get(operation, PatternCost(inf))
 
 
-def _price_of_repeat(least: int, most: int, items: Iterable[Any]) -> Price:
+def _price_of_repeat(least: int, most: int, items: Iterable[Any]) -> PatternCost:
     item = _sum(items)
     if most <= _MANY:
-        return Price(item.steps * most, item.ways**most * (most - least + 1), item.loops * most)
+        return PatternCost(item.steps * most, item.ways**most * (most - least + 1), item.loops * most)
     if item.loops or item.ways > 1:
-        return Price(inf)  # each time in any of its ways
+        return PatternCost(inf)  # each time in any of its ways
     return item._replace(loops=1)
 
 

@@ -10,7 +10,7 @@ import apsw
 
 from .connections import Connection, open_writer
 from .digest import MOST_MEMORY, Recorder
-from .entry import COUNTS_SINCE, SINCE, Base, ItemKind, Result, Seen, Statement
+from .entry import COUNTS_SINCE, SINCE, Base, ItemKind, Result, SeenChanges, Statement
 from .errors import NodeFault, StatementError, convert_error
 from .execution import run
 from .functions import Registrar
@@ -98,7 +98,7 @@ class Scratch:
         """Record the changes of the transaction that begins now, for :meth:`seen`."""
         self._records = self._protocol >= SINCE[ItemKind.SEEN]
 
-    def seen(self) -> Seen | None:
+    def seen(self) -> SeenChanges | None:
         """Return what the transaction has changed, for apply to compare.
 
         None if that cannot be done: before the group uses the protocol that knows it, and after a change of the

@@ -11,24 +11,24 @@ SHOWN = 300
 """Characters of a statement."""
 
 
-class Asked(NamedTuple):
+class RequestSummary(NamedTuple):
     """A transaction or a restore, at ``position`` in its entry."""
 
     position: int
     text: str
 
 
-def requests_in(payload: bytes) -> list[Asked]:
+def requests_in(payload: bytes) -> list[RequestSummary]:
     """The requests of an entry that change what users see. Raises MalformedEntry."""
     found = []
     for position, (item, _seen) in enumerate(map(without_seen, decode_entry(payload).items)):
         if item.kind is ItemKind.TRANSACTION:
             first, *others = [statement.sql for statement in decode_transaction(item.payload).statements] or [""]
             more = f" (and {len(others)} more)" if others else ""
-            found.append(Asked(position, f"{' '.join(first[: 4 * SHOWN].split())[:SHOWN]}{more}"))
+            found.append(RequestSummary(position, f"{' '.join(first[: 4 * SHOWN].split())[:SHOWN]}{more}"))
         elif item.kind is ItemKind.PARTED_TRANSACTION:
             size = decode_parted(item.payload).size
-            found.append(Asked(position, f"a large transaction of {size >> 20} MiB"))
+            found.append(RequestSummary(position, f"a large transaction of {size >> 20} MiB"))
         elif item.kind is ItemKind.RESTORE:
-            found.append(Asked(position, "a restore"))
+            found.append(RequestSummary(position, "a restore"))
     return found

@@ -21,7 +21,7 @@ from .entry import (
     Outcome,
     RequestId,
     Result,
-    Seen,
+    SeenChanges,
     Statement,
     Statements,
     Status,
@@ -91,7 +91,7 @@ def fault(error: Exception) -> NodeFault:
     return NodeFault(f"{type(error).__name__}: {error}", retry=isinstance(error, _RETRIED))
 
 
-class Runner:
+class TransactionRunner:
     """Runs transactions on the apply connection. Between two of them, nothing that a statement can see is left over.
 
     ``statement`` is the text of the one that runs, or ran last; ``borrowed`` is what all INSERTs, UPDATEs
@@ -176,7 +176,7 @@ class Runner:
         position: int,
         transaction: Transaction,
         *,
-        seen: Seen | None,
+        seen: SeenChanges | None,
         solo: bool,
         suspected: bool,
         protocol: int,
@@ -228,7 +228,7 @@ class Runner:
             self._reload_schema()
         return decision
 
-    def _recorded(self, run: Callable[[], Decision], seen: Seen | None) -> Decision:
+    def _recorded(self, run: Callable[[], Decision], seen: SeenChanges | None) -> Decision:
         """Run it, with all rows that it changes in the digest; not as its author saw it, and it is undone."""
         self._recorder.start()
         try:

@@ -785,7 +785,7 @@ def test_files_that_come_later_have_the_mode_whatever_the_umask(tmp_path: Path) 
             pair.restart(0)
             pair.leader()
             running = modes(folder)
-        suspicion.Mark(folder).set("a reason")
+        suspicion.SuspectMarker(folder).set("a reason")
         stopped = modes(folder)
     finally:
         os.umask(before)

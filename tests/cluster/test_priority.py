@@ -6,7 +6,7 @@ from concurrent.futures import Future
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.common.priority import PRIORITY, Courtesy
+from django_raftsqlite.common.priority import PRIORITY, ReadThrottle
 from django_raftsqlite.raft.log import RaftLog
 from django_raftsqlite.sqlite.machine import StateMachine
 from tests.support.nodes import eventually, group, write
@@ -65,7 +65,7 @@ def test_an_idle_or_closed_node_holds_no_reader_back(nodes):
 def test_reads_give_way_unless_they_hold_the_write_lease(nodes, monkeypatch):
     connection = dbapi.connect(nodes.configs[0], node=nodes.nodes[0])
     given = []
-    monkeypatch.setattr(Courtesy, "give_way", lambda _: given.append(threading.get_ident()))
+    monkeypatch.setattr(ReadThrottle, "give_way", lambda _: given.append(threading.get_ident()))
     me = threading.get_ident()
     try:
         connection.execute("SELECT * FROM t")

@@ -287,7 +287,7 @@ def test_a_member_that_is_stuck_for_long_asks_for_a_copy(
 def test_pauses_grow_and_end_at_once_when_they_are_told_to(monkeypatch: pytest.MonkeyPatch) -> None:
     now = [100.0]
     monkeypatch.setattr(pauses.time, "monotonic", lambda: now[0])
-    rule = pauses.Pauses()
+    rule = pauses.Backoff()
     assert rule.left() == 0
     seen = []
     for _ in range(9):

@@ -17,7 +17,7 @@ from ledger.models import Account, Event, Series
 
 from django_raftsqlite import reads, session_token
 from django_raftsqlite.configuration import configure
-from django_raftsqlite.dbapi.freshness import Level, Seen
+from django_raftsqlite.dbapi.freshness import Level, SeenState
 from django_raftsqlite.node import registry
 from django_raftsqlite.notices import listen, notify
 from django_raftsqlite.tokens import encode
@@ -91,7 +91,7 @@ def token(version: int | None = None) -> str:
     if version is None:
         return session_token()
     ((lineage,),) = sql("SELECT lineage FROM _raftsqlite_state")
-    return encode({"default": Seen(lineage, version)})
+    return encode({"default": SeenState(lineage, version)})
 
 
 def visit(path: str, data: dict[str, Any] | None = None, cookies: dict[str, str] | None = None) -> dict[str, Any]:

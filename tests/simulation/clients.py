@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from django_raftsqlite.dbapi.connection import Connection
-from django_raftsqlite.dbapi.freshness import LOCAL, Freshness, Seen
+from django_raftsqlite.dbapi.freshness import LOCAL, Freshness, SeenState
 from django_raftsqlite.exceptions import (
     CommitOutcomeUnknown,
     DatabaseError,
@@ -20,7 +20,7 @@ from django_raftsqlite.exceptions import (
     Unavailable,
 )
 from django_raftsqlite.sqlite.entry import Fence
-from django_raftsqlite.sqlite.locks import Act, Wish
+from django_raftsqlite.sqlite.locks import LockAction, LockRequest
 
 from .guests import Share
 from .history import DONE, FAILED, NOTHING, TOKENS, UNKNOWN, Counter
@@ -291,7 +291,7 @@ class Client:
             self._demanding_read(connection, Freshness("session"), {})
             return
         lineage, version, counters = self.random.choice(tokens)
-        seen = Seen(lineage, version)
+        seen = SeenState(lineage, version)
         read = self._demanding_read(connection, Freshness("session", seen=seen), counters)
         if read and not seen.reached and self.simulation.history.tokens[-1][0] == lineage:
             raise Violation(f"{self.name}: the group has lost version {version}, which was read")
@@ -331,11 +331,11 @@ class Client:
         history, owner = self.simulation.history, self.random.randbytes(16)
         known, tokens = history.locked, [0]
 
-        def ask(act: Act) -> None:
-            wish = Wish(act, "lock", owner, LEASE, self.name)
+        def ask(act: LockAction) -> None:
+            wish = LockRequest(act, "lock", owner, LEASE, self.name)
             tokens.append(self._share.ask_lock(wish, timeout=self.simulation.scenario.timeout)[0])
 
-        self._unless_unavailable("lock", lambda: ask(Act.TRY))
+        self._unless_unavailable("lock", lambda: ask(LockAction.TRY))
         token = tokens[-1]
         if not token:
             return
@@ -364,7 +364,7 @@ class Client:
         finally:
             connection.fences = ()
         if self.random.random() < 0.7:
-            self._unless_unavailable("unlock", lambda: ask(Act.RELEASE))
+            self._unless_unavailable("unlock", lambda: ask(LockAction.RELEASE))
 
     def _counters(self, connection: Connection) -> dict[int, Counter]:
         if not self.simulation.restores.watched:

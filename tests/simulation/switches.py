@@ -8,8 +8,8 @@ from unittest import mock
 
 from django_raftsqlite.node.apply.applier import Applier
 from django_raftsqlite.node.integrity import divergence
-from django_raftsqlite.node.integrity.shown import Shown
-from django_raftsqlite.node.integrity.suspect import Mark
+from django_raftsqlite.node.integrity.read_gate import ReadGate
+from django_raftsqlite.node.integrity.suspect import SuspectMarker
 from django_raftsqlite.node.integrity.verification import Verification
 from django_raftsqlite.node.log.snapshot_target import SnapshotTarget
 from django_raftsqlite.raft import consensus, driver, outbox, progress, replica
@@ -384,11 +384,11 @@ def foreign_writes_unnoticed() -> list[Patch]:
 
 
 def read_while_suspect() -> list[Patch]:
-    return [(Mark, "permit", lambda _self: 0)]
+    return [(SuspectMarker, "permit", lambda _self: 0)]
 
 
 def read_at_once() -> list[Patch]:
-    return [(Shown, "wait", lambda _self, _left: True)]
+    return [(ReadGate, "wait", lambda _self, _left: True)]
 
 
 def contents_uncompared() -> list[Patch]:

@@ -9,7 +9,7 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.node.log.archive_fetch import Missing
+from django_raftsqlite.node.log.archive_fetch import EntryFetcher
 
 from .scenario import Fault, Scenario
 from .simulation import run
@@ -17,7 +17,7 @@ from .simulation import run
 
 def asks_nobody() -> Any:
     """What a leader's log lacks is taken for what all logs lack."""
-    return mock.patch.object(Missing, "get", lambda _missing, _first, _last, _view: None)
+    return mock.patch.object(EntryFetcher, "get", lambda _missing, _first, _last, _view: None)
 
 
 def copies_and_dead_leaders(seed: int) -> Scenario:

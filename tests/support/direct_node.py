@@ -24,7 +24,7 @@ from django_raftsqlite.sqlite.entry import (
     Outcome,
     RequestId,
     Result,
-    Seen,
+    SeenChanges,
     Statement,
     Status,
     Transaction,
@@ -32,7 +32,7 @@ from django_raftsqlite.sqlite.entry import (
     with_seen,
 )
 from django_raftsqlite.sqlite.errors import StatementError
-from django_raftsqlite.sqlite.locks import SentWish, Wish
+from django_raftsqlite.sqlite.locks import LockRequest, SentLockRequest
 from django_raftsqlite.sqlite.machine import StateMachine
 from django_raftsqlite.sqlite.readers import ReaderPool
 from django_raftsqlite.sqlite.scratch import Scratch
@@ -128,7 +128,7 @@ class DirectNode:
             raise
         return self._holder
 
-    def ask_lock(self, wish: Wish, *, timeout: float, claim: bytes | None = None) -> tuple[int, str]:
+    def ask_lock(self, wish: LockRequest, *, timeout: float, claim: bytes | None = None) -> tuple[int, str]:
         self._fail()
         if claim is not None:
             assert self._holder is not None and self._holder.claim == claim
@@ -136,7 +136,7 @@ class DirectNode:
         elif not self._lease.acquire(timeout=timeout):
             raise LeaseTimeout("database is locked")
         try:
-            outcome = self._apply(Item(*SentWish(wish).named(self._request(), 1)), solo=False)[0][1]
+            outcome = self._apply(Item(*SentLockRequest(wish).named(self._request(), 1)), solo=False)[0][1]
         finally:
             if claim is None:
                 self._lease.release()
@@ -189,11 +189,11 @@ class DirectNode:
 
     # ---- for the session
 
-    def apply(self, transaction: Transaction, seen: Seen | None = None) -> Result:
+    def apply(self, transaction: Transaction, seen: SeenChanges | None = None) -> Result:
         """Apply; raises as the node's API says."""
         return result_of(self.outcome(transaction, seen))
 
-    def outcome(self, transaction: Transaction, seen: Seen | None = None) -> Outcome:
+    def outcome(self, transaction: Transaction, seen: SeenChanges | None = None) -> Outcome:
         self.submitted.append(transaction)
         solo = transaction.solo or not transaction.pragmas.get("foreign_keys", 1)
         item = Item(ItemKind.TRANSACTION, encode_transaction(transaction))
@@ -204,7 +204,7 @@ class DirectNode:
         base: Base,
         pragmas: Mapping[str, int],
         statements: Sequence[Statement],
-        seen: Seen | None,
+        seen: SeenChanges | None,
         fences: Sequence[Fence],
     ) -> None:
         self._fail()

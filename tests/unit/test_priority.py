@@ -6,7 +6,7 @@ from math import inf
 import pytest
 
 from django_raftsqlite.common import priority
-from django_raftsqlite.common.priority import LONGEST_WAIT, NAP_EVERY, PAUSE, WRITES_LAST, Courtesy, Priority
+from django_raftsqlite.common.priority import LONGEST_WAIT, NAP_EVERY, PAUSE, WRITES_LAST, Priority, ReadThrottle
 from tests.support.clocks import Clock, set_time
 from tests.support.forks import in_child
 from tests.support.nodes import eventually
@@ -61,7 +61,7 @@ def test_nobody_waits_while_the_nodes_are_idle():
 
 
 def test_a_read_after_a_pause_does_not_wait(clock, waits):
-    courtesy = Courtesy()
+    courtesy = ReadThrottle()
     for _ in range(5):
         courtesy.give_way()
         clock.now += 2 * PAUSE
@@ -70,7 +70,7 @@ def test_a_read_after_a_pause_does_not_wait(clock, waits):
 
 @pytest.mark.parametrize("each", [0.0002, 0.004, PAUSE / 2])
 def test_a_series_of_reads_spends_at_most_half_of_its_time_waiting(clock, waits, each):
-    courtesy = Courtesy()
+    courtesy = ReadThrottle()
     for _ in range(100):
         courtesy.give_way()
         clock.now += each

@@ -152,7 +152,7 @@ COMMANDS = """
     raft locks --format json --database default
     raft unlock reports --yes --database default
     raft only beat --lease 10 --database default -- celery beat
-    raft once report --every 1h --attempts 3 --lease 10 --database default -- report.sh
+    raft once report --every day --attempts 3 --lease 10 --database default -- report.sh
     raft worker --queue mail --backend default --lease 10 --batch --max-tasks 100 --database default
     raft keys get settings mode --database default
     raft keys set settings limit 5 --json --ttl 60 --database default

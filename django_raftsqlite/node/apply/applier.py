@@ -32,7 +32,7 @@ from ..threads import Applied, Latch, Stopped
 from .attempts import Attempts
 from .checkpoints import Checkpoints
 from .speculation import ScratchLane
-from .stuck import Pauses, Stuck
+from .stuck import Backoff, Stuck
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -60,7 +60,7 @@ BRIEF_PAUSE = 32
 """Entries that the loop hands over unread, after one that it could not apply itself."""
 
 
-class State(NamedTuple):
+class AppliedState(NamedTuple):
     """What the database file holds, as far as others are told, after the entry ``at``. ``counts`` are up to half a
     second old, but for the number of transactions of which parts are kept. ``protocol`` is the group's."""
 
@@ -104,7 +104,7 @@ Committed = tuple[int, int, bytes]
 """A log entry: its index, its term and its payload."""
 
 
-class Deadly(NodeFault):
+class RepeatedCrash(NodeFault):
     """Processes ended, one after the other, while they applied an entry."""
 
     def __init__(self, deaths: int, pause: float) -> None:
@@ -114,11 +114,11 @@ class Deadly(NodeFault):
         )
 
 
-class Again:
+class RetryApply:
     """It is time to try the entry again that could not be applied."""
 
 
-Task = deque[Committed] | Installation | Question | Again | None
+Task = deque[Committed] | Installation | Question | RetryApply | None
 
 
 class Applier:
@@ -170,7 +170,7 @@ class Applier:
         self._tending = True
         self._counted = time.monotonic()
         self._present: tuple[int, float] | None = None
-        self._pauses = Pauses()
+        self._pauses = Backoff()
         self.stuck: Stuck | None = None
         self.whole: Whole | None = None
         self.resyncs = 0
@@ -233,7 +233,7 @@ class Applier:
 
     def try_again(self) -> None:
         """Try at once what could not be applied; any thread."""
-        self._queue.put(Again())
+        self._queue.put(RetryApply())
 
     def install(
         self, copy: Path, index: int, done: Callable[[Exception | None], object], *, resync: bool = False
@@ -369,7 +369,7 @@ class Applier:
                 self._put_off += task
                 if len(self._put_off) < GROUP_ENTRIES and not self._queue.empty():
                     continue
-            elif isinstance(task, Again):
+            elif isinstance(task, RetryApply):
                 self._pauses.end()
                 if not self._put_off and not self._stopped:
                     self._mend()
@@ -454,7 +454,7 @@ class Applier:
         pause = self._attempts.pause(index)
         if pause:
             self._pauses.failed(pause)
-            self._get_stuck(index, Deadly(self._attempts.deaths, pause), began, statement=_text(payload))
+            self._get_stuck(index, RepeatedCrash(self._attempts.deaths, pause), began, statement=_text(payload))
             return False
         try:
             self._apply(index, term, payload)
@@ -574,10 +574,10 @@ class Applier:
             with self._lane.apply():
                 self._machine.watch.check()
 
-    def _look(self) -> State:
+    def _look(self) -> AppliedState:
         machine = self._machine
         self.digests.add(machine.applied_index, machine.digest)
-        return State(machine.applied_index, machine.base, machine.digest, machine.counts(), machine.protocol)
+        return AppliedState(machine.applied_index, machine.base, machine.digest, machine.counts(), machine.protocol)
 
     def _next(self) -> Task:
         """The next task, which is waited for; meanwhile the WAL is kept small, unless the node is stuck."""
@@ -588,7 +588,7 @@ class Applier:
                 return self._wait(self._rest())
             except queue.Empty:
                 if self._put_off and not self._pauses.left():
-                    return Again()
+                    return RetryApply()
             self._tend(self._check)
             self._tend(self._checkpoints.look)
         return self._wait(None)
@@ -646,7 +646,7 @@ class Applier:
             counts = {**counts, "parted": machine.parted}
         if machine.protocol != self.state.protocol:
             self._host.on_protocol(machine.protocol)
-        self.state = State(machine.applied_index, machine.base, machine.digest, counts, machine.protocol)
+        self.state = AppliedState(machine.applied_index, machine.base, machine.digest, counts, machine.protocol)
         self._go_on()
         self.applied.advance(index)
         for verification in machine.verifications:

@@ -26,7 +26,7 @@ _BEFORE_AT = 16
 _IDLE, _APPLYING = 0, 1
 
 
-class Attempt(NamedTuple):
+class ApplyAttempt(NamedTuple):
     """The request at ``position`` in the log entry ``entry``."""
 
     entry: int
@@ -110,11 +110,11 @@ class Attempts:
             os.close(descriptor)
 
 
-def last_attempt(folder: Path) -> Attempt | None:
+def last_attempt(folder: Path) -> ApplyAttempt | None:
     """Return what was being applied when the node was stopped, or tried last, if that is known."""
     with suppress(OSError):
         found = (folder / NAME).read_bytes()[: _PRESENT.size]
         if len(found) == _PRESENT.size:
             _, index, position = _PRESENT.unpack(found)
-            return Attempt(index, position)
+            return ApplyAttempt(index, position)
     return None

@@ -6,10 +6,10 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from ...exceptions import LeaseTimeout, OperationalError, Unavailable
-from ...sqlite.entry import Base, Outcome, Result, Seen, Statement, Status
+from ...sqlite.entry import Base, Outcome, Result, SeenChanges, Statement, Status
 from ...sqlite.errors import NodeFault, StatementError
 from ..api import LeaseLost
-from ..group.lease import Turn, Turns
+from ..group.lease import LeaseQueue, Turn
 from ..group.transactions import COMMITTED, ROLLED_BACK, UNKNOWN, Transactions
 from ..requests import Request
 from .speculation import ScratchLane
@@ -32,7 +32,7 @@ class LocalSession:
     def __init__(
         self,
         lane: ScratchLane,
-        turns: Turns,
+        turns: LeaseQueue,
         turn: Turn,
         pragmas: Mapping[str, int],
         *,
@@ -46,7 +46,7 @@ class LocalSession:
         self._turn = turn
         self._pragmas = pragmas
         self._sealed = False
-        self._seen: Seen | None = None
+        self._seen: SeenChanges | None = None
         self._over = False
         self._in_transaction = True
         self.base = self._enter()

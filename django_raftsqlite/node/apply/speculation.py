@@ -15,7 +15,7 @@ from ...sqlite.entry import (
     Outcome,
     RequestId,
     Result,
-    Seen,
+    SeenChanges,
     Statement,
     Status,
     decode_transaction,
@@ -164,7 +164,7 @@ class ScratchLane:
                 self._turn = None
                 self._scratch.undo()
 
-    def seen(self, turn: Turn) -> Seen | None:
+    def seen(self, turn: Turn) -> SeenChanges | None:
         """Return what the transaction has changed; see :meth:`Scratch.seen`. Raises Moved or LeaseLost."""
         with self._mutex, _Working(self, turn):
             return self._scratch.seen()

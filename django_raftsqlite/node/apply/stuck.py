@@ -25,7 +25,7 @@ class Stuck:
         return f"log entry {self.index}{what} cannot be applied on this node: {self.reason}"
 
 
-class Pauses:
+class Backoff:
     """The growing pauses between attempts to apply an entry.
 
     They are never shorter than the last attempt, so that a table rebuild without enough disk space does not keep the

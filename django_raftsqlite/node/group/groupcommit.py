@@ -7,9 +7,9 @@ import time
 from collections.abc import Callable
 
 from ...raft.driver import RaftDriver
-from ..requests import Attempt
-from .core import Core
-from .lease import Turns
+from ..requests import PendingRequest
+from .leader_client import LeaderClient
+from .lease import LeaseQueue
 
 COMPANY = 0.006
 """Seconds for which a COMMIT may wait for those that follow it."""
@@ -35,16 +35,16 @@ class GroupCommit:
     before whatever follows a :meth:`flush`. Any thread.
     """
 
-    def __init__(self, driver: RaftDriver, core: Core, turns: Turns) -> None:
+    def __init__(self, driver: RaftDriver, core: LeaderClient, turns: LeaseQueue) -> None:
         self._driver = driver
         self._core = core
         self._turns = turns
         self._mutex = threading.Lock()
-        self._held: list[Attempt] = []
-        self._before: Attempt | None = None
+        self._held: list[PendingRequest] = []
+        self._before: PendingRequest | None = None
         self._until = 0.0
 
-    def send(self, attempt: Attempt, sent: Callable[[], None]) -> None:
+    def send(self, attempt: PendingRequest, sent: Callable[[], None]) -> None:
         """Send it, alone or in company; ``sent`` is called when it has its place before those that follow.
 
         For its author's thread, which sees to it that the first of a group is sent in time.
@@ -58,7 +58,7 @@ class GroupCommit:
             if first:
                 self.end(attempt)
 
-    def add(self, attempt: Attempt) -> bool:
+    def add(self, attempt: PendingRequest) -> bool:
         """Send it, or hold it back; true for the first that is held: its author calls :meth:`end` when
         its time is over."""
         with self._mutex:
@@ -72,7 +72,7 @@ class GroupCommit:
             self._leave()
             return False
 
-    def end(self, first: Attempt) -> None:
+    def end(self, first: PendingRequest) -> None:
         """Send the group that began with it, unless that has left: the next one's time is its own."""
         with self._mutex:
             if self._held and self._held[0] is first:

@@ -11,11 +11,11 @@ import msgpack
 from ...raft.config import RaftView
 from ...sqlite.entry import CLOCK_SINCE, Entry, Item, ItemKind, encode_entry
 from ..messages import Host, Message, RaftPort
-from ..telemetry.clocks import LogTime, Patience
+from ..telemetry.clocks import DeadlineClock, LogTime
 from .sequencer import Lease, Refusal, Sequencer, Write
 
 if TYPE_CHECKING:
-    from .core import Core
+    from .leader_client import LeaderClient
 
 IDLE_VERSIONS = 10_000
 IDLE_MILLISECONDS = 3_600_000
@@ -54,10 +54,10 @@ class Leader:
         self,
         host: Host,
         raft: RaftPort,
-        core: Core,
+        core: LeaderClient,
         *,
         lease_timeout: float | None,
-        patience: Patience,
+        patience: DeadlineClock,
         log_time: LogTime,
     ) -> None:
         self._host = host

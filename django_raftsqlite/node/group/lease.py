@@ -19,7 +19,7 @@ MOMENT = 0.1
 """Seconds for which a node may keep a lease that it cannot use yet while others wait for it."""
 
 
-class Lost(Exception):
+class TurnDenied(Exception):
     """A turn was not given. ``reason`` is "locked"; or "failed", "suspect", "stuck" or "stopped", when this node
     takes nothing."""
 
@@ -32,7 +32,7 @@ class Behind(Exception):
     """The time was up before this node had applied what came before the turn."""
 
 
-class Turn(Latch[int | Lost]):
+class Turn(Latch[int | TurnDenied]):
     """One transaction's wish to work on scratch, and its time there.
 
     The latch gives the log index that must be applied first, or a Lost. ``who`` describes it ("node
@@ -112,7 +112,7 @@ class Turn(Latch[int | Lost]):
         return f"{self.who}, for {time.monotonic() - self.began:.1f} s: {self.what}"
 
 
-class Turns:
+class LeaseQueue:
     """The node's own queue for the write lease, in order of arrival.
 
     The lease belongs to the node, and passes from one of its transactions to the next without a message to the
@@ -123,7 +123,8 @@ class Turns:
     leaves before a COMMIT that was sent under it.
 
     :meth:`take`, :meth:`begin`, :meth:`finish`, :meth:`defer`, :meth:`committing` and :meth:`leave` are for callers'
-    threads, :meth:`end` for any; the other methods are the core's :class:`~.core.LeasePort`, for the loop thread.
+    threads, :meth:`end` for any; the other methods are the core's :class:`~.leader_client.LeasePort`, for the loop
+    thread.
     """
 
     def __init__(self, host: Host) -> None:
@@ -241,7 +242,7 @@ class Turns:
             turn.ended = why
             if turn in self._waiting:
                 self._waiting.remove(turn)
-                turn.set(Lost("ended", why))
+                turn.set(TurnDenied("ended", why))
             else:
                 self._lose(turn, why)
             if self._holder is turn:
@@ -321,7 +322,7 @@ class Turns:
             given_up = [turn for turn in self._waiting if ended or (reason == "locked" and turn.nowait)]
             for turn in given_up:
                 self._waiting.remove(turn)
-                turn.set(Lost(reason, text))
+                turn.set(TurnDenied(reason, text))
             self._next()
 
     def wanted_by_others(self, claim: bytes, run: float) -> bool:
@@ -372,7 +373,7 @@ class Turns:
         self._host.interrupt(turn)
 
 
-def take_turn(turns: Turns, turn: Turn, applied: Applied, left: Callable[[], float]) -> int | Lost | None:
+def take_turn(turns: LeaseQueue, turn: Turn, applied: Applied, left: Callable[[], float]) -> int | TurnDenied | None:
     """Queue and wait for the turn, and for the log index from which on it is good to be applied here.
 
     While other nodes wait, the lease is not kept from them for longer than a moment: it is deferred. That moment is

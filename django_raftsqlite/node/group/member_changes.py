@@ -31,7 +31,7 @@ class MembersPort(Protocol):
     def send(self, peer: str, message: Message) -> bool: ...
 
 
-class Wish(Latch[str | ChangeRefused]):
+class MemberChange(Latch[str | ChangeRefused]):
     """A thread's wish for a change: what was done, or why not.
 
     ``verb`` is "add", "remove" or "transfer"; ``address`` is empty where the leader is to choose.
@@ -62,7 +62,7 @@ class _Pending:
     done: str
 
 
-class Membership:
+class MemberChangeSender:
     """Sends wishes to the leader, which makes one change at a time.
 
     A wish is repeated until it is granted, refused for good, or out of time. One that already holds is granted. Owned
@@ -72,16 +72,16 @@ class Membership:
     def __init__(self, address: str, raft: MembersPort) -> None:
         self._address = address
         self._raft = raft
-        self._wishes: dict[bytes, Wish] = {}
+        self._wishes: dict[bytes, MemberChange] = {}
         self._pending: dict[bytes, _Pending] = {}
 
-    def ask(self, wish: Wish) -> None:
+    def ask(self, wish: MemberChange) -> None:
         """Have a wish granted."""
         wish.leader = self._raft.view.leader
         self._wishes[wish.token] = wish
         self.tick()
 
-    def give_up(self, wish: Wish) -> None:
+    def give_up(self, wish: MemberChange) -> None:
         """Its author does not wait any more."""
         self._wishes.pop(wish.token, None)
 
@@ -109,7 +109,7 @@ class Membership:
                 wish.asked = now
                 self._ask(wish, view.leader)
 
-    def _transferred(self, wish: Wish, leader: str) -> bool:
+    def _transferred(self, wish: MemberChange, leader: str) -> bool:
         return leader == wish.address if wish.address else wish.leader is not None and leader != wish.leader
 
     def on_message(self, peer: str, message: Message) -> None:
@@ -161,7 +161,7 @@ class Membership:
             self._tell(peer, token, refused=str(refused), again=refused.passing)
         self.tick()
 
-    def _ask(self, wish: Wish, leader: str) -> None:
+    def _ask(self, wish: MemberChange, leader: str) -> None:
         message = {
             "type": f"{PREFIX}ask",
             "token": wish.token,

@@ -15,7 +15,7 @@ CLOSE_TIMEOUT = 1.0
 SHOWN = 8
 
 
-class Seeker:
+class MemberLookup:
     """Looks up the members while the node waits to become one, and passes them to the driver.
 
     Once the log knows the members, only the IP addresses of their names are looked up, at each connection. An answer

@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 from ..api import Ended
 from ..messages import Message, RaftPort
 from ..threads import Latch
-from .core import Core
-from .lease import Turn, Turns
+from .leader_client import LeaderClient
+from .lease import LeaseQueue, Turn
 
 PREFIX = "node.transactions_"
 """What the types of its messages begin with."""
@@ -25,7 +25,7 @@ FIELDS = ("id", "process", "thread", "seconds", "state", "statement")
 """What a member reports about each of its transactions, in this order."""
 
 
-class Answer(NamedTuple):
+class EndResult(NamedTuple):
     """What came of the wish to end a transaction, in words; ``done``: it was ended by it."""
 
     done: bool
@@ -36,7 +36,7 @@ class Transactions:
     """Those of this node's processes. A transaction keeps its id in all the sessions that it needs, so that one that
     was ended is not begun again. Thread-safe; nothing here waits."""
 
-    def __init__(self, turns: Turns) -> None:
+    def __init__(self, turns: LeaseQueue) -> None:
         self._turns = turns
         self._mutex = threading.Lock()
         self._open: dict[str, Turn] = {}
@@ -76,7 +76,7 @@ class Transactions:
             for turn in turns
         ]
 
-    def end(self, name: str, by: str) -> Answer | None:
+    def end(self, name: str, by: str) -> EndResult | None:
         """End a transaction, or say why that cannot be; None where it was never here."""
         why = f"the transaction was ended by {by}; nothing of it was committed"
         with self._mutex:
@@ -85,17 +85,17 @@ class Transactions:
             if turn is None and how is None:
                 return None
             if turn is not None and not self._turns.end(turn, why):
-                return Answer(False, f"the transaction {name} is being committed, and cannot be ended any more")
+                return EndResult(False, f"the transaction {name} is being committed, and cannot be ended any more")
             if turn is None and name in self._ended:
-                return Answer(False, f"the transaction {name} was ended already")
+                return EndResult(False, f"the transaction {name} was ended already")
             if turn is None and how != ROLLED_BACK:
-                return Answer(False, f"the transaction {name} {how}: it cannot be ended")
+                return EndResult(False, f"the transaction {name} {how}: it cannot be ended")
             while len(self._ended) >= REMEMBERED:
                 del self._ended[next(iter(self._ended))]
             self._ended[name] = why
         if turn is None:
-            return Answer(False, f"the transaction {name} was rolled back already")
-        return Answer(True, f"the transaction {name} was ended: {turn.who}: {turn.latest}")
+            return EndResult(False, f"the transaction {name} was rolled back already")
+        return EndResult(True, f"the transaction {name} was ended: {turn.who}: {turn.latest}")
 
 
 COMMITTED = "is committed"
@@ -103,7 +103,7 @@ ROLLED_BACK = "was rolled back"
 UNKNOWN = "was sent to be committed, and its outcome is not known here"
 
 
-class Wish(Latch[Answer]):
+class EndRequest(Latch[EndResult]):
     """A thread's wish to end the transaction ``name``, and the members that are yet to answer."""
 
     __slots__ = ("asked", "by", "name", "token")
@@ -116,20 +116,20 @@ class Wish(Latch[Answer]):
         self.asked: set[str] = set()
 
 
-class Endings:
+class EndRequests:
     """Asks all members in reach for a transaction that is to be ended, and answers them. Owned by the loop thread.
 
     A member that reports no transactions runs a release that does not know these messages, and gets none.
     """
 
-    def __init__(self, address: str, transactions: Transactions, raft: RaftPort, core: Core) -> None:
+    def __init__(self, address: str, transactions: Transactions, raft: RaftPort, core: LeaderClient) -> None:
         self._raft = raft
         self._core = core
         self._address = address
         self._transactions = transactions
-        self._wishes: dict[bytes, Wish] = {}
+        self._wishes: dict[bytes, EndRequest] = {}
 
-    def ask(self, wish: Wish) -> None:
+    def ask(self, wish: EndRequest) -> None:
         """Have it ended, wherever it is."""
         found = self._transactions.end(wish.name, wish.by)
         if found is not None:
@@ -140,7 +140,7 @@ class Endings:
         wish.asked = {peer for peer in tellers(self._core.heard()) if self._raft.send(peer, dict(message))}
         self._conclude(wish)
 
-    def give_up(self, wish: Wish) -> None:
+    def give_up(self, wish: EndRequest) -> None:
         """Its author does not wait any more."""
         self._wishes.pop(wish.token, None)
 
@@ -160,19 +160,19 @@ class Endings:
                 wish.asked.discard(peer)
                 if message["text"]:
                     self.give_up(wish)
-                    wish.set(Answer(bool(message["done"]), str(message["text"])))
+                    wish.set(EndResult(bool(message["done"]), str(message["text"])))
                 else:
                     self._conclude(wish)
             case kind:
                 raise ValueError(f"no such message: {kind!r:.40}")
 
-    def _conclude(self, wish: Wish) -> None:
+    def _conclude(self, wish: EndRequest) -> None:
         if wish.asked:
             return
         self.give_up(wish)
         silent = sorted({*self._raft.view.members.by_address} - {self._address, *tellers(self._core.heard())})
         but = f"; not known of {', '.join(silent)}, which is away or runs an older release" if silent else ""
-        wish.set(Answer(False, f"there is no transaction {wish.name}{but}"))
+        wish.set(EndResult(False, f"there is no transaction {wish.name}{but}"))
 
 
 def tellers(heard: Mapping[str, Message]) -> set[str]:

@@ -11,7 +11,7 @@ from typing import Any
 
 from ...raft.config import RaftView
 from ..messages import Host, Message, RaftPort
-from .suspect import Trust
+from .suspect import FileHealth
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -77,7 +77,7 @@ class Divergence:
     both report it. Loop thread.
     """
 
-    def __init__(self, address: str, digests: Digests, *, host: Host, raft: RaftPort, trust: Trust) -> None:
+    def __init__(self, address: str, digests: Digests, *, host: Host, raft: RaftPort, trust: FileHealth) -> None:
         self._host = host
         self._raft = raft
         self._trust = trust

@@ -1,7 +1,7 @@
 """Whether this node's file is relied on: how it becomes suspect, who is notified, and how it is repaired.
 
-:class:`Mark` is written down beside the file, for all processes of the node and for its next start; :class:`Trust`
-decides, in the process that hosts.
+:class:`SuspectMarker` is written down beside the file, for all processes of the node and for its next start;
+:class:`FileHealth` decides, in the process that hosts.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class Difference:
     index: int | None = None
 
 
-class Mark:
+class SuspectMarker:
     """The node's word on its file, in its folder; its host writes it, every process of the node looks at it.
 
     ``reason`` says why nobody may read it: what it holds is suspect, or, where ``removed``, of the day on which the
@@ -138,22 +138,22 @@ def gone(reason: str) -> Unavailable:
     return Unavailable(f"this node serves neither reads nor writes, since it is in no group: {reason}", "failed")
 
 
-class Trust:
+class FileHealth:
     """Whether this node's file is relied on. Only :meth:`restored` ends a suspicion.
 
     ``suspect`` is the reason, None while the file is sound. ``least`` is the lowest log index of a copy that may
     replace it, so that nobody reads an older state afterwards.
 
     A node becomes suspect once, whoever finds out, on any thread. It stops applying; the suspicion is written down
-    (:class:`Mark`), so that no process of the node reads on; the host and the observers are told. If there is no
-    other member to copy from, or the mark cannot be written, the node fails.
+    (:class:`SuspectMarker`), so that no process of the node reads on; the host and the observers are told. If there
+    is no other member to copy from, or the mark cannot be written, the node fails.
     """
 
     def __init__(self, config: NodeConfig, host: Host, events: Events) -> None:
         self._host = host
         self._events = events
         self._config = config
-        self._mark = Mark(config.folder)
+        self._mark = SuspectMarker(config.folder)
         self._mutex = threading.Lock()
         self._resynced: list[float] = []
         self.suspect: str | None = None

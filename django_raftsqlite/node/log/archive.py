@@ -15,10 +15,10 @@ from ...raft.driver import RaftDriver
 from ...sqlite.tables import Archive
 from ..api import ArchiveConfig, ArchiveStore
 from ..apply.applier import Applier
-from ..group.core import Core
+from ..group.leader_client import LeaderClient
 from ..protocol import ARCHIVE, LEAVE_ARCHIVE
 from ..threads import Latch, Stopped, Worker
-from .archive_fetch import Missing
+from .archive_fetch import EntryFetcher
 from .archive_history import parting
 from .archive_segments import (
     LARGEST,
@@ -68,7 +68,14 @@ class Archiver:
     """
 
     def __init__(
-        self, config: ArchiveConfig, driver: RaftDriver, core: Core, applier: Applier, missing: Missing, *, name: str
+        self,
+        config: ArchiveConfig,
+        driver: RaftDriver,
+        core: LeaderClient,
+        applier: Applier,
+        missing: EntryFetcher,
+        *,
+        name: str,
     ) -> None:
         self._driver = driver
         self._core = core

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
-from ..group.core import Core
+from ..group.leader_client import LeaderClient
 from ..messages import Message
 from .archive_segments import LogEntry
 
@@ -22,7 +22,7 @@ PATIENCE = 30.0
 """Seconds without a single entry after which they are given up; a member that was restarted is back by then."""
 
 
-class Missing:
+class EntryFetcher:
     """Gets committed entries from other members, and answers their requests.
 
     A leader whose log begins with a copy that it took as a follower lacks entries that its predecessor had committed
@@ -31,7 +31,7 @@ class Missing:
     versions too old to know these messages never advertise any. Loop thread.
     """
 
-    def __init__(self, address: str, driver: RaftDriver, core: Core) -> None:
+    def __init__(self, address: str, driver: RaftDriver, core: LeaderClient) -> None:
         self._driver = driver
         self._core = core
         self._address = address

@@ -15,8 +15,8 @@ from ...sqlite.copying import Copied, copy_database, inspect_copy
 from ...sqlite.errors import NodeFault
 from ..api import NodeConfig
 from ..apply.applier import Applier
-from ..group.core import Core
-from ..integrity.suspect import Trust
+from ..group.leader_client import LeaderClient
+from ..integrity.suspect import FileHealth
 from ..messages import Host, Message
 from ..threads import Stopped, Worker
 from .archive import Archiver
@@ -44,10 +44,10 @@ class Upkeep:
         config: NodeConfig,
         host: Host,
         driver: RaftDriver,
-        core: Core,
+        core: LeaderClient,
         applier: Applier,
         *,
-        trust: Trust,
+        trust: FileHealth,
         archiver: Archiver | None,
     ) -> None:
         self._config = config

@@ -1,7 +1,7 @@
 """A node's clocks beside the machine's own.
 
-:class:`Clocks` compares the members' wall clocks, :class:`LogTime` is the time in log entries, and :class:`Patience`
-is the clock of deadlines, which stands still while a long statement is applied.
+:class:`Clocks` compares the members' wall clocks, :class:`LogTime` is the time in log entries, and
+:class:`DeadlineClock` is the clock of deadlines, which stands still while a long statement is applied.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ class LogTime:
         return int(time.monotonic() * 1000)
 
 
-class Patience:
+class DeadlineClock:
     """A clock for deadlines, which stands still while the group is busy with one long statement.
 
     A waiting write would time out during a table rebuild, though nothing is wrong and its turn will come. By

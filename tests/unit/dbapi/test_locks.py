@@ -12,7 +12,7 @@ from django_raftsqlite import dbapi
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, LeaseTimeout, LockTimeout, Unavailable
 from django_raftsqlite.gateway.locks import take
 from django_raftsqlite.sqlite import locks
-from django_raftsqlite.sqlite.locks import Wish, read_claims
+from django_raftsqlite.sqlite.locks import LockRequest, read_claims
 from tests.support.direct_node import DirectNode
 
 
@@ -31,7 +31,7 @@ def test_who_does_not_know_whether_he_has_the_lock_asks_again(
     """By the same id, so that he has it once: the answer was lost, and not the lock."""
     ask, lost = node.ask_lock, [error]
 
-    def answer(wish: Wish, **options: Any) -> tuple[int, str]:
+    def answer(wish: LockRequest, **options: Any) -> tuple[int, str]:
         found = ask(wish, **options)
         if lost:
             raise lost.pop()
@@ -88,7 +88,7 @@ def test_a_lock_that_cannot_be_renewed_is_held_while_the_log_stands_still(
     told: queue.Queue[float] = queue.Queue()
     held = take(node, "a", lease=0.2, wait=0, tell=told.put)
 
-    def locked(_wish: Wish, **_options: Any) -> tuple[int, str]:
+    def locked(_wish: LockRequest, **_options: Any) -> tuple[int, str]:
         raise LeaseTimeout("database is locked")
 
     with monkeypatch.context() as patches:

@@ -21,7 +21,8 @@ from django.db import NotSupportedError, OperationalError, connections
 from django.test import SimpleTestCase, override_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
 
-from django_raftsqlite.cache import GroupCache, backend, share
+from django_raftsqlite.cache import GroupCache, backend
+from django_raftsqlite.cache import process as share
 from django_raftsqlite.cache.statements import TABLE
 from django_raftsqlite.configuration import TEST, configure
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, Unavailable

@@ -16,7 +16,7 @@ from django.utils.connection import ConnectionDoesNotExist
 
 from django_raftsqlite import reads
 from django_raftsqlite.consistency import AliasUsage, UserSession
-from django_raftsqlite.dbapi.freshness import Freshness, Level, Seen
+from django_raftsqlite.dbapi.freshness import Freshness, Level, SeenState
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.tokens import encode
 
@@ -187,7 +187,7 @@ def test_it_shows_how_it_was_written() -> None:
 
 
 def token(version: int = 7, alias: str = "default") -> str:
-    return encode({alias: Seen(LINEAGE, version)})
+    return encode({alias: SeenState(LINEAGE, version)})
 
 
 def versions(*freshness: Freshness) -> list[int | None]:
@@ -246,7 +246,7 @@ def test_an_altered_token_is_refused() -> None:
 
 def test_what_a_user_has_seen_is_demanded_on_top_of_the_settings() -> None:
     """It never makes reads less fresh than the settings say."""
-    seen = Seen(LINEAGE, 7)
+    seen = SeenState(LINEAGE, 7)
     with UserSession({"default": seen}):
         assert demanded(level="local") == Freshness("session", 7.0, seen)
         assert demanded(level="session") == Freshness("session", 7.0, seen)
@@ -257,7 +257,7 @@ def test_what_a_user_has_seen_is_demanded_on_top_of_the_settings() -> None:
 
 
 def test_a_block_within_a_request_has_the_last_word() -> None:
-    seen = Seen(LINEAGE, 7)
+    seen = SeenState(LINEAGE, 7)
     with UserSession({"default": seen}):
         with reads("local"):
             assert demanded() == Freshness("local")

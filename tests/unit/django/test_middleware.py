@@ -17,7 +17,7 @@ from ledger.models import Event
 
 from django_raftsqlite import Unavailable, exceptions, reads, session_token
 from django_raftsqlite.consistency import user_session
-from django_raftsqlite.dbapi.freshness import Seen
+from django_raftsqlite.dbapi.freshness import SeenState
 from django_raftsqlite.middleware import SessionConsistencyMiddleware
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.tokens import decode, encode
@@ -128,7 +128,7 @@ def version() -> int:
     return decode(session_token())["default"].version
 
 
-def token_of(response: HttpResponseBase) -> Seen:
+def token_of(response: HttpResponseBase) -> SeenState:
     token = response.headers[HEADER]
     assert response.cookies[COOKIE].value == token
     return decode(token)["default"]
@@ -179,7 +179,7 @@ def test_what_a_user_has_seen_here_is_not_waited_for(reached: list[int]) -> None
 def test_a_read_waits_for_what_the_user_has_seen_elsewhere_and_is_answered_by_503_when_it_does_not_come(
     reached: list[int], where: str
 ) -> None:
-    token = encode({"default": Seen(LINEAGE, FUTURE)})
+    token = encode({"default": SeenState(LINEAGE, FUTURE)})
     client = Client()
     headers = {}
     if where == "cookie":
@@ -195,7 +195,7 @@ def test_a_read_waits_for_what_the_user_has_seen_elsewhere_and_is_answered_by_50
 
 def test_what_reads_nothing_or_says_that_it_may_be_old_does_not_wait(reached: list[int]) -> None:
     client = Client()
-    client.cookies[COOKIE] = encode({"default": Seen(LINEAGE, FUTURE)})
+    client.cookies[COOKIE] = encode({"default": SeenState(LINEAGE, FUTURE)})
     assert client.get("/neither/").status_code == 200
     response = client.get("/read_locally/")
     assert response.status_code == 200 and not has_token(response)
@@ -204,15 +204,17 @@ def test_what_reads_nothing_or_says_that_it_may_be_old_does_not_wait(reached: li
 
 def test_the_newer_of_cookie_and_header_counts(reached: list[int]) -> None:
     client = Client()
-    client.cookies[COOKIE] = encode({"default": Seen(LINEAGE, FUTURE + 1)})
-    client.get("/read/", headers={HEADER: encode({"default": Seen(LINEAGE, FUTURE)})})
-    client.get("/read/", headers={HEADER: encode({"default": Seen(LINEAGE, FUTURE + 2)})})
+    client.cookies[COOKIE] = encode({"default": SeenState(LINEAGE, FUTURE + 1)})
+    client.get("/read/", headers={HEADER: encode({"default": SeenState(LINEAGE, FUTURE)})})
+    client.get("/read/", headers={HEADER: encode({"default": SeenState(LINEAGE, FUTURE + 2)})})
     assert reached == [FUTURE + 1, FUTURE + 2]
 
 
-@pytest.mark.parametrize("seen", [Seen(LINEAGE, FUTURE), Seen(b"x" * 16, 1)], ids=["lost", "of another lineage"])
+@pytest.mark.parametrize(
+    "seen", [SeenState(LINEAGE, FUTURE), SeenState(b"x" * 16, 1)], ids=["lost", "of another lineage"]
+)
 @pytest.mark.parametrize("path_", ["/read/", "/read_from_leader/", "/write/"])
-def test_a_token_of_a_state_that_the_group_does_not_have_is_replaced(seen: Seen, path_: str) -> None:
+def test_a_token_of_a_state_that_the_group_does_not_have_is_replaced(seen: SeenState, path_: str) -> None:
     """The group was made anew, or restored from a backup; old cookies must not stop their users."""
     client = Client()
     client.cookies[COOKIE] = encode({"default": seen})
@@ -224,7 +226,7 @@ def test_a_token_of_a_state_that_the_group_does_not_have_is_replaced(seen: Seen,
 @pytest.mark.parametrize("alter", [lambda t: t[:-1], lambda t: "x" + t, lambda _: "é", lambda _: "a:b"])
 def test_an_altered_token_is_ignored(reached: list[int], alter: Any) -> None:
     client = Client()
-    client.cookies[COOKIE] = alter(encode({"default": Seen(LINEAGE, FUTURE)}))
+    client.cookies[COOKIE] = alter(encode({"default": SeenState(LINEAGE, FUTURE)}))
     response = client.get("/read/")
     assert response.status_code == 200
     assert not has_token(response)
@@ -233,7 +235,7 @@ def test_an_altered_token_is_ignored(reached: list[int], alter: Any) -> None:
 
 def test_a_token_signed_with_an_older_key_is_good_as_long_as_that_is_a_fallback(reached: list[int]) -> None:
     with override_settings(SECRET_KEY="older " * 8):
-        token = encode({"default": Seen(LINEAGE, FUTURE)})
+        token = encode({"default": SeenState(LINEAGE, FUTURE)})
     with override_settings(SECRET_KEY_FALLBACKS=["older " * 8]):
         assert Client().get("/read/", headers={HEADER: token}).status_code == 503
     assert Client().get("/read/", headers={HEADER: token}).status_code == 200
@@ -241,7 +243,7 @@ def test_a_token_signed_with_an_older_key_is_good_as_long_as_that_is_a_fallback(
 
 def test_what_the_token_says_of_other_databases_is_kept() -> None:
     client = Client()
-    client.cookies[COOKIE] = encode({"other": Seen(LINEAGE, 3), "default": Seen(LINEAGE, 0)})
+    client.cookies[COOKIE] = encode({"other": SeenState(LINEAGE, 3), "default": SeenState(LINEAGE, 0)})
     seen = decode(client.get("/read/").headers[HEADER])
     assert (seen["other"].version, seen["default"].version) == (3, version())
 
@@ -323,7 +325,7 @@ def test_asynchronous_views_have_the_same() -> None:
 def test_an_asynchronous_view_that_waits_in_vain_is_answered_by_503(reached: list[int]) -> None:
     async def visit() -> HttpResponseBase:
         client = AsyncClient()
-        client.cookies[COOKIE] = encode({"default": Seen(LINEAGE, FUTURE)})
+        client.cookies[COOKIE] = encode({"default": SeenState(LINEAGE, FUTURE)})
         response: HttpResponseBase = await client.get("/aread/")
         return response
 
@@ -337,7 +339,7 @@ def test_a_token_can_be_had_and_used_without_the_middleware(reached: list[int]) 
     with reads(session=session_token()):
         assert Event.objects.count() == 1
     with (
-        reads(session=encode({"default": Seen(LINEAGE, FUTURE)})),
+        reads(session=encode({"default": SeenState(LINEAGE, FUTURE)})),
         pytest.raises(Unavailable, match="this node lags"),
     ):
         Event.objects.count()

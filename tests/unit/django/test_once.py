@@ -119,7 +119,7 @@ def test_a_command_that_its_guard_stopped_is_unfinished_even_if_the_lock_survive
 ) -> None:
     """So it starts again, unless SIGTERM came in the meantime."""
     ready = tmp_path / "ready"
-    runner = only.Runner(node_of("default"), "late", 300, print)
+    runner = only.CommandRunner(node_of("default"), "late", 300, print)
     held = runner.wait()
     assert held is not None
 

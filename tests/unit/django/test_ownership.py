@@ -15,7 +15,7 @@ from django.core.management.base import CommandError
 from django_raftsqlite import dbapi
 from django_raftsqlite.backups.keeping import find_backups
 from django_raftsqlite.backups.manifest import Manifest
-from django_raftsqlite.backups.ownership import Owner, Whose, owner_of
+from django_raftsqlite.backups.ownership import Owner, OwnerDescription, owner_of
 from django_raftsqlite.backups.places import Folder
 from django_raftsqlite.management.text import render
 from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
@@ -144,9 +144,9 @@ def test_its_backups_stay_its_own_after_restores(site: Site, kept: Path) -> None
     second = back_up(bakery, kept)
     command(bakery, "restore", str(kept / first), "--yes")
     assert [owner_of(bakery, "default").whose(decoded(kept, each)) for each in (first, second, theirs)] == [
-        Whose.OWN,
-        Whose.OWN,
-        Whose.OTHER,
+        OwnerDescription.OWN,
+        OwnerDescription.OWN,
+        OwnerDescription.OTHER,
     ]
     third = back_up(bakery, kept, "--keep", "1")
     assert names(kept) == {theirs, third}
@@ -184,7 +184,7 @@ def test_a_backup_that_the_database_could_not_be_told_of_is_taken_and_stays(site
     connection.execute("COMMIT")
     connection.close()
     command(busy, "backups", str(kept), "--adopt", name)
-    assert owner_of(busy, "default").whose(decoded(kept, name)) is Whose.OWN
+    assert owner_of(busy, "default").whose(decoded(kept, name)) is OwnerDescription.OWN
 
 
 def test_a_copy_of_a_database_removes_nothing_that_may_be_the_originals(site: Site, kept: Path) -> None:
@@ -252,7 +252,7 @@ def test_a_file_of_another_database_brings_no_claims_on_its_backups(site: Site, 
     """Copied over the file of a stopped node. That of the database itself does."""
     bakery, museum = site("bakery"), site("museum")
     theirs, own = back_up(museum, kept), back_up(bakery, kept)
-    for file, whose in ((own, Whose.OWN), (theirs, Whose.OTHER)):
+    for file, whose in ((own, OwnerDescription.OWN), (theirs, OwnerDescription.OTHER)):
         close_node(bakery.name)
         shutil.copyfile(kept / file, bakery.name)
         open_node(bakery).status()

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 from django_raftsqlite.node.api import ArchiveConfig
 from django_raftsqlite.node.log import archive as archiving
 from django_raftsqlite.node.log.archive import Archiver
-from django_raftsqlite.node.log.archive_fetch import ANSWER, PATIENCE, PREFIX, Missing
+from django_raftsqlite.node.log.archive_fetch import ANSWER, PATIENCE, PREFIX, EntryFetcher
 from django_raftsqlite.node.log.archive_segments import (
     LARGEST,
     BadSegment,
@@ -143,7 +143,7 @@ class Member:
             begin_archive=self.asked.append, leave_archive=lambda *asked: self.left.append(asked)
         )
         core = SimpleNamespace(leader=leader, heard=lambda: self.heard, told_by_leader=lambda _key: self.said)
-        self.missing = Missing("me", self, core)
+        self.missing = EntryFetcher("me", self, core)
         self.archiver = Archiver(
             ArchiveConfig(lambda: store, 10.0, 1000), self, core, self, self.missing, name="test"
         )
@@ -205,7 +205,7 @@ class Member:
 
 @pytest.fixture
 def clock() -> Clock:
-    return Clock(Archiver, Missing, now=0.0)
+    return Clock(Archiver, EntryFetcher, now=0.0)
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from django_raftsqlite.node.apply import attempts
-from django_raftsqlite.node.apply.attempts import FIRST_PAUSE, LONGEST_PAUSE, Attempt, Attempts, last_attempt
+from django_raftsqlite.node.apply.attempts import FIRST_PAUSE, LONGEST_PAUSE, ApplyAttempt, Attempts, last_attempt
 from django_raftsqlite.node.integrity import note
 
 APPLIED = 7
@@ -88,12 +88,12 @@ def test_a_process_that_lives_on_after_it_failed_does_not_count(tmp_path: Path) 
 def test_the_request_that_was_tried_last_is_known_afterwards(tmp_path: Path) -> None:
     assert last_attempt(tmp_path) is None
     dies_at(tmp_path, 8, position=3)
-    assert last_attempt(tmp_path) == Attempt(8, 3)
+    assert last_attempt(tmp_path) == ApplyAttempt(8, 3)
     process = Attempts(tmp_path, APPLIED)
     process.begin(8, 2)
     process.failed()
     process.close()
-    assert last_attempt(tmp_path) == Attempt(8, 2)
+    assert last_attempt(tmp_path) == ApplyAttempt(8, 2)
 
 
 def test_without_room_for_the_note_nothing_else_is_missing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

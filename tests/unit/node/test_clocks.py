@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from django_raftsqlite.node.telemetry.clocks import FORGOTTEN, Clocks, LogTime, Patience
+from django_raftsqlite.node.telemetry.clocks import FORGOTTEN, Clocks, DeadlineClock, LogTime
 from tests.support.clocks import Clock, set_time
 
 # The other members
@@ -93,7 +93,7 @@ def test_log_time_is_never_behind_what_an_earlier_leader_wrote() -> None:
 # Deadlines while a long statement is being applied
 
 
-def run(patience: Patience, clock: Clock, seconds: float, *, busy: bool, every: float = 0.05) -> None:
+def run(patience: DeadlineClock, clock: Clock, seconds: float, *, busy: bool, every: float = 0.05) -> None:
     for _ in range(round(seconds / every)):
         clock.now += every
         patience.tick(busy=busy)
@@ -101,8 +101,8 @@ def run(patience: Patience, clock: Clock, seconds: float, *, busy: bool, every: 
 
 def test_a_deadline_comes_when_it_should_while_nothing_takes_long() -> None:
     """The clock is the ordinary one."""
-    clock = Clock(Patience)
-    patience = Patience(60.0)
+    clock = Clock(DeadlineClock)
+    patience = DeadlineClock(60.0)
     began = patience.now()
     run(patience, clock, 5.0, busy=False)
     assert patience.now() - began == pytest.approx(5.0)
@@ -110,8 +110,8 @@ def test_a_deadline_comes_when_it_should_while_nothing_takes_long() -> None:
 
 def test_a_deadline_does_not_come_nearer_while_a_long_statement_is_applied() -> None:
     """And goes on from where it was when that is done."""
-    clock = Clock(Patience)
-    patience = Patience(60.0)
+    clock = Clock(DeadlineClock)
+    patience = DeadlineClock(60.0)
     deadline = patience.now() + 5.0
     run(patience, clock, 2.0, busy=False)
     run(patience, clock, 30.0, busy=True)
@@ -122,8 +122,8 @@ def test_a_deadline_does_not_come_nearer_while_a_long_statement_is_applied() -> 
 
 def test_a_statement_that_never_ends_puts_a_deadline_off_by_the_limit_and_no_more() -> None:
     """Every wait has an end."""
-    clock = Clock(Patience)
-    patience = Patience(10.0)
+    clock = Clock(DeadlineClock)
+    patience = DeadlineClock(10.0)
     deadline = patience.now() + 5.0
     run(patience, clock, 14.9, busy=True)
     assert patience.now() < deadline
@@ -133,8 +133,8 @@ def test_a_statement_that_never_ends_puts_a_deadline_off_by_the_limit_and_no_mor
 
 def test_each_long_statement_has_the_limit_anew() -> None:
     """They are told apart by a moment in between in which none was."""
-    clock = Clock(Patience)
-    patience = Patience(10.0)
+    clock = Clock(DeadlineClock)
+    patience = DeadlineClock(10.0)
     began = patience.now()
     for _ in range(3):
         run(patience, clock, 10.0, busy=True)
@@ -144,8 +144,8 @@ def test_each_long_statement_has_the_limit_anew() -> None:
 
 def test_a_deadline_does_not_pass_while_the_thread_that_tells_the_time_stands_still_itself() -> None:
     """As long as the limit allows: what was busy when it was last told is so until it is told again."""
-    clock = Clock(Patience)
-    patience = Patience(10.0)
+    clock = Clock(DeadlineClock)
+    patience = DeadlineClock(10.0)
     deadline = patience.now() + 1.0
     run(patience, clock, 2.0, busy=True)
     clock.now += 5.0
@@ -160,8 +160,8 @@ def test_a_deadline_does_not_pass_while_the_thread_that_tells_the_time_stands_st
 def test_patience_never_runs_faster_than_time_nor_stands_longer_than_the_limit(seed: int) -> None:
     """Whatever comes, however irregularly it is told."""
     print("seed", seed)
-    draw, clock = random.Random(seed), Clock(Patience)
-    patience = Patience(2.0)
+    draw, clock = random.Random(seed), Clock(DeadlineClock)
+    patience = DeadlineClock(2.0)
     for _ in range(200):
         busy, ticks = draw.random() < 0.5, draw.randrange(1, 100)
         before, then = patience.now(), clock.now

@@ -16,7 +16,7 @@ import pytest
 from django_raftsqlite.exceptions import Unavailable
 from django_raftsqlite.node.integrity import divergence
 from django_raftsqlite.node.integrity.divergence import Digests, Divergence, majority
-from django_raftsqlite.node.integrity.suspect import NAME, Mark
+from django_raftsqlite.node.integrity.suspect import NAME, SuspectMarker
 from django_raftsqlite.raft.config import RaftView
 from django_raftsqlite.raft.members import Members
 from tests.support.clocks import set_time
@@ -288,16 +288,16 @@ def watch_fsync(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 
 def test_a_mark_is_seen_by_every_process_of_the_node_at_its_next_read(tmp_path: Path) -> None:
-    host, other = Mark(tmp_path, look_every=0), Mark(tmp_path, look_every=0)
+    host, other = SuspectMarker(tmp_path, look_every=0), SuspectMarker(tmp_path, look_every=0)
     assert host.permit() == other.permit() == 0
     host.set("a reason")
-    for mark in (host, other, Mark(tmp_path)):
+    for mark in (host, other, SuspectMarker(tmp_path)):
         with pytest.raises(Unavailable, match=r"suspect.*a reason") as raised:
             mark.permit()
         assert raised.value.reason == "suspect"
         assert mark.reason == "a reason"
     host.set(None)
-    assert host.permit() == other.permit() == Mark(tmp_path).permit() == 1
+    assert host.permit() == other.permit() == SuspectMarker(tmp_path).permit() == 1
     host.set("again")
     host.set(None)
     assert other.permit() == 2, "what was open before is of an older file, also for who was not told"
@@ -307,12 +307,12 @@ def test_a_mark_is_on_the_disk_with_its_name_before_the_node_goes_on(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     synced = watch_fsync(monkeypatch)
-    Mark(tmp_path).set("a reason")
+    SuspectMarker(tmp_path).set("a reason")
     assert synced[-1] == str(tmp_path) and str((tmp_path / NAME).with_suffix(".new")) in synced
 
 
 def test_an_operator_may_take_the_mark_away(tmp_path: Path) -> None:
-    mark = Mark(tmp_path, look_every=0)
+    mark = SuspectMarker(tmp_path, look_every=0)
     mark.set("a reason")
     (tmp_path / NAME).unlink()
     mark.permit()
@@ -320,7 +320,7 @@ def test_an_operator_may_take_the_mark_away(tmp_path: Path) -> None:
 
 
 def test_a_mark_that_is_written_while_it_is_read_is_seen_whole(tmp_path: Path) -> None:
-    mark, other = Mark(tmp_path), Mark(tmp_path, look_every=0)
+    mark, other = SuspectMarker(tmp_path), SuspectMarker(tmp_path, look_every=0)
     stop = threading.Event()
 
     def write() -> None:

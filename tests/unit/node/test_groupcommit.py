@@ -9,7 +9,7 @@ import pytest
 from django_raftsqlite.node.exactly_once import Origin
 from django_raftsqlite.node.group import groupcommit
 from django_raftsqlite.node.group.groupcommit import BEHIND, COMPANY, CROWD, MOST, GroupCommit
-from django_raftsqlite.node.requests import Attempt
+from django_raftsqlite.node.requests import PendingRequest
 from django_raftsqlite.sqlite.entry import Outcome, Status
 from django_raftsqlite.sqlite.parts import Encoded
 
@@ -20,7 +20,7 @@ class Node:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = 100.0
         self.waiting = 0
-        self.sent: list[list[Attempt]] = []
+        self.sent: list[list[PendingRequest]] = []
         self._origin = Origin()
         monkeypatch.setattr(groupcommit.time, "monotonic", lambda: self.now)
         driver = SimpleNamespace(leave=lambda function, *arguments: function(*arguments))
@@ -30,9 +30,9 @@ class Node:
     def __len__(self) -> int:
         return self.waiting
 
-    def attempt(self) -> Attempt:
+    def attempt(self) -> PendingRequest:
         request = self._origin.create(lambda *_: Encoded([b"tx"], 2, b""), solo=False, lease=b"l" * 16)
-        return Attempt(request, self.now + 5)
+        return PendingRequest(request, self.now + 5)
 
 
 @pytest.fixture
@@ -77,7 +77,7 @@ def test_who_began_a_group_that_has_left_does_not_send_the_next_one_before_its_t
     assert node.sent == [attempts[:2], attempts[2:]]
 
 
-def _leave_and_settle(node: Node, attempts: list[Attempt]) -> None:
+def _leave_and_settle(node: Node, attempts: list[PendingRequest]) -> None:
     """While the author of the first waits: its group leaves, is settled, and the next one begins."""
     node.waiting = 0
     node.commits.add(attempts[1])

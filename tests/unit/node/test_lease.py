@@ -13,7 +13,7 @@ import pytest
 
 from django_raftsqlite.exceptions import LeaseTimeout
 from django_raftsqlite.node.group import lease
-from django_raftsqlite.node.group.lease import MOMENT, Behind, Lost, Turn, Turns, take_turn
+from django_raftsqlite.node.group.lease import MOMENT, Behind, LeaseQueue, Turn, TurnDenied, take_turn
 from django_raftsqlite.node.messages import Host
 from django_raftsqlite.node.threads import Applied
 
@@ -27,7 +27,7 @@ class Leader(Host):
         self.asked: list[bytes] = []
         self.given_back: list[bytes] = []
         self.nowait: list[bool] = []
-        self.turns = Turns(self)
+        self.turns = LeaseQueue(self)
 
     def claim_lease(self, claim: bytes, who: str, nowait: bool) -> None:
         self.asked.append(claim)
@@ -175,7 +175,7 @@ def test_nowait_fails_when_the_leader_says_that_the_lease_is_taken(leader: Leade
     assert leader.nowait == [True]
     leader.turns.refused(leader.asked[0], "locked", "held by somebody")
     answer = first.wait(0)
-    assert isinstance(answer, Lost) and answer.reason == "locked" and "held by somebody" in str(answer)
+    assert isinstance(answer, TurnDenied) and answer.reason == "locked" and "held by somebody" in str(answer)
 
 
 def test_one_that_waits_is_not_refused_with_the_nowait_before_it(leader: Leader) -> None:
@@ -243,7 +243,7 @@ def test_when_the_node_has_failed_nobody_waits_on(leader: Leader) -> None:
         leader.turns.take(each)
     leader.turns.refused(leader.asked[0], "failed", "its disk is full")
     answers = [each.wait(0) for each in waiting]
-    assert all(isinstance(answer, Lost) and answer.reason == "failed" for answer in answers)
+    assert all(isinstance(answer, TurnDenied) and answer.reason == "failed" for answer in answers)
 
 
 def granted_by_a_leader_that_was_deposed(leader: Leader) -> tuple[Turn, Turn]:
@@ -296,7 +296,7 @@ class PromptLeader(Host):
         self.contested = contested
         self.deferred: list[int] = []
         self.told = threading.Event()
-        self.turns = Turns(self)
+        self.turns = LeaseQueue(self)
 
     def claim_lease(self, claim: bytes, _who: str, _nowait: bool) -> None:
         self._offer(claim)
@@ -369,9 +369,9 @@ def test_a_turn_that_is_refused_or_does_not_come_is_told(leader: Leader) -> None
         def claim_lease(self, claim: bytes, who: str, nowait: bool) -> None:
             threading.Thread(target=lambda: refusing.refused(claim, "failed", "its disk is full")).start()
 
-    refusing = Turns(Refusing())
+    refusing = LeaseQueue(Refusing())
     lost = take_turn(refusing, turn("first"), Applied(7), lambda: FOREVER)
-    assert isinstance(lost, Lost) and lost.reason == "failed"
+    assert isinstance(lost, TurnDenied) and lost.reason == "failed"
 
 
 def test_who_is_deferred_until_the_time_is_up_is_told_that_its_node_is_behind() -> None:

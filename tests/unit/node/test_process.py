@@ -14,7 +14,7 @@ from django_raftsqlite.exceptions import CommitOutcomeUnknown, HostLost, LeaseTi
 from django_raftsqlite.node import backends
 from django_raftsqlite.node.api import LeaseLost, Moved, NodeConfig
 from django_raftsqlite.node.backends import Backends
-from django_raftsqlite.node.integrity.suspect import Mark
+from django_raftsqlite.node.integrity.suspect import SuspectMarker
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.requests import OriginClosed, Request
 from django_raftsqlite.sqlite.entry import Base, Outcome, RequestId, Result, Statement, Status, decode_transaction
@@ -404,10 +404,10 @@ def test_what_a_host_says_of_its_file_is_never_read_in_the_one_before(
     node = Node(tmp_path, backend)
     node.config.folder.mkdir()
     # A look at the mark is good for as long as this test takes.
-    monkeypatch.setattr(backends, "Mark", partial(Mark, look_every=3600))
+    monkeypatch.setattr(backends, "SuspectMarker", partial(SuspectMarker, look_every=3600))
     pool = node._backends._readers = node._backends._reader_pool()
     assert pool.permit() == 0
-    host = Mark(node.config.folder)
+    host = SuspectMarker(node.config.folder)
     host.set("a reason")
     host.set(None)
     answered(node)

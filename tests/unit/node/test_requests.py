@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from django_raftsqlite.node.requests import Attempt, Request, Requests
+from django_raftsqlite.node.requests import PendingRequest, Request, Requests
 from django_raftsqlite.sqlite.entry import Outcome, RequestId, Status
 
 DONE = Outcome(Status.DONE)
 
 
-def attempt(sequence: int = 1, *, origin: bytes = b"o" * 16, sent: bool = False) -> Attempt:
+def attempt(sequence: int = 1, *, origin: bytes = b"o" * 16, sent: bool = False) -> PendingRequest:
     request = Request(RequestId(origin, sequence), b"payload", solo=False, lease=None, sent=sent)
-    return Attempt(request, deadline=0.0)
+    return PendingRequest(request, deadline=0.0)
 
 
 @pytest.fixture

@@ -7,18 +7,18 @@ from unittest.mock import Mock
 import pytest
 
 from django_raftsqlite.node.api import Author, Ended, Moved
-from django_raftsqlite.node.group.lease import Turn, Turns
+from django_raftsqlite.node.group.lease import LeaseQueue, Turn
 from django_raftsqlite.node.group.transactions import COMMITTED, REMEMBERED, ROLLED_BACK, Transactions
 from django_raftsqlite.node.messages import Host
 
 
 @pytest.fixture
-def turns() -> Turns:
-    return Turns(Mock(Host, term=0))
+def turns() -> LeaseQueue:
+    return LeaseQueue(Mock(Host, term=0))
 
 
 @pytest.fixture
-def transactions(turns: Turns) -> Transactions:
+def transactions(turns: LeaseQueue) -> Transactions:
     return Transactions(turns)
 
 
@@ -39,7 +39,7 @@ def test_one_that_is_ended_between_two_sessions_is_not_begun_again(transactions:
 
 
 def test_one_whose_commit_is_on_its_way_is_not_ended_unless_that_was_not_sent(
-    transactions: Transactions, turns: Turns
+    transactions: Transactions, turns: LeaseQueue
 ) -> None:
     turn = session()
     transactions.begin(turn)

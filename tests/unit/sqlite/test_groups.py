@@ -14,7 +14,7 @@ import pytest
 from django_raftsqlite.sqlite.connections import TimeLimit
 from django_raftsqlite.sqlite.entry import NEWEST, Item, RequestId
 from django_raftsqlite.sqlite.errors import NodeFault, NotInGroup
-from django_raftsqlite.sqlite.locks import Act, SentWish, Wish
+from django_raftsqlite.sqlite.locks import LockAction, LockRequest, SentLockRequest
 from django_raftsqlite.sqlite.machine import StateMachine
 from django_raftsqlite.sqlite.transactions import TransactionLost
 from tests.lockstep.applying import tables
@@ -42,7 +42,11 @@ def random_log(chance: random.Random) -> list[bytes]:
         write = transaction(
             sequence, (sql, [chance.randrange(40)]), origin=origin, low_water=low_water, pragmas=pragmas
         )
-        lock = Item(*SentWish(Wish(Act.TRY, "a", origin, 3000, "who")).named(RequestId(origin, sequence), 0))
+        lock = Item(
+            *SentLockRequest(LockRequest(LockAction.TRY, "a", origin, 3000, "who")).named(
+                RequestId(origin, sequence), 0
+            )
+        )
         schema = transaction(sequence, "ANALYZE", origin=origin)
         rare = chance.choice([lock, schema, close_origin(origin), expire(5, 1000), *map(open_origin, origins)])
         items += chance.choices([write, chance.choice(items[-8:]), rare], [8, 2, 1])

@@ -12,7 +12,7 @@ import pytest
 from django_raftsqlite.sqlite import locks
 from django_raftsqlite.sqlite.copying import Layout
 from django_raftsqlite.sqlite.entry import Fence, Item, ItemKind, Outcome, RequestId, Status, Transaction
-from django_raftsqlite.sqlite.locks import LONGEST_STEP, NEW_LINEAGE, Act, SentWish, Wish
+from django_raftsqlite.sqlite.locks import LONGEST_STEP, NEW_LINEAGE, LockAction, LockRequest, SentLockRequest
 from django_raftsqlite.sqlite.parts import Part, encode_part, encode_pieces
 from django_raftsqlite.sqlite.restoring import prepare, send_file
 from django_raftsqlite.sqlite.wellformed import check_item
@@ -33,12 +33,12 @@ class Group:
         self.time = CLOCK
         replica.apply(use_protocol(3), time=self.time)
 
-    def wish(self, act: Act, owner: str, name: str = "a", lease: int = LEASE) -> Item:
+    def wish(self, act: LockAction, owner: str, name: str = "a", lease: int = LEASE) -> Item:
         self.replica.sequence += 1
-        wish = Wish(act, name, owner.encode().ljust(16), lease, owner)
-        return Item(*SentWish(wish).named(RequestId(ORIGIN, self.replica.sequence), self.replica.sequence))
+        wish = LockRequest(act, name, owner.encode().ljust(16), lease, owner)
+        return Item(*SentLockRequest(wish).named(RequestId(ORIGIN, self.replica.sequence), self.replica.sequence))
 
-    def ask(self, act: Act, owner: str, name: str = "a", lease: int = LEASE) -> int:
+    def ask(self, act: LockAction, owner: str, name: str = "a", lease: int = LEASE) -> int:
         """The token that a process has after it has asked; 0 for none."""
         (outcome,) = self.replica.apply(self.wish(act, owner, name, lease), time=self.time)
         assert outcome.result is not None, outcome
@@ -64,70 +64,72 @@ def group(make_replica: Make) -> Group:
 
 
 def test_one_has_the_lock_and_the_others_follow_in_order_of_arrival(group: Group) -> None:
-    first = group.ask(Act.TAKE, "first")
+    first = group.ask(LockAction.TAKE, "first")
     assert first > 0
-    assert [group.ask(Act.TAKE, who) for who in ("second", "third")] == [0, 0]
-    group.ask(Act.RELEASE, "first")
-    assert [group.ask(Act.TAKE, "third"), group.ask(Act.TRY, "fourth")] == [0, 0], "the second is to have it"
-    second = group.ask(Act.TAKE, "second")
+    assert [group.ask(LockAction.TAKE, who) for who in ("second", "third")] == [0, 0]
+    group.ask(LockAction.RELEASE, "first")
+    assert [group.ask(LockAction.TAKE, "third"), group.ask(LockAction.TRY, "fourth")] == [0, 0], (
+        "the second is to have it"
+    )
+    second = group.ask(LockAction.TAKE, "second")
     assert second > first
-    group.ask(Act.RELEASE, "second")
-    assert group.ask(Act.TAKE, "third") > second
+    group.ask(LockAction.RELEASE, "second")
+    assert group.ask(LockAction.TAKE, "third") > second
 
 
 def test_who_asks_again_has_the_same_lock(group: Group) -> None:
     """He may not know what became of his first request."""
-    token = group.ask(Act.TAKE, "first")
-    assert group.ask(Act.TAKE, "first") == group.ask(Act.RENEW, "first") == token
+    token = group.ask(LockAction.TAKE, "first")
+    assert group.ask(LockAction.TAKE, "first") == group.ask(LockAction.RENEW, "first") == token
 
 
 def test_who_would_not_wait_has_no_place_in_the_line(group: Group) -> None:
-    group.ask(Act.TAKE, "first")
-    assert group.ask(Act.TRY, "hasty") == 0
-    group.ask(Act.RELEASE, "first")
-    assert group.ask(Act.TAKE, "other") > 0
+    group.ask(LockAction.TAKE, "first")
+    assert group.ask(LockAction.TRY, "hasty") == 0
+    group.ask(LockAction.RELEASE, "first")
+    assert group.ask(LockAction.TAKE, "other") > 0
 
 
 def test_a_lease_ends_and_a_renewal_does_not_bring_it_back(group: Group) -> None:
-    token = group.ask(Act.TAKE, "first")
+    token = group.ask(LockAction.TAKE, "first")
     group.pass_by(LEASE - 100)
-    assert group.ask(Act.RENEW, "first") == token
+    assert group.ask(LockAction.RENEW, "first") == token
     group.pass_by(LEASE - 100)
-    assert group.ask(Act.TRY, "other") == 0
+    assert group.ask(LockAction.TRY, "other") == 0
     group.pass_by(100)
-    assert group.ask(Act.RENEW, "first") == 0
-    assert group.ask(Act.TRY, "other") > token
+    assert group.ask(LockAction.RENEW, "first") == 0
+    assert group.ask(LockAction.TRY, "other") > token
 
 
 def test_a_place_in_the_line_is_a_lease_too(group: Group) -> None:
     """Else all would wait for one who has died while he waited."""
-    group.ask(Act.TAKE, "first")
-    group.ask(Act.TAKE, "dies")
-    group.ask(Act.TAKE, "waits", lease=2 * LEASE)
-    group.ask(Act.RELEASE, "first")
-    assert group.ask(Act.TAKE, "waits", lease=2 * LEASE) == 0
+    group.ask(LockAction.TAKE, "first")
+    group.ask(LockAction.TAKE, "dies")
+    group.ask(LockAction.TAKE, "waits", lease=2 * LEASE)
+    group.ask(LockAction.RELEASE, "first")
+    assert group.ask(LockAction.TAKE, "waits", lease=2 * LEASE) == 0
     group.pass_by(LEASE)
-    assert group.ask(Act.TAKE, "waits") > 0
+    assert group.ask(LockAction.TAKE, "waits") > 0
 
 
 def test_a_lock_outlives_any_time_in_which_nothing_enters_the_log(group: Group) -> None:
     """One entry is applied for minutes, or a transaction holds the write lease: no renewal can get through."""
-    token = group.ask(Act.TAKE, "first")
+    token = group.ask(LockAction.TAKE, "first")
     group.time += 600_000
-    assert group.ask(Act.TRY, "other") == 0
-    assert group.ask(Act.RENEW, "first") == token
+    assert group.ask(LockAction.TRY, "other") == 0
+    assert group.ask(LockAction.RENEW, "first") == token
     group.time += 600_000
     group.pass_by(LEASE - LONGEST_STEP - 100)
-    assert group.ask(Act.RENEW, "first") == token
+    assert group.ask(LockAction.RENEW, "first") == token
 
 
 def test_a_write_under_a_lock_that_was_lost_leaves_nothing(group: Group) -> None:
-    fence = Fence("a", group.ask(Act.TAKE, "first"))
+    fence = Fence("a", group.ask(LockAction.TAKE, "first"))
     assert group.write("INSERT INTO t VALUES (1)", fence).status is Status.DONE
     group.pass_by(LEASE)
     over = group.write("INSERT INTO t VALUES (2)", fence)
     assert (over.status, "its lease is over" in over.message) == (Status.FENCED, True), "nobody else took it"
-    other = Fence("a", group.ask(Act.TAKE, "other"))
+    other = Fence("a", group.ask(LockAction.TAKE, "other"))
     taken = group.write("INSERT INTO t VALUES (3)", fence)
     assert (taken.status, "other has it" in taken.message) == (Status.FENCED, True)
     assert group.write("INSERT INTO t VALUES (4)", other, fence).status is Status.FENCED, "each of them counts"
@@ -136,7 +138,7 @@ def test_a_write_under_a_lock_that_was_lost_leaves_nothing(group: Group) -> None
 
 
 def test_a_large_transaction_has_its_fence_in_its_parts(group: Group) -> None:
-    token = group.ask(Act.TAKE, "first")
+    token = group.ask(LockAction.TAKE, "first")
     replica, ended = group.replica, []
     for fence in (Fence("a", token), Fence("a", token + 1)):
         replica.sequence += 1
@@ -155,7 +157,7 @@ def test_a_large_transaction_has_its_fence_in_its_parts(group: Group) -> None:
 
 def test_a_lock_does_not_move_what_transactions_are_based_on(group: Group) -> None:
     base = group.replica.machine.base
-    group.ask(Act.TAKE, "first")
+    group.ask(LockAction.TAKE, "first")
     assert group.replica.machine.base == base
 
 
@@ -164,40 +166,40 @@ def test_tokens_grow_over_a_restore_and_a_recovery_which_free_all_locks(
 ) -> None:
     """Also where a backup comes into another group, which has given lower ones."""
     for number in range(3):
-        group.ask(Act.TAKE, "first", str(number))
-    token = group.ask(Act.TAKE, "first")
+        group.ask(LockAction.TAKE, "first", str(number))
+    token = group.ask(LockAction.TAKE, "first")
     prepare(group.replica.path, tmp_path / "backup", Layout(4096, "UTF-8"), REGISTRARS)
-    later = group.ask(Act.TAKE, "first", "later")
+    later = group.ask(LockAction.TAKE, "first", "later")
     for there in (group, Group(make_replica())):
         sent = send_file(tmp_path / "backup", b"l" * 16)
         (outcome,) = there.replica.apply(item(sent, parts(there.replica, sent)), solo=True, time=there.time)
         assert outcome.status is Status.DONE
         assert there.write("INSERT INTO t VALUES (1)", Fence("a", token)).status is Status.FENCED
-        after = there.ask(Act.TRY, "other")
+        after = there.ask(LockAction.TRY, "other")
         assert after > max(token + NEW_LINEAGE, later if there is group else 0)
         there.replica.apply(Item(ItemKind.LINEAGE, b"m" * 16), time=there.time)
-        assert there.ask(Act.TRY, "third") > after + NEW_LINEAGE
+        assert there.ask(LockAction.TRY, "third") > after + NEW_LINEAGE
         assert there.replica.rows("SELECT name FROM sqlite_schema WHERE name = '_raftsqlite_tokens'") == []
 
 
 def test_locks_survive_a_restart(group: Group) -> None:
-    token = group.ask(Act.TAKE, "first")
+    token = group.ask(LockAction.TAKE, "first")
     group.time += 600_000
-    group.ask(Act.TAKE, "second")
+    group.ask(LockAction.TAKE, "second")
     group.replica.restart()
-    assert group.ask(Act.RENEW, "first") == token
-    assert group.ask(Act.TAKE, "second") == 0
+    assert group.ask(LockAction.RENEW, "first") == token
+    assert group.ask(LockAction.TAKE, "second") == 0
 
 
 def test_there_is_a_limit_which_locks_that_are_over_do_not_count(
     group: Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(locks, "MOST", 3)
-    assert all(group.ask(Act.TAKE, "first", name) for name in "abc")
-    (refused,) = group.replica.apply(group.wish(Act.TAKE, "first", "d"), time=group.time)
+    assert all(group.ask(LockAction.TAKE, "first", name) for name in "abc")
+    (refused,) = group.replica.apply(group.wish(LockAction.TAKE, "first", "d"), time=group.time)
     assert (refused.status, refused.message) == (Status.ERROR, "there are 3 locks already")
     group.pass_by(LEASE)
-    assert group.ask(Act.TAKE, "first", "d") > 0
+    assert group.ask(LockAction.TAKE, "first", "d") > 0
     assert group.replica.rows("SELECT name FROM _raftsqlite_lock") == [("d",)]
 
 
@@ -225,7 +227,7 @@ def test_nodes_agree_however_the_entries_were_batched(make_replica: Make) -> Non
         one.time += chance.choice((1, 200, 900, 5000))
         items, asked = [], []
         for _ in range(chance.randint(1, 5)):
-            asked.append((chance.choice(list(Act)), chance.choice("xyz"), chance.choice("ab")))
+            asked.append((chance.choice(list(LockAction)), chance.choice("xyz"), chance.choice("ab")))
             items.append(one.wish(*asked[-1]))
         outcomes = one.replica.apply(*items, time=one.time)
         for each, outcome, (_, owner, name) in zip(items, outcomes, asked, strict=True):

@@ -11,7 +11,7 @@ import apsw
 import pytest
 
 from django_raftsqlite.sqlite.digest import Recorder
-from django_raftsqlite.sqlite.entry import NEWEST, Item, Outcome, Seen, Status, Way, result_digest, with_seen
+from django_raftsqlite.sqlite.entry import NEWEST, Item, Outcome, SeenChanges, Status, Way, result_digest, with_seen
 from django_raftsqlite.sqlite.errors import StatementError
 from django_raftsqlite.sqlite.scratch import Scratch
 from django_raftsqlite.sqlite.transactions import MOST_ROWS
@@ -35,7 +35,7 @@ class Author:
     def __init__(self, replica: Replica) -> None:
         self.replica = replica
         self.scratch = Scratch(replica.path, REGISTRARS, durable=False)
-        self.seen: Seen | None = None
+        self.seen: SeenChanges | None = None
 
     def run(self, *program: str, sent: tuple[str, ...] | None = None) -> Outcome:
         """Run a program, and replicate it; ``sent`` are the statements that are sent in place of all."""
@@ -138,7 +138,7 @@ class TestMemory:
     ) -> None:
         monkeypatch.setattr("django_raftsqlite.sqlite.scratch.MOST_MEMORY", 1000)
         assert author.run("UPDATE t SET a = a + 1").status is Status.DONE
-        assert author.seen == Seen(Way.COUNTED, b"")
+        assert author.seen == SeenChanges(Way.COUNTED, b"")
         assert author.replica.rows("SELECT DISTINCT a FROM t") == [(1,)]
 
     @pytest.mark.parametrize("rows", [10, MOST_ROWS, MOST_ROWS + 1])
@@ -219,7 +219,7 @@ def test_a_table_whose_changes_sqlite_cannot_tell_is_written_all_the_same(
 
 def test_a_delete_of_all_rows_is_recorded_although_it_first_ran_unrecorded(author: Author, replica: Replica) -> None:
     """Otherwise only the nodes that were restarted since would commit it."""
-    large = with_seen(replica.next("DELETE FROM t", base=replica.machine.base), Seen(Way.COUNTED, b""))
+    large = with_seen(replica.next("DELETE FROM t", base=replica.machine.base), SeenChanges(Way.COUNTED, b""))
     assert replica.apply(large)[0].status is Status.DONE
     replica.done(FILL.format(3, "'new'"))
     assert author.run("DELETE FROM t").status is Status.DONE

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from django_raftsqlite.sqlite.entry import Entry, Item, ItemKind, RequestId, Seen, Way, encode_entry, with_seen
+from django_raftsqlite.sqlite.entry import Entry, Item, ItemKind, RequestId, SeenChanges, Way, encode_entry, with_seen
 from django_raftsqlite.sqlite.parts import Parted, encode_parted
 from django_raftsqlite.sqlite.restoring import Restore, encode_restore
-from django_raftsqlite.sqlite.summary import Asked, requests_in
+from django_raftsqlite.sqlite.summary import RequestSummary, requests_in
 
 from .replay import ORIGIN, open_origin, transaction
 
@@ -16,15 +16,15 @@ def test_each_request_is_told_with_its_place_and_its_first_statement() -> None:
     items = (
         open_origin(),
         transaction(1, "UPDATE t\n   SET a = 1", "DELETE FROM t"),
-        with_seen(Item(ItemKind.PARTED_TRANSACTION, encode_parted(PARTED)), Seen(Way.COUNTED, b"")),
+        with_seen(Item(ItemKind.PARTED_TRANSACTION, encode_parted(PARTED)), SeenChanges(Way.COUNTED, b"")),
         transaction(2, "SELECT " + "1" * 1000),
     )
     first, second, third = requests_in(encode_entry(Entry(0, items)))
-    assert first == Asked(1, "UPDATE t SET a = 1 (and 1 more)")
-    assert second == Asked(2, "a large transaction of 5 MiB")
+    assert first == RequestSummary(1, "UPDATE t SET a = 1 (and 1 more)")
+    assert second == RequestSummary(2, "a large transaction of 5 MiB")
     assert third.position == 3 and 200 < len(third.text) < 400
 
 
 def test_a_restore_is_told_as_such() -> None:
     restore = Item(ItemKind.RESTORE, encode_restore(Restore(PARTED, bytes(16))))
-    assert requests_in(encode_entry(Entry(0, (restore,), solo=True))) == [Asked(0, "a restore")]
+    assert requests_in(encode_entry(Entry(0, (restore,), solo=True))) == [RequestSummary(0, "a restore")]

@@ -15,7 +15,7 @@ from django_raftsqlite.sqlite.entry import (
     Item,
     ItemKind,
     RequestId,
-    Seen,
+    SeenChanges,
     Statement,
     Transaction,
     Way,
@@ -50,8 +50,8 @@ PARTED = Parted(REQUEST, 1, 700_000, 2, b"h" * 32)
         (ItemKind.TRANSACTION, encode_transaction(TRANSACTION)),
         (ItemKind.PART, encode_part(Part(REQUEST, 1, 8, 0, b"data"))),
         (ItemKind.PARTED_TRANSACTION, encode_parted(PARTED)),
-        with_seen(Item(ItemKind.TRANSACTION, encode_transaction(TRANSACTION)), Seen(Way.RECORDED, b"d" * 16)),
-        with_seen(Item(ItemKind.PARTED_TRANSACTION, encode_parted(PARTED)), Seen(Way.COUNTED, b"")),
+        with_seen(Item(ItemKind.TRANSACTION, encode_transaction(TRANSACTION)), SeenChanges(Way.RECORDED, b"d" * 16)),
+        with_seen(Item(ItemKind.PARTED_TRANSACTION, encode_parted(PARTED)), SeenChanges(Way.COUNTED, b"")),
     ],
 )
 def test_what_is_sent_is_well_formed_and_nothing_like_it_is(kind: ItemKind, payload: bytes) -> None:

@@ -306,7 +306,7 @@ def test_an_error_of_the_group_tells_nothing_of_others(
 
 def test_what_was_written_before_an_outage_is_told(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     client.execute("CREATE TABLE t(x)")
-    send = running.Runner._send
+    send = running.RequestRunner._send
     sent: list[int] = []
 
     def once(self: Any, units: Any, *, atomic: bool) -> Any:
@@ -315,7 +315,7 @@ def test_what_was_written_before_an_outage_is_told(client: Client, monkeypatch: 
             raise Unavailable("4711", "too slow")
         return send(self, units, atomic=atomic)
 
-    monkeypatch.setattr(running.Runner, "_send", once)
+    monkeypatch.setattr(running.RequestRunner, "_send", once)
     insert = "INSERT INTO t VALUES(1)"
     first, read, *rest = client.post("/db/request", insert, "SELECT * FROM t", insert, insert).results
     assert first["rows_affected"] == 1 and read["values"] == [[1]]

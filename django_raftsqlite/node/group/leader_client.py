@@ -16,8 +16,8 @@ from ...raft.config import RaftView
 from ...sqlite.entry import ItemKind, RequestId
 from ..messages import Host, Message, RaftPort
 from ..protocol import HELD
-from ..requests import Attempt, Requests
-from ..telemetry.clocks import Clocks, LogTime, Patience
+from ..requests import PendingRequest, Requests
+from ..telemetry.clocks import Clocks, DeadlineClock, LogTime
 from ..threads import Applied, Latch
 from .leader import Leader
 from .staleness import Staleness
@@ -28,7 +28,7 @@ GOSSIP_INTERVAL = 0.5
 RESEND_INTERVAL = 1.0
 
 
-class Refused(Exception):
+class RequestRefused(Exception):
     """A request is not going on. The leader took it out of its queue: it is surely not in the log.
 
     ``reason``: "locked", "slow", "conflict" or "revoked" by the leader; "stuck" by this node itself, before it was
@@ -41,7 +41,7 @@ class Refused(Exception):
         self.reason = reason
 
 
-class Opening(Latch[bool | Refused]):
+class PendingItem(Latch[bool | RequestRefused]):
     """A thread's wish to have ``origin`` (16 bytes) opened: True once it is, or the leader's refusal.
 
     ``deadline`` is monotonic seconds. With another ``kind``, another thing that is named by 16 bytes and may be asked
@@ -58,7 +58,7 @@ class Opening(Latch[bool | Refused]):
 
 
 class LeasePort(Protocol):
-    """The node's own queue for the write lease (:class:`~.lease.Turns`). Called on the loop thread."""
+    """The node's own queue for the write lease (:class:`~.lease.LeaseQueue`). Called on the loop thread."""
 
     def granted(self, claim: bytes, index: int, term: int) -> bool:
         """The lease is the node's, good from log index ``index`` of the leader of ``term`` on; False when it is not
@@ -89,7 +89,7 @@ class LeasePort(Protocol):
 
 
 @dataclass(slots=True)
-class Claim:
+class LeaseClaim:
     """The node's wish for the write lease, or its hold on it.
 
     ``held`` is the log index from which on it was granted; ``deferred`` the one that is to be applied here before
@@ -104,7 +104,7 @@ class Claim:
     deferred: int | None = None
 
 
-class Core:
+class LeaderClient:
     """Routes this node's requests, claims and read barriers to the leader; ``leader`` serves them when it leads.
 
     Exactly once: a request keeps its id for life, and is sent again whenever the leader or the session to it changes;
@@ -122,7 +122,7 @@ class Core:
         lease_timeout: float | None,
         applied: Applied,
         log_time: LogTime,
-        patience: Patience,
+        patience: DeadlineClock,
         clocks: Clocks,
     ) -> None:
         self._host = host
@@ -134,8 +134,8 @@ class Core:
         self._lease = lease
         self.staleness = Staleness(applied)
         self.clocks = clocks
-        self._openings: list[Opening] = []
-        self._claim: Claim | None = None
+        self._openings: list[PendingItem] = []
+        self._claim: LeaseClaim | None = None
         self._waiting_barriers: list[Callable[[int | None], None]] = []
         self._flying_barriers: list[Callable[[int | None], None]] = []
         self._barrier_sent = 0.0
@@ -170,7 +170,7 @@ class Core:
 
     # What this node wants ---------------------------------------------------------------------------------
 
-    def submit(self, *attempts: Attempt) -> None:
+    def submit(self, *attempts: PendingRequest) -> None:
         """Send requests on their way; they are sent again until they are settled or their author gives up."""
         refused = self._ended()
         for attempt in attempts:
@@ -181,7 +181,7 @@ class Core:
                 self._lease.spare()
             self._send_request(attempt)
 
-    def open_origin(self, opening: Opening) -> None:
+    def open_origin(self, opening: PendingItem) -> None:
         """Have an origin opened; asked again until :meth:`origin_opened` or its deadline."""
         refused = self._ended()
         if refused is not None:
@@ -207,7 +207,7 @@ class Core:
         if refused is not None:
             self._lease.refused(claim, refused.reason, str(refused))
             return
-        self._claim = Claim(claim, who, nowait)
+        self._claim = LeaseClaim(claim, who, nowait)
         self._send_claim()
 
     def release(self, claim: bytes) -> None:
@@ -227,7 +227,7 @@ class Core:
         if self._claim is not None:
             self._say_who(self._claim, busy=False)
 
-    def _say_who(self, claim: Claim, *, busy: bool) -> None:
+    def _say_who(self, claim: LeaseClaim, *, busy: bool) -> None:
         who = self._lease.who()
         message = {"type": "node.touch", "lease": claim.id, "who": who or claim.who, "busy": busy and who is not None}
         self._to_leader(message)
@@ -301,22 +301,22 @@ class Core:
         for done in barriers:
             done(None)
 
-    def _ended(self) -> Refused | None:
+    def _ended(self) -> RequestRefused | None:
         """Why nothing new is taken, if so."""
         if self.failed is not None:
-            return Refused("failed", self.failed)
+            return RequestRefused("failed", self.failed)
         if self._stopped is not None:
-            return Refused("stopped", self._stopped)
+            return RequestRefused("stopped", self._stopped)
         if self.suspect is not None:
-            return Refused("suspect", self.suspect)
-        return None if self.stuck is None else Refused("stuck", self.stuck)
+            return RequestRefused("suspect", self.suspect)
+        return None if self.stuck is None else RequestRefused("stuck", self.stuck)
 
     def _end_all(self, why: str, reason: str) -> None:
         for attempt in self._requests.open():
             if why != "stuck" or not attempt.sent:
-                self._requests.refuse(attempt, Refused(why, reason))
+                self._requests.refuse(attempt, RequestRefused(why, reason))
         for opening in self._openings:
-            opening.set(Refused(why, reason))
+            opening.set(RequestRefused(why, reason))
         self._openings.clear()
         claim, self._claim = self._claim, None
         if claim is not None:
@@ -436,7 +436,7 @@ class Core:
             return True
         return self._raft.send(leader, message)
 
-    def _send_request(self, attempt: Attempt) -> None:
+    def _send_request(self, attempt: PendingRequest) -> None:
         target = (self._view.leader or "", self._session)
         if self._view.leader is None or attempt.sent_to == target:
             return
@@ -465,12 +465,12 @@ class Core:
             attempt.sent -= 1
             attempt.sent_to = None
 
-    def _send_opening(self, opening: Opening) -> None:
+    def _send_opening(self, opening: PendingItem) -> None:
         budget = max(opening.deadline - self._patience.now(), 0.0)
         kind = opening.kind
         self._to_leader({"type": "node.submit", "id": b"", "kind": kind, "data": opening.origin, "budget": budget})
 
-    def _take_openings(self, origin: bytes) -> list[Opening]:
+    def _take_openings(self, origin: bytes) -> list[PendingItem]:
         taken = [opening for opening in self._openings if opening.origin == origin]
         self._openings = [opening for opening in self._openings if opening.origin != origin]
         return taken
@@ -558,7 +558,7 @@ class Core:
         self._lease.held(str(message["who"]))
 
     def _on_refused(self, peer: str, message: Message) -> None:
-        refused = Refused(message["reason"], message["text"])
+        refused = RequestRefused(message["reason"], message["text"])
         subject = message["subject"]
         claim = self._claim
         if claim is not None and claim.id == subject:

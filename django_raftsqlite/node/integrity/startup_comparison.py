@@ -10,7 +10,7 @@ from ...raft.config import RaftView
 from ..messages import Host, Message
 from .divergence import majority
 from .note import FileNote
-from .suspect import Trust
+from .suspect import FileHealth
 from .verification import Verification
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -19,7 +19,7 @@ ORDER_EVERY = 60.0
 """Seconds after which a verification is ordered again that has not begun."""
 
 
-class Doubt:
+class StartupComparison:
     """Has the members compare their contents after somebody touched this node's file (see :class:`FileNote`).
 
     A program that reads the file of a killed node removes its -wal, just as one that writes to it does. Most of them
@@ -28,7 +28,9 @@ class Doubt:
     that is reported. Loop thread.
     """
 
-    def __init__(self, address: str, note: FileNote, verification: Verification, *, host: Host, trust: Trust) -> None:
+    def __init__(
+        self, address: str, note: FileNote, verification: Verification, *, host: Host, trust: FileHealth
+    ) -> None:
         self._host = host
         self._trust = trust
         self._address = address

@@ -12,7 +12,7 @@ import pytest
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.integrity import note
 from django_raftsqlite.node.integrity.note import FileNote
-from django_raftsqlite.node.integrity.shown import Shown
+from django_raftsqlite.node.integrity.read_gate import ReadGate
 from django_raftsqlite.node.threads import Applied
 from django_raftsqlite.raft.config import RaftView
 from django_raftsqlite.raft.members import Members
@@ -30,7 +30,7 @@ class Node:
         self.applied = Applied(applied)
         self.note = FileNote(self.config)
         self.note.begin()
-        self.shown = Shown(self.note, self.applied)
+        self.shown = ReadGate(self.note, self.applied)
 
     def begin(self, newest: int) -> None:
         view = RaftView("follower", 0, None, 0, 0, frozenset(), {}, members=Members.founders(self.config.peers))

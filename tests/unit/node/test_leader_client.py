@@ -11,13 +11,13 @@ from types import SimpleNamespace
 import msgpack
 
 from django_raftsqlite.node.exactly_once import Origin
-from django_raftsqlite.node.group.core import Core, Opening, Refused
 from django_raftsqlite.node.group.leader import RECLAIM, Leader
-from django_raftsqlite.node.group.lease import Lost, Turn, Turns
+from django_raftsqlite.node.group.leader_client import LeaderClient, PendingItem, RequestRefused
+from django_raftsqlite.node.group.lease import LeaseQueue, Turn, TurnDenied
 from django_raftsqlite.node.group.staleness import Staleness
 from django_raftsqlite.node.messages import Message
-from django_raftsqlite.node.requests import Attempt, Request, Requests
-from django_raftsqlite.node.telemetry.clocks import Clocks, LogTime, Patience
+from django_raftsqlite.node.requests import PendingRequest, Request, Requests
+from django_raftsqlite.node.telemetry.clocks import Clocks, DeadlineClock, LogTime
 from django_raftsqlite.node.threads import Applied
 from django_raftsqlite.raft.config import RaftView
 from django_raftsqlite.sqlite.entry import ItemKind, decode_entry
@@ -102,11 +102,11 @@ class Group:
         self.requests = {a: Requests() for a in MEMBERS}
         self.origins = {a: Origin() for a in MEMBERS}
         self.calls: deque[Callable[[], object]] = deque()
-        self.turns = {a: Turns(self.ports[a]) for a in MEMBERS}
-        set_time(Core, Leader, Patience, monotonic=lambda: self.now, time_ns=lambda: WALL * 1_000_000)
+        self.turns = {a: LeaseQueue(self.ports[a]) for a in MEMBERS}
+        set_time(LeaderClient, Leader, DeadlineClock, monotonic=lambda: self.now, time_ns=lambda: WALL * 1_000_000)
         set_time(Staleness, clock_gettime=lambda _: self.now)
         self.cores = {
-            a: Core(
+            a: LeaderClient(
                 a,
                 self.ports[a],
                 self.ports[a],
@@ -115,7 +115,7 @@ class Group:
                 lease_timeout=lease_timeout,
                 applied=self.applied[a],
                 log_time=LogTime(lambda: int(self.now * 1000)),
-                patience=Patience(0.0),
+                patience=DeadlineClock(0.0),
                 clocks=Clocks(),
             )
             for a in MEMBERS
@@ -143,7 +143,7 @@ class Group:
         self.cores[target].on_message(source, message)
         self.settle()
 
-    def submit(self, address: str, *attempts: Attempt) -> None:
+    def submit(self, address: str, *attempts: PendingRequest) -> None:
         self.cores[address].submit(*attempts)
         self.settle()
 
@@ -181,7 +181,7 @@ class Group:
 
     def request(
         self, address: str, payload: bytes = b"tx", lease: bytes | None = None, *, sent: bool = False
-    ) -> Attempt:
+    ) -> PendingRequest:
         """A request of ``address``, under way there; ``sent`` by an earlier host already."""
         request = self.origins[address].create(
             lambda *_: Encoded([payload], len(payload), b""), solo=False, lease=lease
@@ -189,8 +189,8 @@ class Group:
         request.sent = sent
         return self.attempt(address, request)
 
-    def attempt(self, address: str, request: Request) -> Attempt:
-        attempt = Attempt(request, self.now + 5)
+    def attempt(self, address: str, request: Request) -> PendingRequest:
+        attempt = PendingRequest(request, self.now + 5)
         self.requests[address].add(attempt)
         return attempt
 
@@ -346,7 +346,7 @@ def test_a_refusal_is_definite_only_for_a_request_that_was_sent_once() -> None:
             "n1",
             {"type": "node.refused", "subject": request.id.to_bytes(), "reason": "locked", "text": "locked"},
         )
-    assert isinstance(once.wait(0), Refused)
+    assert isinstance(once.wait(0), RequestRefused)
     assert not twice.decided
 
 
@@ -462,7 +462,7 @@ def test_nowait_gets_a_lease_that_is_held_for_nothing_elsewhere_and_no_other() -
     refused = group.take("n3", "second", nowait=True)
     group.deliver()
     answer = refused.wait(0)
-    assert isinstance(answer, Lost) and answer.reason == "locked" and "UPDATE the_first" in str(answer)
+    assert isinstance(answer, TurnDenied) and answer.reason == "locked" and "UPDATE the_first" in str(answer)
     group.turns["n2"].finish(first)
     third = group.take("n3", "third", nowait=True)
     group.deliver()
@@ -767,7 +767,7 @@ def test_a_failed_node_refuses_what_was_surely_not_sent() -> None:
     group.submit("n2", later)
     for request in (unsent, later):
         refused = request.wait(0)
-        assert isinstance(refused, Refused) and refused.reason == "failed" and "disk full" in str(refused)
+        assert isinstance(refused, RequestRefused) and refused.reason == "failed" and "disk full" in str(refused)
 
 
 def refuse(group: Group, address: str, subject: bytes) -> None:
@@ -826,13 +826,13 @@ def test_a_failed_node_tells_those_whose_requests_it_sent_at_once() -> None:
     group.submit("n2", request)
     group.cores["n2"].fail("disk full")
     refused = request.wait(0)
-    assert isinstance(refused, Refused) and refused.reason == "failed" and request.sent == 1
+    assert isinstance(refused, RequestRefused) and refused.reason == "failed" and request.sent == 1
 
 
 def test_a_host_that_stops_tells_all_who_wait_and_takes_nothing_new() -> None:
     group = Group()
     core = group.cores["n2"]
-    request, opening = group.request("n2"), Opening(b"o" * 16, group.now + 5)
+    request, opening = group.request("n2"), PendingItem(b"o" * 16, group.now + 5)
     barriers: list[int | None] = []
     core.submit(request)
     core.open_origin(opening)
@@ -843,14 +843,14 @@ def test_a_host_that_stops_tells_all_who_wait_and_takes_nothing_new() -> None:
     core.submit(later)
     for latch in (request, opening, later):
         refused = latch.wait(0)
-        assert isinstance(refused, Refused) and refused.reason == "stopped"
+        assert isinstance(refused, RequestRefused) and refused.reason == "stopped"
     lost = turn.wait(0)
-    assert isinstance(lost, Lost) and lost.reason == "stopped" and barriers == [None]
+    assert isinstance(lost, TurnDenied) and lost.reason == "stopped" and barriers == [None]
 
 
 def test_an_origin_is_asked_for_until_it_is_open() -> None:
     group = Group()
-    opening = Opening(b"o" * 16, group.now + 5)
+    opening = PendingItem(b"o" * 16, group.now + 5)
     group.cores["n2"].open_origin(opening)
     group.elect("n1")
     group.wire.clear()  # lost with the leader
@@ -869,7 +869,7 @@ def test_an_origin_is_asked_for_until_it_is_open() -> None:
 
 def test_nobody_asks_for_an_origin_after_its_deadline() -> None:
     group = Group()
-    group.cores["n2"].open_origin(Opening(b"o" * 16, group.now + 5))
+    group.cores["n2"].open_origin(PendingItem(b"o" * 16, group.now + 5))
     group.now += 6
     group.cores["n2"].tick()
     group.elect("n1")
@@ -877,12 +877,12 @@ def test_nobody_asks_for_an_origin_after_its_deadline() -> None:
     assert group.log == []
 
 
-def opening_behind_the_lease() -> tuple[Group, Opening]:
+def opening_behind_the_lease() -> tuple[Group, PendingItem]:
     """n1 leads and holds the lease; what n2 asked for has just missed its deadline."""
     group = Group(lease_timeout=None)
     group.elect("n1")
     group.take_granted("n1", "INSERT of the holder")
-    opening = Opening(b"o" * 16, group.now + 1)
+    opening = PendingItem(b"o" * 16, group.now + 1)
     group.cores["n2"].open_origin(opening)
     group.deliver()
     group.now += 1.1
@@ -894,7 +894,9 @@ def test_who_waits_for_an_origin_behind_the_write_lease_is_told_so() -> None:
     group.cores["n1"].tick()
     group.deliver()
     refused = opening.wait(0)
-    assert isinstance(refused, Refused) and refused.reason == "locked" and "INSERT of the holder" in str(refused)
+    assert (
+        isinstance(refused, RequestRefused) and refused.reason == "locked" and "INSERT of the holder" in str(refused)
+    )
     assert group.log == []
 
 
@@ -905,14 +907,14 @@ def test_a_refusal_is_heard_also_when_it_comes_a_moment_after_the_deadline() -> 
     group.cores["n1"].tick()
     group.deliver()
     refused = opening.wait(0)
-    assert isinstance(refused, Refused) and refused.reason == "locked"
+    assert isinstance(refused, RequestRefused) and refused.reason == "locked"
 
 
 def test_what_was_sent_to_a_leaders_former_office_is_dropped() -> None:
     """An old message that arrives late could open a closed origin again, and be taken for new under it."""
     group = Group()
     group.elect("n1")
-    group.cores["n2"].open_origin(Opening(b"o" * 16, group.now + 5))
+    group.cores["n2"].open_origin(PendingItem(b"o" * 16, group.now + 5))
     group.submit("n2", group.request("n2", b"late"))
     late = list(group.wire)
     group.wire.clear()
@@ -1022,7 +1024,7 @@ def test_what_waits_at_the_leader_is_not_refused_while_its_patience_stands_still
     group.now += 1.0
     group.cores["n1"].tick()
     refused = waits.wait(0)
-    assert isinstance(refused, Refused) and refused.reason == "locked"
+    assert isinstance(refused, RequestRefused) and refused.reason == "locked"
 
 
 def test_what_a_leader_says_of_itself_counts_for_a_moment() -> None:

@@ -24,7 +24,7 @@ from ..gateway.batches import Answer
 from ..node.telemetry.clocks import LogTime
 from ..sqlite import forking
 from ..sqlite.entry import GROUPS_SINCE, Result
-from .memory import Memory
+from .memory import MemoryStore
 from .statements import CLEAR_PASSING, CREATE, GET, KNOWN, Asked, Stored, deletes, looks
 from .store import NodeStore, Store, lacks_table
 from .upkeep import Upkeep
@@ -53,7 +53,7 @@ Key = tuple[str, str | None]
 """Space and key; None stands for all keys of a space that were not changed since, but for lasting ones."""
 
 
-class Share:
+class ProcessCache:
     """What all threads of a process know of one cache.
 
     ``_changes`` has what was sent and is not applied yet, so that the process reads what it wrote, and what it could
@@ -285,31 +285,31 @@ class Share:
 
 
 _mutex = threading.Lock()
-_shares: dict[str, Share] = {}
+_shares: dict[str, ProcessCache] = {}
 
 
-def share_of(alias: str) -> Share:
+def share_of(alias: str) -> ProcessCache:
     """This process's share of the cache in a database. Raises ImproperlyConfigured."""
     return _current(alias) or _open(alias)
 
 
-def _current(alias: str) -> Share | None:
+def _current(alias: str) -> ProcessCache | None:
     share = _shares.get(alias)
     # A test runner puts another database in the place of this one.
     return share if share is not None and share.name is _name_of(alias) and not share.store.closed else None
 
 
-def _open(alias: str) -> Share:
+def _open(alias: str) -> ProcessCache:
     with _mutex:
         if (share := _current(alias)) is not None:  # another thread was first, and may have sent something
             return share
         wrapper = wrapper_of(alias)
         store: Store
         if _in_tests() and not wrapper.settings_dict.get(TEST):
-            store = Memory()
+            store = MemoryStore()
         else:
             store = NodeStore(alias, wrapper.get_connection_params()["configuration"].node)
-        share = _shares[alias] = Share(store, _name_of(alias))
+        share = _shares[alias] = ProcessCache(store, _name_of(alias))
         return share
 
 

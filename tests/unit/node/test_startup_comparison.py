@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.node.integrity.doubt import ORDER_EVERY, Doubt
+from django_raftsqlite.node.integrity.startup_comparison import ORDER_EVERY, StartupComparison
 from django_raftsqlite.raft.config import RaftView
 from django_raftsqlite.raft.members import Members
 from tests.support.clocks import set_time
@@ -23,9 +23,9 @@ class Node:
         self.accused: list[str] = []
         self.undecided: list[str] = []
         self.now = 1.0
-        set_time(Doubt, monotonic=lambda: self.now)
+        set_time(StartupComparison, monotonic=lambda: self.now)
         note: Any = self
-        self.doubt = Doubt(
+        self.doubt = StartupComparison(
             "a",
             note,
             self.verification,  # type: ignore[arg-type]

@@ -10,7 +10,7 @@ from ..threads import Applied
 from .note import FileNote
 
 
-class Shown:
+class ReadGate:
     """Holds readers back until the file is as new as it ever was.
 
     The log is on the disk with every entry, the file only now and then: after a power failure, or in a copy of a
