@@ -48,6 +48,7 @@ Other files:
 - ``facts`` are what a node tells of its machine when it meets another one, and ``agreement`` is whether the two may
   work together.
 - ``report``, ``busy``, ``errors`` and ``events`` say how it is: in its status, in exceptions, in signals.
+  ``status_types`` names the keys of the status.
 - ``messages`` and ``protocol`` are what the members say, and in which version. ``messages`` also has ``Host``,
   through which the parts of a node call the whole.
 - ``fences`` names the locks under which a whole process writes.

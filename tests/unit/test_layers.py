@@ -127,7 +127,7 @@ def test_an_import_upwards_is_found(
 
 
 ROOMS = (
-    {"api", "events", "messages", "protocol", "requests", "threads"},  # what all of them speak of
+    {"api", "events", "messages", "protocol", "requests", "status_types", "threads"},  # what all of them speak of
     {"telemetry"},
     {"integrity"},
     {"group"},

@@ -1,0 +1,267 @@
+"""The keys of a node's status and figures, for the type checker. At run time they are plain dicts.
+
+They describe what this release reports. During an upgrade, a process of an older release may host the node, and its
+status lacks the newer keys. Durations are in seconds and sizes in bytes.
+"""
+
+# Without "from __future__ import annotations", which would hide NotRequired at run time.
+from typing import NotRequired, TypedDict
+
+
+class ProtocolStatus(TypedDict):
+    """The protocol that the group uses, the oldest and newest that this node speaks, and who delays the newest."""
+
+    used: int
+    speaks: list[int]
+    waits_for: list[str]
+
+
+class ApplyingStatus(TypedDict):
+    """A log entry that takes long to apply, and its current statement."""
+
+    index: int
+    seconds: float
+    statement: str
+
+
+class CatchingUpStatus(TypedDict):
+    """The progress of a member that catches up.
+
+    ``entries`` is the number of log entries that it lacks. ``bytes``, ``size`` and ``phase`` describe the copy of the
+    database that it receives, if there is one. ``seconds`` estimates the time that it still needs.
+    """
+
+    entries: int
+    bytes: int | None
+    size: int | None
+    phase: str | None
+    seconds: float | None
+
+
+class VerificationStatus(TypedDict):
+    """A member's latest verification. ``digest`` and ``problem`` are both None while it is running."""
+
+    id: str
+    index: int
+    digest: str | None
+    problem: str | None
+    seconds: NotRequired[float]
+    bytes: NotRequired[int]
+
+
+class SpaceStatus(TypedDict, total=False):
+    """The sizes of a member's files, and the free space on their disk. Unknown sizes are missing."""
+
+    database: int
+    wal: int
+    free: int
+
+
+class MemberMeasures(TypedDict):
+    """The measured part of a member's status."""
+
+    clock_offset: float | None
+    space: SpaceStatus
+    log_bytes: int | None
+    package: str | None
+    sqlite: str | None
+
+
+class MemberStatus(MemberMeasures):
+    """A member as this node knows it. ``heard`` is the age of the member's latest report."""
+
+    address: str
+    role: str
+    reachable: bool
+    round_trip: float | None
+    applied: int | None
+    lag: int | None
+    catching_up: CatchingUpStatus | None
+    version: int | None
+    digest: str | None
+    failed: str | None
+    suspect: str | None
+    stuck: str | None
+    verified: VerificationStatus | None
+    reluctant: bool | None
+    applying: ApplyingStatus | None
+    heard: float | None
+
+
+class HostStatus(TypedDict):
+    """The process that hosts the node, and the ids of the processes that are attached to it."""
+
+    pid: int
+    reluctant: bool
+    attached: NotRequired[list[int]]
+
+
+class TransactionStatus(TypedDict):
+    """A transaction that holds the write lease or waits for it."""
+
+    node: str
+    id: str
+    process: int
+    thread: str
+    seconds: float
+    state: str
+    statement: str
+
+
+class LockStatus(TypedDict):
+    """A lock that is held or waited for. ``seconds`` is what remains of its lease."""
+
+    name: str
+    token: int | None
+    holder: str | None
+    owner: str | None
+    seconds: float | None
+    waiting: list[str]
+
+
+class ArchiveStatus(TypedDict):
+    """The archive of the log. ``index`` is its newest entry, and ``behind`` counts the entries that it lacks."""
+
+    name: str | None
+    begun: int | None
+    index: int | None
+    behind: int | None
+    gap: int | None
+    left: str | None
+    segments: int
+    problem: str | None
+
+
+class LogStatus(TypedDict):
+    """This node's Raft log."""
+
+    first_index: int
+    entries: int
+    bytes: int
+    synced_index: int
+    synced_ago: float | None
+
+
+class SendingStatus(TypedDict):
+    """A copy of the database that this node is sending."""
+
+    to: str
+    index: int
+    bytes: int
+    size: int
+
+
+ReceivingStatus = TypedDict("ReceivingStatus", {"from": str, "index": int, "bytes": int, "size": int, "phase": str})
+"""A copy of the database that this node is receiving."""
+
+
+class SnapshotsStatus(TypedDict):
+    """The copies of the database that this node sends and receives. ``behind`` lists the members that need one."""
+
+    behind: list[str]
+    sending: list[SendingStatus]
+    receiving: ReceivingStatus | None
+    sent_bytes: int
+    received_bytes: int
+    problem: str | None
+
+
+class BackupStatus(TypedDict):
+    """A backup. ``time`` is Unix time."""
+
+    time: float
+    index: int
+    place: str
+    file: str
+
+
+class NodeMeasures(TypedDict):
+    """The measured part of a node's status. ``ready`` means that it has caught up once since its start."""
+
+    ready: bool
+    last_backup: BackupStatus | None
+    leader_since: float | None
+    package: str
+    sqlite: str
+
+
+class NodeStatus(NodeMeasures):
+    """A node and its group, as ``manage.py raft status --format json`` prints them."""
+
+    node: str
+    name: str
+    role: str
+    reason: str | None
+    removed: bool
+    suspect: str | None
+    stuck: str | None
+    differs: dict[str, str]
+    unlike: dict[str, str]
+    leader: str | None
+    leader_reachable: bool
+    term: int
+    election_timeout: float
+    commit_index: int
+    last_index: int
+    applied_index: int
+    version: int
+    lineage: str
+    digest: str
+    protocol: ProtocolStatus
+    applying: ApplyingStatus | None
+    wal_bytes: int | None
+    oldest_snapshot: float | None
+    members: list[MemberStatus]
+    waiting_to_join: bool
+    problem: str | None
+    host: HostStatus
+    lease: str | None
+    waiting: int
+    queue: list[str]
+    transactions: list[TransactionStatus]
+    transactions_unknown: list[str]
+    locks: list[LockStatus]
+    origins: int
+    outcomes: int
+    parted: int
+    archive: ArchiveStatus | None
+    log: LogStatus
+    snapshots: SnapshotsStatus
+    log_time: NotRequired[int]
+
+
+class HistogramFigures(TypedDict):
+    """A histogram. ``counts`` has one count for each bound, and a last one for the values above all bounds."""
+
+    bounds: list[float]
+    counts: list[int]
+    sum: float
+
+
+class RecentPoint(TypedDict):
+    """A period of ``seconds`` that ended ``ago`` seconds ago.
+
+    ``writes`` counts the commits of the whole group, and ``commits`` those of this node. ``p50`` and ``p99`` are
+    quantiles of how long the latter took.
+    """
+
+    ago: float
+    seconds: float
+    writes: int
+    commits: int
+    p50: float | None
+    p99: float | None
+
+
+class Totals(TypedDict):
+    """What a node has counted since its present host began. ``writes`` counts them by how they ended."""
+
+    counters: dict[str, int]
+    writes: dict[str, int]
+    histograms: dict[str, HistogramFigures]
+
+
+class NodeFigures(Totals):
+    """The totals of a node, and the points of its last minutes, oldest first."""
+
+    recent: list[RecentPoint]
