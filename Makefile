@@ -1,30 +1,46 @@
-# Every target makes the virtual environment it needs; PYTHON chooses the interpreter.
+# Every target makes the virtual environment and installs what it needs; PYTHON chooses the interpreter.
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
-INSTALLED := $(VENV)/.installed
+# $(WITH)lint is a file which says that the package is installed with its extra "lint".
+WITH := $(VENV)/.with-
+INSTALLED := $(WITH)test $(WITH)bench
 
 # The simulation's seeds depend on it: the order of sets.
 export PYTHONHASHSEED ?= 0
 
-.PHONY: demo test test-fast lock versions runbook lint docs package bench bench-snapshots bench-rewrites bench-processor bench-starts bench-backups simulate soak django-slice django-suite django-baseline third-party http-clients storages clean
+# Two runs of pip must not write to one environment.
+.NOTPARALLEL:
+.PHONY: install demo test test-slow test-fast lock versions runbook pictures lint docs package bench bench-snapshots bench-rewrites bench-processor bench-starts bench-backups simulate soak django-slice django-suite django-baseline third-party http-clients storages clean
 
 # The second is for what newer versions of pip build packages with.
 LOCKED := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
 
-$(INSTALLED): pyproject.toml constraints.txt
+$(BIN)/pip:
 	$(PYTHON) -m venv $(VENV)
-	$(LOCKED) $(BIN)/python -m pip install --quiet --disable-pip-version-check -e ".[test,lint,docs,package,bench]"
-	touch $(INSTALLED)
 
-demo: $(INSTALLED)  ## Three nodes of the shop in testproject/, with data in it. Ctrl-C stops them.
+# Python compiles the few modules that are imported; pip would compile them all, which takes minutes.
+$(WITH)%: pyproject.toml constraints.txt | $(BIN)/pip
+	$(LOCKED) $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile -e ".$(if $(filter-out nothing,$*),[$*])"
+	touch $@
+
+install: $(INSTALLED) $(WITH)test-quick $(WITH)lint $(WITH)docs $(WITH)package  ## What any of the tests and checks needs, at once.
+
+demo: $(WITH)nothing  ## Three nodes of the shop in testproject/, with data in it. Ctrl-C stops them.
 	$(BIN)/python testproject/manage.py runcluster --nodes 3 --dir .raftsqlite --migrate --run "seed --admin admin"
 
-test: $(INSTALLED)  ## All tests, JOBS=3 files at a time, with short slices of the soaks and of Django's own tests.
-	$(BIN)/python -m pytest -m "not slice and not azurite" --numprocesses $(or $(JOBS),3) --dist loadfile --no-loadscope-reorder
+# One mark and its negation divide the tests; tests/conftest.py says which are slow. The other two marks have targets below.
+PYTEST := $(BIN)/python -m pytest --dist loadfile --no-loadscope-reorder
+ORDINARY := not slice and not azurite
 
-test-fast: $(INSTALLED)  ## The quick unit tests, for daily work.
-	$(BIN)/python -m pytest tests/unit -m "not slow" --numprocesses $(or $(JOBS),2) --dist loadfile
+test: $(WITH)test-quick  ## Most of the tests, in minutes, JOBS=4 files at a time; among them three real nodes that are killed.
+	$(PYTEST) -m "not slow and $(ORDINARY)" --numprocesses $(or $(JOBS),4)
+
+test-slow: $(INSTALLED)  ## All the others, JOBS=3 files at a time: real processes, the simulation, a choice of Django's own tests.
+	$(PYTEST) -m "slow and $(ORDINARY)" --numprocesses $(or $(JOBS),3)
+
+test-fast: $(WITH)test-quick  ## Only the unit tests of `make test`, for daily work.
+	$(PYTEST) tests/unit -m "not slow" --numprocesses $(or $(JOBS),2)
 
 lock:  ## The newest releases that pyproject.toml admits, for all versions of Python, into constraints.txt.
 	$(PYTHON) -m venv .cache/lock
@@ -32,26 +48,29 @@ lock:  ## The newest releases that pyproject.toml admits, for all versions of Py
 	UV_CUSTOM_COMPILE_COMMAND="make lock" .cache/lock/bin/uv pip compile --quiet --upgrade --universal --python-version 3.11 \
 	  --all-extras --group lock --no-annotate --output-file constraints.txt pyproject.toml
 
-versions: $(INSTALLED)  ## The unit tests with the oldest, then with the newest APSW and Django that pyproject.toml admits.
+versions: $(WITH)test-quick  ## The unit tests with the oldest, then with the newest APSW and Django that pyproject.toml admits.
 	$(BIN)/python -m tests.versions
 
 runbook: $(INSTALLED)  ## docs/runbook.md from top to bottom on loopback, all members moved: the longest pause of each step is printed.
 	RAFTSQLITE_SOAK_SECONDS=60 $(BIN)/python -m pytest tests/process/test_runbook.py --quiet --capture=no
 
+pictures: $(INSTALLED)  ## The pictures of the admin page, into docs/images. Needs Chromium.
+	RAFTSQLITE_SCREENSHOTS=1 $(BIN)/python -m pytest tests/process/test_admin_page.py::test_pictures_of_the_page
+
 django-slice: $(INSTALLED)  ## A choice of Django's own tests, three ways, on Django 5.2 and 6.1.
 	$(BIN)/python -m pytest tests/django_suite
 
-lint: $(INSTALLED)
+lint: $(WITH)lint
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 	$(BIN)/hadolint deploy/docker/Dockerfile deploy/fly/Dockerfile
 
-docs: $(INSTALLED)  ## The documentation, into docs/_build; any warning is an error.
+docs: $(WITH)docs  ## The documentation, into docs/_build; any warning is an error.
 	$(BIN)/python docs/generate_commands.py
 	$(BIN)/python -m sphinx --fail-on-warning --keep-going --quiet --builder html docs docs/_build
 
-package: $(INSTALLED)  ## Wheel and sdist into dist/, checked; the wheel is installed and used in an empty environment.
+package: $(WITH)package  ## Wheel and sdist into dist/, checked; the wheel is installed and used in an empty environment.
 	rm -rf dist
 	$(LOCKED) $(BIN)/python -m build --quiet
 	$(BIN)/python -m twine check --strict dist/*
@@ -74,14 +93,14 @@ bench-processor: $(INSTALLED)  ## Processor time of all nodes for each write.
 bench-starts: $(INSTALLED)  ## How long a node takes to start: MEBIBYTES=1024 ENTRIES=1000000 behind it, and with nothing.
 	$(BIN)/python -m benchmarks.starts --mebibytes $(or $(MEBIBYTES),1024) --entries $(or $(ENTRIES),1000000)
 
-simulate: $(INSTALLED)  ## The deterministic simulation: SEEDS=5000 START=0 JOBS=2; SEED=17 TRACE=1 for one of them.
+simulate: $(WITH)test-quick  ## The deterministic simulation: SEEDS=5000 START=0 JOBS=2; SEED=17 TRACE=1 for one of them.
 	$(BIN)/python -m tests.simulation $(if $(SEED),--seed $(SEED) $(if $(TRACE),--trace),\
 	  --seeds $(or $(SEEDS),1000) --start $(or $(START),0) --jobs $(or $(JOBS),2))
 
-soak: $(INSTALLED)  ## More seeds of the simulation and histories of operators (RAFTSQLITE_SOAK_SEEDS each), then the process tests under faults, for longer (RAFTSQLITE_SOAK_SECONDS each), and RAFTSQLITE_SOAK_LOGINS log-ins through three nodes.
+soak: $(INSTALLED)  ## More seeds of the simulation and histories of operators (RAFTSQLITE_SOAK_SEEDS each), then the other tests with new seeds, and under faults for longer (RAFTSQLITE_SOAK_SECONDS each), and RAFTSQLITE_SOAK_LOGINS log-ins through three nodes.
 	$(BIN)/python -m tests.simulation --seeds $${RAFTSQLITE_SOAK_SEEDS:-2000} --start $${RAFTSQLITE_SOAK_START:-100000} --jobs 2
 	$(BIN)/python -m tests.simulation.histories --seeds $${RAFTSQLITE_SOAK_SEEDS:-2000} --start $${RAFTSQLITE_SOAK_START:-100000} --jobs 2
-	RAFTSQLITE_SOAK_SECONDS=$${RAFTSQLITE_SOAK_SECONDS:-60} $(BIN)/python -m pytest tests/process tests/cluster tests/fuzz tests/simulation/test_distances.py --timeout 1800
+	RAFTSQLITE_SOAK_SECONDS=$${RAFTSQLITE_SOAK_SECONDS:-60} $(BIN)/python -m pytest tests/process tests/cluster tests/fuzz tests/unit tests/simulation/test_distances.py --timeout 1800
 	RAFTSQLITE_LOGINS=$${RAFTSQLITE_SOAK_LOGINS:-10000} $(BIN)/python -m pytest tests/unit/django/test_cache_sessions.py --timeout 3600
 
 DJANGO ?= 6.1

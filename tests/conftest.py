@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.support import clocks
+from tests.support import clocks, deadlines, seeds
+
+QUICK = [Path(__file__).parent / name for name in ("process/test_kill.py", "cluster", "unit")]
+"""Where the tests of `make test` are. All others are slow, and so are those here that have the mark."""
 
 
 def pytest_configure() -> None:
@@ -17,8 +21,33 @@ def pytest_configure() -> None:
     How long an example takes is no property of what is tested: a busy machine stands still now and then.
     """
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    settings.register_profile("busy", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+    settings.register_profile(
+        "busy", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=not seeds.SOAK
+    )
     settings.load_profile("busy")
+
+
+def _is_slow(path: Path) -> bool:
+    return not any(path.is_relative_to(place) for place in QUICK)
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Keep `make test` from importing files of slow tests: what they import may not be installed."""
+    only_quick = "not slow" in config.getoption("markexpr").split(" and ")
+    return True if only_quick and collection_path.is_file() and _is_slow(collection_path) else None
+
+
+@pytest.hookimpl(tryfirst=True)  # before tests are chosen by their marks
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Mark the slow tests, and scale the time that each test may take."""
+    usual = config.getoption("timeout")
+    for item in items:
+        if _is_slow(item.path):
+            item.add_marker(pytest.mark.slow)
+        if deadlines.FACTOR != 1:
+            own = item.get_closest_marker("timeout")
+            seconds = own.args[0] if own else float(config.getini("timeout") if usual is None else usual)
+            item.add_marker(pytest.mark.timeout(deadlines.scaled(seconds)), append=False)
 
 
 @pytest.fixture(autouse=True)

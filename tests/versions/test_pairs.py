@@ -44,6 +44,7 @@ def test_the_lock_has_every_requirement_at_a_release_that_is_admitted() -> None:
     contents = tomllib.loads((ROOT / "pyproject.toml").read_text())
     project = contents["project"]
     extras = [line for lines in project["optional-dependencies"].values() for line in lines]
+    extras = [line for line in extras if Requirement(line).name != project["name"]]  # one that includes another
     pins: dict[str, list[str]] = {}
     for line in locked():
         pins.setdefault(canonicalize_name(line.name), []).append(str(line.specifier).removeprefix("=="))

@@ -35,8 +35,6 @@ from django_raftsqlite.node.registry import close_node, open_node
 from tests.support.nodes import eventually, write
 from tests.support.object_stores import AZURITE, STORES, Settings
 
-pytest.importorskip("storages")
-
 WAIT = 60.0
 """Seconds. The server, its client and the node share a machine that is busy."""
 
@@ -51,6 +49,11 @@ Make = Callable[..., Storage]
 PAGE = Path(__file__).parents[3] / "docs" / "backup.md"
 FIRST = Path(__file__).parents[2] / "fixtures" / "format1"
 numbers = count(1)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _installed() -> None:
+    pytest.importorskip("storages")
 
 
 @pytest.fixture(
