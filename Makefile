@@ -8,6 +8,8 @@ INSTALLED := $(WITH)test $(WITH)bench
 
 # The simulation's seeds depend on it: the order of sets.
 export PYTHONHASHSEED ?= 0
+# Tests start hundreds of processes, and each would compile all that it imports.
+unexport PYTHONDONTWRITEBYTECODE
 
 # Two runs of pip must not write to one environment.
 .NOTPARALLEL:
@@ -19,9 +21,10 @@ LOCKED := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
 $(BIN)/pip:
 	$(PYTHON) -m venv $(VENV)
 
-# Python compiles the few modules that are imported; pip would compile them all, which takes minutes.
+# pip would compile all modules, which takes minutes. Django is compiled here, and the others when they are imported.
 $(WITH)%: pyproject.toml constraints.txt | $(BIN)/pip
 	$(LOCKED) $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile -e ".$(if $(filter-out nothing,$*),[$*])"
+	$(BIN)/python -m compileall -q -j 0 $(VENV)/lib/python*/site-packages/django
 	touch $@
 
 install: $(INSTALLED) $(WITH)test-quick $(WITH)lint $(WITH)docs $(WITH)package  ## What any of the tests and checks needs, at once.

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from django_raftsqlite.raft.founding import Founding
+from tests.support.seeds import choose_seed
 from tests.support.simulation import Simulation
 
 FOUNDERS = 3
@@ -153,7 +154,7 @@ def wild(folder: Path, seed: int) -> tuple[int, int]:
 
 def test_whatever_nodes_are_told_there_is_one_group_at_most(tmp_path: Path) -> None:
     """The simulation looks as well: one leader in a term, and one entry at an index."""
-    first = random.randrange(10**6)
+    first = choose_seed() % 10**6
     print(f"seeds {first} to {first + 39}")
     ended = [wild(tmp_path, seed) for seed in range(first, first + 40)]
     assert {groups for groups, _ in ended} <= {0, 1}

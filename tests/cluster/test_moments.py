@@ -22,6 +22,7 @@ from django_raftsqlite.backups.taking import take_backup
 from django_raftsqlite.node.api import ArchiveConfig
 from django_raftsqlite.node.registry import close_node
 from tests.support.nodes import Group, eventually, group, read, write
+from tests.support.seeds import choose_seed
 
 MOMENTS = 20
 
@@ -105,8 +106,7 @@ def test_twenty_moments_of_a_history_under_leader_changes(trio: Group, place: Fo
     Ten of its deletions, each undone and done again on the running group: restored to the index before it, the row is
     there on all nodes, to its index it is not.
     """
-    seed = random.SystemRandom().randrange(2**32)
-    print(f"seed {seed}")
+    seed = choose_seed()
     rng = random.Random(seed)
     model: dict[int, Any] = {}
     history: dict[int, tuple[list[tuple[Any, ...]], str]] = {}

@@ -11,6 +11,8 @@ from typing import Any
 from hypothesis import HealthCheck, Phase, given, seed, settings
 from hypothesis import strategies as st
 
+from tests.support.seeds import choose_seed
+
 SECONDS = float(os.environ.get("RAFTSQLITE_FUZZ_SECONDS") or os.environ.get("RAFTSQLITE_SOAK_SECONDS") or "1.5")
 """How long each test tries new examples; .ci/run has it ten seconds."""
 
@@ -53,8 +55,9 @@ JUNK: tuple[Any, ...] = (
 def fuzz(strategy: st.SearchStrategy[Any], check: Callable[[Any], object]) -> int:
     """Check examples of ``strategy`` for SECONDS; how many there were. A failure prints the smallest example."""
     count, end = 0, time.monotonic() + SECONDS
+    chance = random.Random(choose_seed())
     while time.monotonic() < end:
-        number = random.SystemRandom().getrandbits(32)
+        number = chance.getrandbits(32)
 
         @seed(number)
         @settings(

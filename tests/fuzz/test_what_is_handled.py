@@ -24,6 +24,7 @@ from django_raftsqlite.raft.session import Session
 from django_raftsqlite.raft.transport import Transport
 from tests.fuzz.fuzzing import SECONDS, damaged
 from tests.support.nodes import eventually, group, read, write
+from tests.support.seeds import choose_seed
 
 
 def test_a_group_serves_on_while_its_members_say_what_no_member_says(
@@ -33,9 +34,7 @@ def test_a_group_serves_on_while_its_members_say_what_no_member_says(
 
     Whatever of it is refused would end a session; here the session goes on, so that more can be said.
     """
-    number = random.SystemRandom().getrandbits(32)
-    print(f"seed {number}")
-    chance, mutex = random.Random(number), threading.Lock()
+    chance, mutex = random.Random(choose_seed()), threading.Lock()
     refused: Counter[str] = Counter()
     taken: Counter[str] = Counter()
     over = threading.Event()
@@ -136,9 +135,7 @@ def test_a_host_serves_on_whatever_an_attached_process_says(
     node: ProcessNode, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Damaged requests of every verb, and bytes that are none, before and after the hello."""
-    number = random.SystemRandom().getrandbits(32)
-    print(f"seed {number}")
-    chance = random.Random(number)
+    chance = random.Random(choose_seed())
     said: Counter[str] = Counter()
     end = time.monotonic() + SECONDS
     while time.monotonic() < end or len(said) < len(VERBS) + 2:

@@ -23,8 +23,10 @@ import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 
+from tests.support.deadlines import scaled
+
 ROOT = Path(__file__).resolve().parents[2]
-DEADLINE = 60.0
+DEADLINE = scaled(60.0)
 PASSWORD = "only for this test"
 IN_SDIST = (
     "pyproject.toml", "LICENSE", "README.md", "CHANGELOG.md", "Makefile", "docs/index.md",

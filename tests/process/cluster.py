@@ -19,6 +19,7 @@ from typing import Any, TypeVar
 
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.registry import attach_node
+from tests.support.deadlines import scaled
 from tests.support.ports import free_ports
 
 T = TypeVar("T")
@@ -48,6 +49,7 @@ class RemoteError(Exception):
 def wait_until(what: str, probe: Callable[[], T | None], timeout: float = 30.0, *, every: float = 0.02) -> T:
     """The first truthy value of ``probe()``; AssertionError with the last one when the time is up. ``every``: seconds
     between two looks."""
+    timeout = scaled(timeout)
     deadline = time.monotonic() + timeout
     while True:
         value = probe()
@@ -111,7 +113,7 @@ class Worker:
 
     def wait_ready(self) -> None:
         """Return when it takes commands."""
-        self._greeting.result(START_TIMEOUT)
+        self._greeting.result(scaled(START_TIMEOUT))
 
     def send(self, verb: str, session: str = "main", **args: Any) -> Future[Any]:
         """Have a verb run in a session; the future raises RemoteError or ProcessEnded."""
@@ -131,7 +133,7 @@ class Worker:
 
     def call(self, verb: str, session: str = "main", wait: float = 30.0, **args: Any) -> Any:
         """Run a verb and return its value. Raises RemoteError, ProcessEnded, TimeoutError."""
-        return self.send(verb, session, **args).result(wait)
+        return self.send(verb, session, **args).result(scaled(wait))
 
     def signal(self, number: int) -> None:
         """Send a signal, if the process still runs."""
@@ -162,11 +164,11 @@ class Worker:
             time.sleep(0.5)
             self.kill()
             raise AssertionError(
-                f"process {self.pid} did not stop within {timeout:g} s; its log has the stacks"
+                f"process {self.pid} did not stop within {scaled(timeout):g} s; its log has the stacks"
             ) from None
 
     def _finish(self, timeout: float) -> int:
-        status = self._process.wait(timeout)
+        status = self._process.wait(scaled(timeout))
         self._reader.join()
         for pipe in (self._process.stdin, self._process.stdout):
             assert pipe is not None
@@ -400,7 +402,7 @@ class Cluster:
 
         def leads() -> bool:
             if self.agreed_leader() is not chosen:
-                subprocess.run(transfer, env=node_environment(chosen.settings), timeout=60, check=False)
+                subprocess.run(transfer, env=node_environment(chosen.settings), timeout=scaled(60), check=False)
             return self.agreed_leader() is chosen
 
         wait_until(f"{chosen} leads", leads, 90)
@@ -462,7 +464,7 @@ def inspect_file(path: Path) -> tuple[str, str]:
     Done by a process of its own, read-only: closing any descriptor of the file here would drop SQLite's locks.
     """
     done = subprocess.run(
-        [sys.executable, "-c", _INSPECT, str(path)], capture_output=True, text=True, check=False, timeout=120
+        [sys.executable, "-c", _INSPECT, str(path)], capture_output=True, text=True, check=False, timeout=scaled(120)
     )
     assert done.returncode == 0, done.stderr
     return done.stdout, done.stderr.strip()

@@ -10,6 +10,8 @@ from typing import Any
 
 import pytest
 
+from tests.support.seeds import choose_seed
+
 from .cluster import Cluster
 from .namespaces import Namespaces, NotAllowed
 from .proxy import Network
@@ -66,9 +68,7 @@ def cluster(new_cluster: NewCluster) -> Cluster:
 @pytest.fixture
 def rng() -> random.Random:
     """Chance with a seed that is printed; RAFTSQLITE_SEED repeats it."""
-    seed = int(os.environ.get("RAFTSQLITE_SEED") or random.SystemRandom().randrange(2**32))
-    print(f"RAFTSQLITE_SEED={seed}")
-    return random.Random(seed)
+    return random.Random(choose_seed())
 
 
 @pytest.fixture

@@ -20,6 +20,7 @@ import pytest
 from django.apps import apps
 
 from tests.support.forks import Child, in_child
+from tests.support.seeds import choose_seed
 
 PATIENCE = 30.0
 
@@ -144,8 +145,7 @@ def while_threads_write() -> None:
     """Forked children and the parent's threads write at once: all of it is there, once."""
     from django.db import connections, transaction
 
-    rng = random.Random(seed := random.randrange(2**32))
-    print("seed", seed)
+    rng = random.Random(choose_seed())
     stop = threading.Event()
     written: list[str] = []
     failures: list[BaseException] = []

@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.deadlines import scaled
 from tests.support.ports import free_range
 from tests.support.printing import Printing
 
@@ -24,7 +25,7 @@ DEADLINE = 60.0
 
 
 def until(condition: Callable[[], Any], what: Callable[[], str]) -> Any:
-    deadline = time.monotonic() + DEADLINE
+    deadline = time.monotonic() + scaled(DEADLINE)
     while time.monotonic() < deadline:
         if value := condition():
             return value

@@ -22,6 +22,8 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
+from tests.support.deadlines import scaled
+
 from .running import NODES, Cluster, start, until
 
 __all__ = ["start"]
@@ -29,7 +31,7 @@ __all__ = ["start"]
 CHROMIUM = os.environ.get("RAFTSQLITE_CHROMIUM") or shutil.which("chromium") or shutil.which("google-chrome")
 PICTURES = os.environ.get("RAFTSQLITE_SCREENSHOTS") == "1"
 IMAGES = Path(__file__).resolve().parents[2] / "docs" / "images"
-PATIENCE = 30_000
+PATIENCE = scaled(30_000)
 """Milliseconds."""
 HISTORY = 150.0
 """Seconds of writes before a picture is taken."""
@@ -283,7 +285,7 @@ def act(visitor: Visitor, button: str, answer: str | re.Pattern[str], fact: str 
     visitor.sees(".raft-facts", fact)
 
 
-@pytest.mark.skipif(not PICTURES, reason="RAFTSQLITE_SCREENSHOTS=1 makes the pictures in docs/images")
+@pytest.mark.skipif(not PICTURES, reason="`make pictures` makes the pictures in docs/images")
 def test_pictures_of_the_page(archiving: None, cluster: Cluster, visit: Callable[..., Visitor]) -> None:
     desktop = visit(1, viewport={"width": 1280, "height": 900}, color_scheme="light")
     dark = visit(1, viewport={"width": 1280, "height": 900}, color_scheme="dark")

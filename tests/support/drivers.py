@@ -14,6 +14,7 @@ from django_raftsqlite.raft.config import RaftConfig, RaftView
 from django_raftsqlite.raft.delivery import Listener
 from django_raftsqlite.raft.driver import RaftDriver
 
+from .deadlines import scaled
 from .ports import free_ports
 
 T = TypeVar("T")
@@ -26,9 +27,9 @@ def free_addresses(count: int) -> tuple[str, ...]:
 
 def wait_until(condition: Callable[[], T], what: str, *, seconds: float = 15.0) -> T:
     """The first true value of ``condition``; AssertionError, with ``what``, after the deadline."""
-    deadline = time.monotonic() + seconds
+    deadline = time.monotonic() + scaled(seconds)
     while not (value := condition()):
-        assert time.monotonic() < deadline, f"not within {seconds} s: {what}"
+        assert time.monotonic() < deadline, f"not within {scaled(seconds):g} s: {what}"
         time.sleep(0.005)
     return value
 

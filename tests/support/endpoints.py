@@ -27,14 +27,16 @@ from django_raftsqlite.raft.frames import FrameEncoder
 from django_raftsqlite.raft.handshake import Handshake, Identity
 from django_raftsqlite.raft.transport import Receiver, Transport
 
+from .deadlines import scaled
+
 SECRET = "a secret of the tests"
 
 
 async def until(condition: Callable[[], Any], what: str, *, seconds: float = 10.0) -> None:
     """Wait for a condition on the loop; AssertionError, with ``what``, after the deadline."""
-    deadline = asyncio.get_running_loop().time() + seconds
+    deadline = asyncio.get_running_loop().time() + scaled(seconds)
     while not condition():
-        assert asyncio.get_running_loop().time() < deadline, f"not within {seconds} s: {what}"
+        assert asyncio.get_running_loop().time() < deadline, f"not within {scaled(seconds):g} s: {what}"
         await asyncio.sleep(0.002)
 
 

@@ -12,6 +12,8 @@ import warnings
 from collections.abc import Callable
 from typing import Any
 
+from .deadlines import scaled
+
 DEADLINE = 30.0
 
 
@@ -66,6 +68,7 @@ class Child:
 
     def join(self, timeout: float = DEADLINE) -> None:
         """Return when it ended well. Raises AssertionError with its traceback, or Hung."""
+        timeout = scaled(timeout)
         deadline = time.monotonic() + timeout
         failure = b""
         try:

@@ -15,7 +15,9 @@ from typing import Any
 from tests.process.cluster import TESTPROJECT, node_environment, wait_until
 from tests.support.ports import free_range
 
-TIMEOUT = 20.0
+from .deadlines import scaled
+
+TIMEOUT = scaled(20.0)
 
 
 class HTTPServer:

@@ -13,6 +13,7 @@ from django_raftsqlite.node.host import HostedNode
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.sqlite.entry import Result, Statement
 
+from .deadlines import scaled
 from .ports import free_ports
 
 DEADLINE = 20.0
@@ -20,12 +21,12 @@ DEADLINE = 20.0
 
 def eventually(check: Callable[[], Any], what: str, deadline: float = DEADLINE) -> Any:
     """What ``check`` returns once it is true; fails with ``what`` when the deadline (seconds) passes first."""
-    end = time.monotonic() + deadline
+    end = time.monotonic() + scaled(deadline)
     while True:
         value = check()
         if value:
             return value
-        assert time.monotonic() < end, f"not within {deadline:g} s: {what}"
+        assert time.monotonic() < end, f"not within {scaled(deadline):g} s: {what}"
         time.sleep(0.01)
 
 

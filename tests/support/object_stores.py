@@ -17,6 +17,7 @@ from typing import Any
 from unittest import mock
 from urllib.request import urlopen
 
+from .deadlines import scaled
 from .ports import free_ports
 
 AZURITE = Path(__file__).parents[2] / ".cache/azurite/node_modules/.bin/azurite-blob"
@@ -108,7 +109,7 @@ def _serving(command: list[str], url: str) -> Iterator[None]:
     with mock.patch.dict(os.environ, OFFLINE):
         server = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         try:
-            until = time.monotonic() + START
+            until = time.monotonic() + scaled(START)
             while not _answers(url):
                 assert server.poll() is None, f"{command[0]} ended"
                 assert time.monotonic() < until, f"{command[0]} does not answer"

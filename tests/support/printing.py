@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from .deadlines import scaled
+
 
 class Printing:
     """``command`` in a process of its own, with ``environment`` over this one's. ``deadline``: seconds of each wait.
@@ -31,7 +33,7 @@ class Printing:
         own_session: bool = False,
     ) -> None:
         self.lines: list[str] = []
-        self._deadline = deadline
+        self._deadline = scaled(deadline)
         self._process = subprocess.Popen(
             command,
             cwd=folder,

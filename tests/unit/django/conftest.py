@@ -14,6 +14,8 @@ from typing import Any
 
 import pytest
 
+from tests.support.deadlines import scaled
+
 ROOT = Path(__file__).resolve().parents[3]
 TESTPROJECT = ROOT / "testproject"
 
@@ -72,7 +74,7 @@ def elsewhere() -> Callable[[Callable[[], Any]], Any]:
 
         thread = threading.Thread(target=run)
         thread.start()
-        thread.join(30)
+        thread.join(scaled(30))
         assert not thread.is_alive(), "the other thread hangs"
         if "error" in outcome:
             raise outcome["error"]

@@ -22,6 +22,7 @@ from django_raftsqlite import reads
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.registry import open_node
+from tests.support.deadlines import scaled
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -250,7 +251,7 @@ def test_a_connection_is_closed_when_it_is_old_enough(monkeypatch: pytest.Monkey
     connection.close()
     Event.objects.create(text="one")
     first = connection.connection
-    deadline = time.monotonic() + 30
+    deadline = time.monotonic() + scaled(30)
     while connection.connection is not None:
         assert time.monotonic() < deadline
         assert connection.connection is first

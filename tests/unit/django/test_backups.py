@@ -170,9 +170,13 @@ class TestTaking:
 
         backup_finished.connect(fails)
         try:
-            take_backup("default", config, place)
+            manifest = take_backup("default", config, place)
         finally:
             backup_finished.disconnect(fails)
+        assert place.names() == sorted([manifest.file, f"{manifest.file}.json"])
+        kept = read_last_backup(config.folder)
+        assert kept is not None
+        assert kept["index"] == manifest.index
 
     def test_what_cannot_be_read_again_as_it_was_written_is_no_backup(
         self, node: ProcessNode, config: NodeConfig, place: Place, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

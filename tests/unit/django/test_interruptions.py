@@ -21,10 +21,11 @@ from django_raftsqlite.configuration import configure
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.registry import open_node
 from django_raftsqlite.sqlite import scratch as scratch_module
+from tests.support.deadlines import scaled
 
 pytestmark = pytest.mark.usefixtures("database")
 
-PATIENCE = 30.0
+PATIENCE = scaled(30.0)
 
 
 def texts() -> list[str]:

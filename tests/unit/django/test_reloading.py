@@ -13,8 +13,9 @@ from django.utils.autoreload import file_changed
 
 from django_raftsqlite.management import reloading
 from django_raftsqlite.management.reloading import FileWatch
+from tests.support.deadlines import scaled
 
-DEADLINE = 30.0
+DEADLINE = scaled(30.0)
 
 
 @pytest.fixture

@@ -17,9 +17,10 @@ import pytest
 from django_raftsqlite.management import supervisor as module
 from django_raftsqlite.management.child import Child, Program, describe_exit
 from django_raftsqlite.management.supervisor import Report, Supervisor
+from tests.support.deadlines import scaled
 from tests.support.processes import alive
 
-DEADLINE = 30.0
+DEADLINE = scaled(30.0)
 
 # Says hello, then obeys the files in its folder: "exit" ends it with that status, "stubborn" ignores SIGINT.
 PROGRAM = """

@@ -37,6 +37,7 @@ from django_raftsqlite.raft.members import Members
 from django_raftsqlite.sqlite.entry import NEWEST
 from django_raftsqlite.sqlite.tables import Archive
 from tests.support.clocks import Clock
+from tests.support.seeds import choose_seed
 
 NAME = b"a" * 16
 BEGUN = 2
@@ -414,9 +415,7 @@ def test_two_leaders_at_once_do_no_harm(member: Member, store: MemoryStore, cloc
 
 def test_leaders_that_die_anywhere_leave_no_gap_and_nothing_twice(clock: Clock) -> None:
     """Random deaths, half-written segments and storages that are down; always one leader at a time."""
-    seed = random.SystemRandom().randrange(2**32)
-    print(f"seed {seed}")
-    rng = random.Random(seed)
+    rng = random.Random(choose_seed())
     for _ in range(50):
         store, log = MemoryStore(), FakeLog()
         member = Member(store, log)

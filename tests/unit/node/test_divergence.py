@@ -20,6 +20,8 @@ from django_raftsqlite.node.integrity.suspect import NAME, SuspectMarker
 from django_raftsqlite.raft.config import RaftView
 from django_raftsqlite.raft.members import Members
 from tests.support.clocks import set_time
+from tests.support.deadlines import scaled
+from tests.support.seeds import choose_seed
 
 A, B, C = "abc"
 
@@ -224,7 +226,7 @@ def test_only_the_leader_is_believed() -> None:
 @pytest.mark.parametrize("run", range(30))
 def test_whatever_minority_differs_and_whoever_leads_exactly_that_minority_is_suspect(run: int) -> None:
     """Members lag, are away for a while, and the leader changes."""
-    seed = random.randrange(2**32)
+    seed = choose_seed()
     rng = random.Random(seed)
     print(f"seed {seed}, run {run}")
     group = Group(rng.choice(["abc", "abcde"]))
@@ -331,7 +333,7 @@ def test_a_mark_that_is_written_while_it_is_read_is_seen_whole(tmp_path: Path) -
     thread = threading.Thread(target=write)
     thread.start()
     seen: set[int] = set()
-    deadline = time.monotonic() + 20
+    deadline = time.monotonic() + scaled(20)
     try:
         while len(seen) < 6 or -1 not in seen:
             try:

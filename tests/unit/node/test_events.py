@@ -6,8 +6,9 @@ import threading
 from collections import deque
 
 from django_raftsqlite.node.events import Events
+from tests.support.deadlines import scaled
 
-DEADLINE = 20.0
+DEADLINE = scaled(20.0)
 
 
 def test_observers_are_told_in_order_off_the_callers_thread_and_one_that_fails_does_no_harm() -> None:

@@ -9,8 +9,9 @@ from types import SimpleNamespace
 import pytest
 
 from django_raftsqlite.raft.thread import LoopThread
+from tests.support.deadlines import scaled
 
-DEADLINE = 20.0
+DEADLINE = scaled(20.0)
 
 
 async def _nothing() -> None:

@@ -153,7 +153,9 @@ def test_only_one_statement_at_a_time(reader: Connection, sql: str) -> None:
 )
 def test_a_semicolon_elsewhere_is_no_second_statement(reader: Connection, sql: str) -> None:
     """In strings, comments and trigger bodies, and at the end."""
-    classify(reader, sql)
+    keyword = sql.partition(" ")[0]
+    found = classify(reader, sql)
+    assert (found.keyword, found.kind) == (keyword, Kind.READ if keyword == "SELECT" else Kind.WRITE)
 
 
 def test_what_sqlite_cannot_prepare_is_its_own_error(reader: Connection) -> None:

@@ -18,6 +18,7 @@ from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.sqlite import forking
 from django_raftsqlite.sqlite.connections import open_reader, open_writer
 from tests.support.forks import Child, in_child
+from tests.support.seeds import choose_seed
 
 pytestmark = pytest.mark.slow
 
@@ -145,8 +146,7 @@ print(own.execute("SELECT i FROM t").fetchall(), own.pragma("integrity_check"))
 @pytest.mark.timeout(300)  # a busy machine takes long for sixty forks
 def test_children_forked_while_other_threads_run_sql_are_not_stuck(path: Path) -> None:
     """The mutex of SQLite's memory statistics is held most of the time by somebody; so there are none."""
-    rng = random.Random(seed := random.randrange(2**32))
-    print("seed", seed)
+    rng = random.Random(choose_seed())
     readers = [open_reader(path, ()) for _ in range(2)]
     writer = open_writer(path, ())
 
@@ -176,8 +176,7 @@ def test_children_forked_while_other_threads_run_sql_are_not_stuck(path: Path) -
 
 @pytest.mark.timeout(300)  # a busy machine takes long for sixty forks
 def test_children_forked_while_other_threads_open_and_close_are_not_stuck(path: Path) -> None:
-    rng = random.Random(seed := random.randrange(2**32))
-    print("seed", seed)
+    rng = random.Random(choose_seed())
 
     def check() -> None:
         try:

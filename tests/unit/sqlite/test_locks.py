@@ -17,6 +17,7 @@ from django_raftsqlite.sqlite.parts import Part, encode_part, encode_pieces
 from django_raftsqlite.sqlite.restoring import prepare, send_file
 from django_raftsqlite.sqlite.wellformed import check_item
 from tests.support.entries import encode_transaction
+from tests.support.seeds import choose_seed
 
 from .replay import CLOCK, ORIGIN, REGISTRARS, Replica, statement, use_protocol
 from .test_restoring import item, parts
@@ -218,9 +219,7 @@ def test_what_no_node_could_decode_does_not_get_into_the_log(place: int, value: 
 
 def test_nodes_agree_however_the_entries_were_batched(make_replica: Make) -> None:
     """And no two have a lock, nor has a token been given twice."""
-    seed = random.SystemRandom().getrandbits(32)
-    print(f"seed {seed}")
-    chance = random.Random(seed)
+    chance = random.Random(choose_seed())
     one, other = Group(make_replica("CREATE TABLE t(a)")), Group(make_replica("CREATE TABLE t(a)"))
     given: dict[int, tuple[str, str]] = {}
     for _ in range(60):

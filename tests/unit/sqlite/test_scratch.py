@@ -11,6 +11,7 @@ import pytest
 
 from django_raftsqlite.sqlite.errors import NodeFault, StatementError
 from django_raftsqlite.sqlite.scratch import Scratch
+from tests.support.deadlines import scaled
 
 from .replay import REGISTRARS, Replica, statement
 
@@ -217,7 +218,7 @@ def test_an_interrupt_ends_a_long_statement(scratch: Scratch) -> None:
     thread = threading.Thread(target=work)
     thread.start()
     started.wait(10)
-    deadline = time.monotonic() + 30
+    deadline = time.monotonic() + scaled(30)
     while thread.is_alive() and time.monotonic() < deadline:
         # Again and again: an interrupt before the statement began is forgotten.
         scratch.interrupt()

@@ -18,6 +18,7 @@ from django_raftsqlite.sqlite.errors import Damaged, ForeignWrite, LostWrite
 from django_raftsqlite.sqlite.scratch import Scratch
 from django_raftsqlite.sqlite.wal import CHECKPOINT_PAGES, intact
 from tests.support.dumps import dump
+from tests.support.seeds import choose_seed
 from tests.support.syncing import failing_sync
 
 from .replay import CLOCK, REGISTRARS, Replica, encoded
@@ -104,9 +105,7 @@ def test_checkpoints_in_any_order_with_other_work_are_no_foreign_write(
     replica: Replica, scratch: Scratch, round_: int
 ) -> None:
     """Own checkpoints, readers that come and go, transactions on scratch of any size, open or rolled back."""
-    seed = random.randrange(2**32)
-    print(f"seed {seed}")
-    chance = random.Random(seed)
+    chance = random.Random(choose_seed())
     with ExitStack() as stack:
         readers = [stack.enter_context(closing(open_reader(replica.path, REGISTRARS))) for _ in range(2)]
 
@@ -147,9 +146,7 @@ def test_a_crash_after_a_checkpoint_leaves_an_earlier_state_that_is_replayed(
     replica: Replica, tmp_path: Path, emptied: bool
 ) -> None:
     """The WAL may lose its newest part (nothing of it was synced), but for what a checkpoint needed of it."""
-    seed = random.randrange(2**32)
-    print(f"seed {seed}")
-    chance = random.Random(seed)
+    chance = random.Random(choose_seed())
     entries: list[tuple[int, bytes]] = []
 
     def write(number: int) -> None:
@@ -297,7 +294,7 @@ def test_a_wal_is_known_by_its_checksums(tmp_path: Path, page_size: int) -> None
         connection.execute("CREATE TABLE t(a)")
         connection.execute("INSERT INTO t VALUES (randomblob(100000))")
         frames = connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_NOOP)[0]
-        wal, seed = tmp_path / "db-wal", random.randrange(2**32)
+        wal, seed = tmp_path / "db-wal", choose_seed()
         copy, content, chance = tmp_path / "copy", wal.read_bytes(), random.Random(seed)
         assert intact(wal, frames) and not intact(wal, frames + 1)
         for _ in range(20):

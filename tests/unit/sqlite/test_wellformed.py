@@ -25,6 +25,7 @@ from django_raftsqlite.sqlite.parts import Part, Parted, encode_part, encode_par
 from django_raftsqlite.sqlite.wellformed import check_item
 from tests.fuzz.fuzzing import damaged
 from tests.support.entries import encode_transaction
+from tests.support.seeds import choose_seed
 
 REQUEST = RequestId(b"o" * 16, 7)
 NAME = REQUEST.to_bytes()
@@ -113,9 +114,7 @@ def test_a_statement_has_sql_and_values(statement: Any) -> None:
 
 
 def test_whatever_is_damaged_is_refused_by_a_value_error_or_is_still_sound() -> None:
-    number = random.SystemRandom().getrandbits(32)
-    print(f"seed {number}")
-    chance = random.Random(number)
+    chance = random.Random(choose_seed())
     options = {"unicode_errors": "surrogatepass"}
     whole = msgpack.unpackb(encode_transaction(TRANSACTION), **options)
     refused = 0

@@ -5,7 +5,7 @@ from argparse import ArgumentParser
 from decimal import Decimal
 from typing import Any
 
-from django.contrib.auth import get_user_model
+from django.contrib.auth import authenticate, get_user_model
 from django.core.management.base import BaseCommand
 from django.db import transaction
 from ledger.models import Account
@@ -47,6 +47,8 @@ class Command(BaseCommand):
         if options["admin"] and not get_user_model().objects.filter(username="admin").exists():
             get_user_model().objects.create_superuser("admin", password=options["admin"])
         self.stdout.write(f"{products} products and {placed} orders added; {Account.objects.count()} accounts")
+        if options["admin"] and authenticate(username="admin", password=options["admin"]):
+            self.stdout.write(f"Log in at /admin/ of any node as admin, with the password {options['admin']}")
 
     def _products(self) -> int:
         before = Product.objects.count()

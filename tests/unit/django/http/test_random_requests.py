@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import json
-import os
 import random
 from typing import Any
 
 from tests.support.http_client import Client
+from tests.support.seeds import choose_seed
 
 WORDS = """
     SELECT INSERT INTO VALUES UPDATE SET DELETE FROM t v f x id at ok b a WHERE = ( ) ( ) , , ; * ? :n ?1 'é' '' "x"
@@ -56,7 +56,7 @@ def text(chance: random.Random) -> str:
 
 
 def test_no_request_ends_in_an_internal_error(client: Client) -> None:
-    seed = int(os.environ.get("RAFTSQLITE_SEED") or random.SystemRandom().randrange(2**32))
+    seed = choose_seed()
     chance = random.Random(seed)
     client.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, x, at datetime, ok boolean, b blob)")
     client.execute("CREATE VIEW v AS SELECT * FROM t", "CREATE VIRTUAL TABLE f USING fts5(a)")
