@@ -31,7 +31,7 @@ from tests.support.nodes import Group, group, write
 SOAK = "RAFTSQLITE_SOAK_SECONDS" in os.environ
 STATEMENTS = int(os.environ.get("RAFTSQLITE_STATEMENTS") or (2500 if SOAK else 200))
 SEED = int(os.environ.get("RAFTSQLITE_SEED") or (secrets.randbits(32) if SOAK else 1))
-"""`make test` asks the same statements each time; `make soak` asks others."""
+"""`make test-slow` asks the same statements each time; `make soak` asks others."""
 
 PATIENCE = 0.25
 """Seconds after which plain SQLite has no answer."""
@@ -368,6 +368,7 @@ def attempt(site: Site, script: list[Spoken], author: int, *, atomic: bool) -> t
     return kind, problem
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(1800)
 def test_no_statement_stops_the_group(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """After each one all members write, and are equal; what plain SQLite accepts has the same effect."""

@@ -71,7 +71,7 @@ def find_interpreter(wanted: str | None, django: str) -> Interpreter:
             if candidate and _version(Path(candidate)) == version:
                 return Interpreter(Path(candidate), version)  # type: ignore[arg-type]
     tried = ", ".join(".".join(map(str, version)) for version in versions)
-    raise NoInterpreter(f"Django {django} needs Python {tried}: none found on PATH or in ~/.pyenv/versions")
+    raise NoInterpreter(f"no Python {tried} for Django {django} is on PATH or in ~/.pyenv/versions")
 
 
 def _version(path: Path) -> tuple[int, ...] | None:

@@ -17,11 +17,12 @@ from tests.django_suite.environment import ROOT, Environment, find_interpreter, 
 
 @dataclass(frozen=True, slots=True)
 class Pair:
-    """A release of APSW and one of Django."""
+    """A release of APSW and one of Django; without ``python``, on the oldest Python that is there for them."""
 
     name: str
     apsw: str
     django: str
+    python: str | None = None
 
     def __str__(self) -> str:
         return f"the {self.name}: APSW {self.apsw} and Django {self.django}"
@@ -46,6 +47,12 @@ def newest(project: str) -> str:
     return max(pins, key=Version)
 
 
+def newest_python() -> str:
+    """The last version of Python that the classifiers name."""
+    classifiers = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["classifiers"]
+    return max((line.rpartition(" ")[2] for line in classifiers if "Python :: 3." in line), key=Version)
+
+
 OLDEST = Pair("oldest", oldest("apsw"), oldest("django"))
 NEWEST = Pair("newest", newest("apsw"), newest("django"))
 
@@ -53,7 +60,7 @@ NEWEST = Pair("newest", newest("apsw"), newest("django"))
 def run_tests(pair: Pair, arguments: Sequence[str], *, output: IO[str] | None = None) -> int:
     """Run pytest with the pair and return its exit status; ``output``: a file for what it prints, in place of the
     terminal. Raises Missing when there is no Python for it."""
-    environment = Environment(find_interpreter(None, pair.django), f"{pair.name}-versions")
+    environment = Environment(find_interpreter(pair.python, pair.django), f"{pair.name}-versions")
     environment.make()
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
     others = [line for line in own_dependencies() if Requirement(line).name != "apsw"]

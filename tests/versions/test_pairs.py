@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import tomllib
 from collections.abc import Sequence
+from dataclasses import replace
 from importlib.metadata import version
 from pathlib import Path
 
@@ -14,11 +15,29 @@ from packaging.version import Version
 
 from tests.django_suite.environment import ROOT, SERIES, NoInterpreter, locked
 
-from .pairs import NEWEST, OLDEST, Pair, admitted, run_tests
+from .pairs import NEWEST, OLDEST, Pair, admitted, newest_python, run_tests
 
 # What depends on their behaviour most, for its time.
 DJANGO = ("tests/unit/django",)
 BEHAVIOUR = ("tests/unit/sqlite", "tests/unit/dbapi", *DJANGO)
+# What depends on the interpreter most, for its time: threads, asyncio, forks, and a group whose processes are killed.
+INTERPRETER = (
+    "tests/process/test_kill.py",
+    "tests/unit/django/test_async.py",
+    "tests/unit/django/test_base.py",
+    "tests/unit/dbapi/test_conformance.py",
+    "tests/unit/raft/test_thread.py",
+    "tests/cluster/test_users.py",
+)
+
+
+def _passes(pair: Pair, tests: Sequence[str], output: Path) -> None:
+    try:
+        with output.open("w") as stream:
+            status = run_tests(pair, ["--quiet", *tests], output=stream)
+    except NoInterpreter as missing:
+        pytest.skip(str(missing))
+    assert status == 0, f"with {pair}\n{output.read_text()[-20000:]}"
 
 
 def _series(version: str) -> tuple[int, int]:
@@ -69,10 +88,9 @@ def test_the_lock_is_about_no_machine() -> None:
 def test_our_tests_pass_at_both_ends_of_what_is_admitted(pair: Pair, tests: Sequence[str], tmp_path: Path) -> None:
     if (Version(version("apsw")), version("django")) == (Version(pair.apsw), pair.django):
         pytest.skip(f"all tests are run with {pair}")
-    output = tmp_path / "output"
-    try:
-        with output.open("w") as stream:
-            status = run_tests(pair, ["--quiet", *tests], output=stream)
-    except NoInterpreter as missing:
-        pytest.skip(str(missing))
-    assert status == 0, f"with {pair}\n{output.read_text()[-20000:]}"
+    _passes(pair, tests, tmp_path / "output")
+
+
+@pytest.mark.timeout(600)
+def test_our_tests_pass_on_the_newest_python_that_is_declared(tmp_path: Path) -> None:
+    _passes(replace(NEWEST, python=newest_python()), INTERPRETER, tmp_path / "output")
