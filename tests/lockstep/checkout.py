@@ -10,8 +10,11 @@ from types import ModuleType
 
 PACKAGE = "django_raftsqlite"
 
-_ONCE = ("unhooked", "sqlite.clock", "sqlite.forking", "sqlite.vfs")
+_ONCE = ("common.unhooked", "sqlite.clock", "sqlite.forking", "sqlite.vfs")
 """What there is once in a process, since SQLite or APSW knows it by its name."""
+
+_FORMERLY = {"common.unhooked": "unhooked"}
+"""Where older checkouts have these modules."""
 
 
 class Checkout:
@@ -32,6 +35,7 @@ class Checkout:
         package = sys.modules[self.name] = module_from_spec(spec)
         spec.loader.exec_module(package)
         for name in _ONCE:
-            parent, _, child = f"{self.name}.{name}".rpartition(".")
-            shared = sys.modules[f"{self.name}.{name}"] = import_module(f"{PACKAGE}.{name}")
+            theirs = name if (folder / f"{name.replace('.', '/')}.py").exists() else _FORMERLY[name]
+            parent, _, child = f"{self.name}.{theirs}".rpartition(".")
+            shared = sys.modules[f"{self.name}.{theirs}"] = import_module(f"{PACKAGE}.{name}")
             setattr(import_module(parent), child, shared)
