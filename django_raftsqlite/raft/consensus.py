@@ -1,6 +1,6 @@
 """pysyncobj's election and commit rules behind seams of ours.
 
-Only this module and :mod:`.steady` touch its private names.
+Only this module touches its private names.
 """
 
 from __future__ import annotations
@@ -306,14 +306,12 @@ class Consensus(SyncObj):  # type: ignore[misc]
 
     def commit_may_advance(self) -> bool:
         """Leader only: a tick would find something to commit."""
-        return self.is_leader and self.held_by_majority() > self.commit_index
-
-    def held_by_majority(self) -> int:
-        """Leader only: the last index that is on the disks of a majority of the voters."""
-        match, nodes, own = self._SyncObj__raftMatchIndex, self.nodes, self._address
-        held = [self.log.durable_index if voter == own else match[nodes[voter]] for voter in self.members.voters]
-        held.sort()
-        return held[(len(held) - 1) // 2] if held else 0
+        if not self.is_leader:
+            return False
+        on_disk = sorted(
+            self.log.durable_index if voter == self._address else self.match(voter) for voter in self.members.voters
+        )
+        return bool(on_disk) and on_disk[(len(on_disk) - 1) // 2] > self.commit_index
 
     # What happens to it
 

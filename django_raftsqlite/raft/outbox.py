@@ -57,14 +57,10 @@ class Outbox:
         elif kind in ANSWERS:
             assert self.answering is not None, "an answer is sent while its question is handled"
             message["re"] = self.answering
-        return self.send_stamped(peer, message)
-
-    def send_stamped(self, peer: str, message: Message) -> bool:
-        """As :meth:`send`, for a message that has its term and its number."""
         session = self._peers.sessions.get(peer)
         if session is None:
             return False
-        if message["type"] in PROMISES and (self._log.dirty or self._held):
+        if kind in PROMISES and (self._log.dirty or self._held):
             self._held.append((peer, session, message))
             return True
         return self._transmit(peer, message)

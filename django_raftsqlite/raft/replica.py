@@ -25,7 +25,6 @@ from .outbox import Outbox
 from .peers import Peers
 from .reads import Done, ReadIndex, ReadRounds
 from .roundtrips import Pings, RoundTrips
-from .steady import Steady
 
 REST = 4
 """Heartbeats between two ticks of a member that has nothing to do."""
@@ -50,8 +49,8 @@ class Replica:
     outside). Its own are sessions, the way out, elections, reads and pings. Nothing that promises durability leaves
     before the log is synced, by :meth:`flush` or :meth:`tick`.
 
-    ``eventful`` becomes true whenever something happened that :class:`~.steady.Steady` did not handle, so that the
-    member's place in the group may have changed. The driver resets it.
+    ``eventful`` becomes true after a message, a tick or a change of the sessions, since each of these may change the
+    member's place in the group. A proposal or a read leaves it as it is. The driver resets it.
 
     LogFault may come out of every method; then this member has stopped and nothing more is promised.
 
@@ -110,14 +109,6 @@ class Replica:
             reluctance=self._reluctance,
         )
         self._rounds = ReadRounds(self._reads, self._raft, self._peers, self._outbox, heartbeat=config.heartbeat)
-        self._steady = Steady(
-            self._raft,
-            self._peers,
-            self._outbox,
-            admission=self.admission,
-            elections=self._elections,
-            reads=self._reads,
-        )
         self._pings = Pings(
             config,
             self._raft,
@@ -289,10 +280,6 @@ class Replica:
     def receive(self, peer: str, message: dict[str, Any]) -> None:
         """Take a message of the peer's present session. Raises ProtocolViolation for what no correct peer sends."""
         message = validated(message)
-        if self._prevote.term is not None or not self._steady.receive(peer, message):
-            self._receive(peer, message)
-
-    def _receive(self, peer: str, message: Message) -> None:
         kind: str = message["type"]
         peers, outbox = self._peers, self._outbox
         if kind in ADMISSION:
@@ -409,14 +396,12 @@ class Replica:
         The caller passes on what was committed and then calls :meth:`announce`.
         """
         self._outbox.settle()
-        if self._work or (not self._steady.advance() and (self._raft.commit_may_advance() or self._can_apply())):
+        if self._work or self._raft.commit_may_advance() or self._can_apply():
             self._work = False
             self._elections.gate()
             self._raft.doTick(0.0)
             self._after()
             self._outbox.settle()
-        elif self._can_apply():
-            self.eventful = True  # no room for all that is committed: the next tick must come soon
         self._rounds.begin()
 
     @property

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -47,25 +46,8 @@ def test_a_request_that_one_of_them_executes_twice_is_noticed(tmp_path: Path) ->
         compare(log, same, lambda path: Twice(path, (), durable=False), tmp_path / "twice", random.Random(1))
 
 
-class General(Replica):
-    """Leaves every step to the filter and to pysyncobj."""
-
-    def __init__(self, *arguments: Any, **options: Any) -> None:
-        super().__init__(*arguments, **options)
-        self._steady.receive = self._steady.advance = lambda *_: False
-
-
-@pytest.mark.parametrize("seed", range(5))
-def test_a_replica_says_and_stores_the_same_with_and_without_the_steady_state(seed: int, tmp_path: Path) -> None:
-    with (
-        in_lockstep(Checkout(), General) as replica,
-        Simulation("abcde"[: 3 + seed % 3], tmp_path, seed=seed, replica=partial(replica, linger=0.008)) as group,
-    ):
-        assert play(group, 3.0) > 20
-
-
 def test_a_replica_that_does_not_count_a_heartbeat_as_its_leaders_word_is_noticed(tmp_path: Path) -> None:
-    class Deaf(General):
+    class Deaf(Replica):
         def _deliver(self, peer: str, kind: str, message: dict[str, Any]) -> None:
             if kind == "append_entries" and not message["entries"]:
                 self._raft.deliver(peer, message)
