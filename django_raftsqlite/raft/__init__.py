@@ -14,5 +14,5 @@ node uses :class:`~.driver.RaftDriver`.
   ``frames``. ``inquiry`` lets a stopped node ask which members are running.
 - One member made of these parts, without threads or sockets: ``replica``. ``peers`` and ``outbox`` face the other
   members, ``delivery`` faces the node. ``driver`` runs it on a ``thread`` with a loop, as ``config`` says.
-- pysyncobj itself: ``pinned``, ``consensus`` and ``filter``.
+- pysyncobj itself: ``pinned``, ``consensus``, ``filter``, and its ``clock``.
 """

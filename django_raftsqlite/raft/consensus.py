@@ -14,6 +14,7 @@ import pysyncobj.syncobj as library
 from pysyncobj import SyncObj, SyncObjConf
 from pysyncobj.config import FAIL_REASON
 
+from . import clock
 from .config import RaftConfig
 from .log import CONFIGURATION, MAX_ENTRY, LogFault, RaftLog, StateMismatch
 from .members import Members
@@ -343,7 +344,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
 
     def extend_leadership(self, seconds: float) -> None:
         """Do not step down for want of a quorum before ``seconds`` have passed."""
-        moment = library.monotonicTime() - self.conf.leaderFallbackTimeout + seconds
+        moment = clock.now() - self.conf.leaderFallbackTimeout + seconds
         heard = self._SyncObj__lastResponseTime
         for node in heard:
             heard[node] = max(heard[node], moment)
@@ -358,7 +359,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         self._SyncObj__setCurrentTerm(term, None)
         self._SyncObj__setState(FOLLOWER)
         self._SyncObj__raftLeader = None
-        self.election_deadline = library.monotonicTime() + self.election_timeout()
+        self.election_deadline = clock.now() + self.election_timeout()
 
     def append(self, payload: bytes) -> tuple[int, int] | None:
         """Leader only: append a command and send it, before it is on the own disk; (index, term)."""
@@ -379,7 +380,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         index, term = self.log.last_index + 1, self._SyncObj__raftCurrentTerm
         self.log.add(command, index, term)
         self._follow_members()
-        self._pace.appended(library.monotonicTime())
+        self._pace.appended(clock.now())
         self.announce()
         return index, term
 
@@ -398,7 +399,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         """
         if self._SyncObj__raftState != LEADER:
             return inf
-        now, soonest = library.monotonicTime(), inf
+        now, soonest = clock.now(), inf
         for peer, progress in self._progress.items():
             entries = self._SyncObj__raftNextIndex[self.nodes[peer]] <= self.log.last_index and progress.open
             if entries or progress.told < self._SyncObj__raftCommitIndex:
@@ -429,7 +430,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
             if message["next_node_idx"] - 1 > self._SyncObj__raftCommitIndex:
                 self._pace.prefer(peer)
             lacks = next_index[node] <= self.log.last_index
-            if lacks and self._pace.due(peer, progress, entries=True) <= library.monotonicTime():
+            if lacks and self._pace.due(peer, progress, entries=True) <= clock.now():
                 self._send_entries(peer)
 
     def begin_install(self, index: int, term: int, members: Members, *, least: int) -> bool:
@@ -489,7 +490,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
                 node = self._node(address)
                 self._progress[address] = Progress()
                 next_index[node], match[node] = self.last_index + 1, 0
-                heard[node] = library.monotonicTime()
+                heard[node] = clock.now()
         voters = {self._node(address) for address in members.voters if address != self._address}
         self._pace.follow(members.voters - {self._address}, len(voters) - (len(members.voters) - 1) // 2)
         if self._address not in members.voters and len(voters) % 2 == 0:
@@ -501,7 +502,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         """Leader only: follow whoever is elected next."""
         self._SyncObj__setState(FOLLOWER)
         self._SyncObj__raftLeader = None
-        self.election_deadline = library.monotonicTime() + self.election_timeout()
+        self.election_deadline = clock.now() + self.election_timeout()
 
     def transfer(self, peer: str | None = None) -> bool:
         """Leader only: ask a peer, or the most caught-up one, to take over (Raft thesis section 3.10)."""
@@ -517,7 +518,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         return self.may_campaign
 
     def _SyncObj__onBecomeLeader(self) -> None:  # noqa: N802, RUF100
-        now = library.monotonicTime()
+        now = clock.now()
         for peer, progress in self._progress.items():
             progress.restart()
             progress.behind = False
@@ -532,7 +533,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         self.log.sync()
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802, RUF100
-        self._SyncObj__newAppendEntriesTime = library.monotonicTime() + self.conf.appendEntriesPeriod
+        self._SyncObj__newAppendEntriesTime = clock.now() + self.conf.appendEntriesPeriod
         for peer in self._progress:
             self._send_entries(peer)
 
@@ -552,7 +553,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         node, progress = self._node(peer), self._progress[peer]
         if node not in self._SyncObj__connectedNodes or (quiet and progress.behind):
             return
-        progress.told, progress.sent_at = self._SyncObj__raftCommitIndex, library.monotonicTime()
+        progress.told, progress.sent_at = self._SyncObj__raftCommitIndex, clock.now()
         while True:
             # The log begins with an entry that is committed, so there is always an entry before.
             start = max(self._SyncObj__raftNextIndex[node], self.log.first_index + 1)

@@ -7,8 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Set
 
-import pysyncobj.syncobj as library
-
+from . import clock
 from .admission import Admission
 from .config import RaftConfig
 from .consensus import Consensus
@@ -90,13 +89,13 @@ class Elections:
         raft = self._raft
         if raft.is_leader:
             return self.heard_quorum(raft.least_timeout)
-        moment = library.monotonicTime() - raft.least_timeout
+        moment = clock.now() - raft.least_timeout
         # A leader whose link is known to be closed is not waited for.
         return raft.leader in self._peers.sessions and self._leader_heard > moment
 
     def heard_quorum(self, seconds: float) -> bool:
         """Leader only: whether a quorum was heard of in the latest ``seconds``."""
-        moment = library.monotonicTime() - seconds
+        moment = clock.now() - seconds
         return self._raft.log.members.quorum(self._raft.heard_since(moment))
 
     def told_commit(self, peer: str, index: int, term: int) -> tuple[int, int] | None:
@@ -135,7 +134,7 @@ class Elections:
 
     def led(self) -> None:
         """The leader was heard of."""
-        self._leader_heard = library.monotonicTime()
+        self._leader_heard = clock.now()
         self._grace_given = False
         self._prevote.end()
         self._reluctance.led()
@@ -149,7 +148,7 @@ class Elections:
         raft = self._raft
         if peer == raft.leader:
             # Most often its process ended. PreVote and stickiness keep this from deposing a leader that lives.
-            soon = library.monotonicTime() + (raft.election_timeout() - raft.least_timeout) / 2
+            soon = clock.now() + (raft.election_timeout() - raft.least_timeout) / 2
             raft.election_deadline = min(raft.election_deadline, soon)
 
     def forgive_stall(self, now: float) -> None:
@@ -172,7 +171,7 @@ class Elections:
         raft = self._raft
         if raft.is_leader:
             return
-        now = library.monotonicTime()
+        now = clock.now()
         may_stand = raft.may_stand and not self._admission.waiting and self._admission.removed is None
         may_stand = may_stand and self._founding.may_stand and raft.last_index >= self._committed
         if raft.alone and may_stand:

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import pysyncobj.syncobj as library
-
+from . import clock
 from .admission import Admission
 from .config import RaftConfig
 from .filter import Message
@@ -24,7 +23,7 @@ class Founding:
         self._peers = peers
         self._admission = admission
         self._log_ends: dict[str, tuple[int, int]] = {}
-        self._began = library.monotonicTime()
+        self._began = clock.now()
 
     @property
     def under_way(self) -> bool:
@@ -59,7 +58,7 @@ class Founding:
     def may_stand(self) -> bool:
         """Whether nothing is left to wait for before an election."""
         if self._listens_first:
-            return library.monotonicTime() >= self._began + self._config.founding_delay and not self.callers()
+            return clock.now() >= self._began + self._config.founding_delay and not self.callers()
         return not self.missing()
 
     def told_log_end(self, peer: str, term: int, index: int) -> None:

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-import pysyncobj.syncobj as library
-
+from . import clock
 from .consensus import Consensus
 from .peers import Peers
 
@@ -102,7 +101,7 @@ class Handover:
 
         Nothing new should be proposed meanwhile (:attr:`giving_way`), so that it gets all there is.
         """
-        self._wish = (to, self._raft.term, library.monotonicTime() + self._raft.least_timeout)
+        self._wish = (to, self._raft.term, clock.now() + self._raft.least_timeout)
         self._go_on()
 
     def tick(self, now: float) -> None:
@@ -114,7 +113,7 @@ class Handover:
         if self._wish is None:
             return
         to, term, deadline = self._wish
-        if not self._raft.is_leader or self._raft.term != term or library.monotonicTime() > deadline:
+        if not self._raft.is_leader or self._raft.term != term or clock.now() > deadline:
             self._wish = None
         elif to is None:
             self.to_whoever_is_ready()
@@ -145,7 +144,7 @@ class Handover:
         """The leader is about to hand over: for a moment nothing new should be proposed."""
         if not self._raft.is_leader:
             return False
-        return self._wish is not None or self._reluctance.giving_way(library.monotonicTime())
+        return self._wish is not None or self._reluctance.giving_way(clock.now())
 
     def _give_way(self, now: float) -> None:
         """Hand a reluctant leader's office to a willing member."""

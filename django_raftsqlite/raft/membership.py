@@ -10,8 +10,7 @@ import logging
 from collections.abc import Callable, Mapping, Set
 from typing import TYPE_CHECKING
 
-import pysyncobj.syncobj as library
-
+from . import clock
 from .admission import CLUSTER, RENAMED, UNLOGGED, Admission, cluster_id
 from .config import RaftConfig
 from .consensus import Consensus
@@ -162,7 +161,7 @@ class Membership:
             check_address(address)
         if len(changed.all) > len(members.all) and self.must_cut:
             raise ChangeRefused("the log does not have all of the database yet, and is being cut", passing=True)
-        heard = raft.heard_since(library.monotonicTime() - 2 * raft.least_timeout)
+        heard = raft.heard_since(clock.now() - 2 * raft.least_timeout)
         # Of whom the answers will count, so that the change can be committed.
         ids = self._peers.bindable
         heard &= {self._address, *(peer for peer in ids if changed.recognises(peer, ids[peer]))}

@@ -7,8 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Set
 
-import pysyncobj.syncobj as library
-
+from . import clock
 from .consensus import Consensus
 from .outbox import Outbox
 from .peers import Peers
@@ -123,6 +122,6 @@ class ReadRounds:
             self._ask([peer for peer in sorted(self._peers.recognised) if self._reads.unconfirmed(peer)])
 
     def _ask(self, peers: list[str]) -> None:
-        self._asked = library.monotonicTime()
+        self._asked = clock.now()
         for peer in peers:
             self._outbox.send(peer, {"type": "probe", "term": self._raft.term})

@@ -8,8 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Set
 from typing import Any
 
-import pysyncobj.syncobj as library
-
+from . import clock
 from .admission import Admission
 from .config import RaftConfig, RaftView
 from .consensus import Consensus
@@ -360,7 +359,7 @@ class Replica:
 
         When the next heartbeat or an election may be due; every half heartbeat while something waits for time alone.
         """
-        now: float = library.monotonicTime()
+        now = clock.now()
         ticked = now if self._last_tick is None else self._last_tick
         due = ticked + self._heartbeat / 2
         if not (self._can_apply() or self.admission.waiting or self.handover.under_way):
@@ -369,7 +368,7 @@ class Replica:
 
     def tick(self, *, late: bool = False) -> None:
         """Let time pass; to be called after each :attr:`rest`. ``late``: the caller's loop stalled (audit R15)."""
-        now = library.monotonicTime()
+        now = clock.now()
         if late or (self._last_tick is not None and now - self._last_tick > (REST + 1) * self._heartbeat):
             self._elections.forgive_stall(now)
         self._last_tick = now

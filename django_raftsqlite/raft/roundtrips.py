@@ -8,8 +8,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Collection
 
-import pysyncobj.syncobj as library
-
+from . import clock
 from .config import RaftConfig
 from .consensus import Consensus
 from .handover import Reluctance
@@ -119,7 +118,7 @@ class Pings:
 
     def answered(self, peer: str, seq: int) -> None:
         """A pong has come, which answers question ``seq``."""
-        self._round_trips.answered(peer, seq, library.monotonicTime())
+        self._round_trips.answered(peer, seq, clock.now())
         if not self._config.fixed_timeout:
             others = self._raft.log.members.voters - {self._config.address}
             timeout = self._round_trips.election_timeout(others, self._config.election_timeout)
