@@ -41,27 +41,31 @@ class AttachServer:
 
     def __init__(self, host: HostedNode) -> None:
         self._host = host
-        self._listener: socket.socket | None = None
+        self._stop_accepting: contextlib.ExitStack | None = None
         self._mutex = threading.Lock()
         self._connections: dict[_Connection, threading.Thread] = {}
-        self._closing = False
-        self._thread = threading.Thread(target=self._accept, name="raftsqlite-attach", daemon=True)
 
     def start(self) -> None:
         """Open the socket. Raises OSError."""
         config = self._host.config
-        self._listener = wire.listen(config.folder, config.mode)
-        self._thread.start()
+        with contextlib.ExitStack() as stack:
+            stop, stopper = map(stack.enter_context, wire.pair())
+            listener = stack.enter_context(wire.listen(config.folder, config.mode))
+            thread = threading.Thread(
+                target=self._accept, args=(listener, stop), name="raftsqlite-attach", daemon=True
+            )
+            thread.start()
+            # In reverse order: the thread is woken, it ends, and the sockets are closed.
+            stack.callback(thread.join)
+            stack.callback(stopper.shutdown, socket.SHUT_WR)
+            self._stop_accepting = stack.pop_all()
 
     def close(self) -> None:
         """Close the listener and every connection, so that their processes look for another host at once."""
-        self._closing = True
-        if self._listener is None:
+        if self._stop_accepting is None:
             return
         with contextlib.suppress(OSError):
-            self._listener.shutdown(socket.SHUT_RDWR)  # wakes accept(2)
-        self._thread.join()
-        self._listener.close()
+            self._stop_accepting.close()
         with contextlib.suppress(OSError):
             (self._host.config.folder / wire.SOCKET_NAME).unlink()
         with self._mutex:
@@ -85,14 +89,14 @@ class AttachServer:
         status["host"]["attached"] = sorted(attached)
         return status
 
-    def _accept(self) -> None:
-        assert self._listener is not None
-        while not self._closing:
+    def _accept(self, listener: socket.socket, stop: socket.socket) -> None:
+        while True:
             try:
-                sock = wire.accept(self._listener)
+                sock = wire.accept(listener, stop)
             except OSError:
-                if not self._closing:
-                    logger.exception("node %s no longer accepts attached processes", self._host.config.address)
+                logger.exception("node %s no longer accepts attached processes", self._host.config.address)
+                return
+            if sock is None:
                 return
             connection = _Connection(self, self._host, sock)
             thread = threading.Thread(target=self._serve, args=(connection,), name="raftsqlite-attached", daemon=True)

@@ -11,10 +11,11 @@ import os
 import select
 import socket
 import struct
+import tempfile
 import time
 import weakref
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -27,7 +28,9 @@ from ..requests import OriginClosed, Request
 PROTOCOL = 8
 
 SOCKET_NAME = "socket"
-MAX_SOCKET_PATH = 107  # sun_path has 108 bytes, one of them a NUL: unix(7)
+MAX_SOCKET_PATH = 103  # sun_path has 104 bytes on macOS and 108 on Linux, one of them a NUL
+DESCRIPTORS = Path("/proc/self/fd")
+SHORT_FOLDER = "/tmp"  # noqa: S108 - only a private folder is made there; TMPDIR may itself be too long
 MAX_MESSAGE = (1024 + 1) * 1024 * 1024
 """Bytes. Holds the largest statement of the largest transaction that can be asked for."""
 MAX_HELLO = 4096
@@ -41,16 +44,29 @@ _sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet()
 
 @contextmanager
 def address(folder: Path) -> Iterator[str]:
-    """A socket address for ``folder``; a long one is reached through a descriptor of the folder (Linux)."""
+    """Give an address of the socket in ``folder`` that is short enough, until the block ends. Raises OSError.
+
+    Linux reaches a long path through a descriptor of the folder, which needs no writable place. Other systems reach
+    it through a temporary link.
+    """
     path = str(folder / SOCKET_NAME)
     if len(os.fsencode(path)) <= MAX_SOCKET_PATH:
         yield path
-        return
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        yield f"/proc/self/fd/{descriptor}/{SOCKET_NAME}"
-    finally:
-        os.close(descriptor)
+    elif DESCRIPTORS.is_dir():
+        descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            yield f"{DESCRIPTORS}/{descriptor}/{SOCKET_NAME}"
+        finally:
+            os.close(descriptor)
+    else:
+        # Not TemporaryDirectory: a child that is forked meanwhile would remove it when it ends.
+        link = Path(tempfile.mkdtemp(prefix="raftsqlite-", dir=SHORT_FOLDER), "node")
+        try:
+            link.symlink_to(folder.absolute())
+            yield str(link / SOCKET_NAME)
+        finally:
+            link.unlink(missing_ok=True)
+            link.parent.rmdir()
 
 
 def listen(folder: Path, mode: int) -> socket.socket:
@@ -62,11 +78,11 @@ def listen(folder: Path, mode: int) -> socket.socket:
     try:
         with address(folder) as where:
             Path(where).unlink(missing_ok=True)
-            # The mode of the socket file is the inode's before bind(2) makes it visible: no umask races.
-            os.fchmod(listener.fileno(), mode)
             listener.bind(where)
+            # Nobody can connect before listen(2), so the mode that the umask gave it until now lets nobody in.
             Path(where).chmod(mode)
             listener.listen(128)
+        listener.setblocking(False)
         _sockets.add(listener)
     except BaseException:
         listener.close()
@@ -74,11 +90,24 @@ def listen(folder: Path, mode: int) -> socket.socket:
     return listener
 
 
-def accept(listener: socket.socket) -> socket.socket:
-    """The next connection. Raises OSError when the listener was shut down."""
-    accepted, _ = listener.accept()
-    _sockets.add(accepted)
-    return accepted
+def pair() -> tuple[socket.socket, socket.socket]:
+    """Return two connected sockets that no forked child keeps. Raises OSError."""
+    ends = socket.socketpair()
+    _sockets.update(ends)
+    return ends
+
+
+def accept(listener: socket.socket, stop: socket.socket) -> socket.socket | None:
+    """Wait for the next connection; return None as soon as ``stop`` is readable. Raises OSError.
+
+    To shut the listener down would not end the wait on macOS.
+    """
+    while stop.fileno() not in _readable([listener, stop], None):
+        with suppress(BlockingIOError, ConnectionAbortedError):  # the other side has given up meanwhile
+            accepted, _ = listener.accept()
+            _sockets.add(accepted)
+            return accepted
+    return None
 
 
 def connect(folder: Path, timeout: float) -> socket.socket:
@@ -151,11 +180,17 @@ def receive(sock: socket.socket, deadline: float | None = None, limit: int = MAX
 
 def readable(sock: socket.socket, timeout: float | None) -> bool:
     """Whether something comes, or the end does, within ``timeout`` seconds (None: however long it takes)."""
+    return bool(_readable([sock], timeout))
+
+
+def _readable(sockets: list[socket.socket], timeout: float | None) -> list[int]:
+    """Wait until one of the sockets is readable, and return the descriptors of those that are."""
     if not hasattr(select, "poll"):  # eventlet takes it away, and its own select() has not that limit
-        return bool(select.select([sock], [], [], timeout)[0])
+        return [sock.fileno() for sock in select.select(sockets, [], [], timeout)[0]]
     poll = select.poll()  # select(2) knows no descriptors above 1023
-    poll.register(sock, select.POLLIN)
-    return bool(poll.poll(None if timeout is None else timeout * 1000))
+    for sock in sockets:
+        poll.register(sock, select.POLLIN)
+    return [descriptor for descriptor, _ in poll.poll(None if timeout is None else timeout * 1000)]
 
 
 def _receive_exactly(sock: socket.socket, size: int, deadline: float | None) -> bytes:
