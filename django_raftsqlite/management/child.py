@@ -8,6 +8,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -84,7 +85,8 @@ class Child:
         """End it and whatever it started."""
         self.stopping = True
         if self.ended() is None:
-            os.killpg(self._process.pid, signal.SIGKILL)
+            with suppress(PermissionError, ProcessLookupError):  # macOS, if it has ended this very moment
+                os.killpg(self._process.pid, signal.SIGKILL)
 
     def close(self) -> None:
         """Let go of the pipes; it must have ended."""

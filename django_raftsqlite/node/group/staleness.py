@@ -17,7 +17,7 @@ _CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 def moment() -> float:
-    """Monotonic seconds that pass also while the machine is suspended, where the system counts them (Linux does)."""
+    """Return monotonic seconds, which on Linux and macOS also pass while the machine is suspended."""
     return time.clock_gettime(_CLOCK)
 
 

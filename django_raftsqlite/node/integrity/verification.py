@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+import sys
 import threading
 import time
 from collections.abc import Mapping
@@ -72,8 +73,9 @@ class Verification:
 
         def job() -> Content:
             try:
-                with suppress(OSError, AttributeError):  # Linux: of this thread alone
-                    os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICENESS)
+                if sys.platform == "linux":  # elsewhere a thread's id would be taken for that of some process
+                    with suppress(OSError):
+                        os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICENESS)
                 return hash_content(connection, lambda: self._go_on(verification))
             finally:
                 self._pinned.discard(connection)
