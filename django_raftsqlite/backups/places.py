@@ -93,7 +93,7 @@ class Folder:
                         file.write(block)
                         told(len(block))
                     file.flush()
-                    os.fsync(descriptor)
+                    files.sync_descriptor(descriptor)
                 made.rename(path)
                 files.sync(path.parent)
             except BaseException:

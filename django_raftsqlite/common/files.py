@@ -3,9 +3,15 @@
 from __future__ import annotations
 
 import codecs
+import errno
+import fcntl
 import os
 import stat
 from pathlib import Path
+
+_FULL_SYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
+_NOT_OFFERED = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY})
+"""What the file systems of macOS answer if they do not know F_FULLFSYNC."""
 
 
 def create(path: Path, mode: int) -> int:
@@ -24,6 +30,26 @@ def create(path: Path, mode: int) -> int:
     return descriptor
 
 
+def sync_descriptor(descriptor: int, *, data_only: bool = False) -> None:
+    """Write an open file or folder to the disk, so that it survives a power failure. Raises OSError.
+
+    With ``data_only``, the file's times need not be written. Every sync that is not SQLite's goes through here.
+    """
+    if _FULL_SYNC is not None:  # the fsync of macOS leaves the data in the drive's cache
+        try:
+            fcntl.fcntl(descriptor, _FULL_SYNC)
+        except OSError as error:
+            # After a real failure, a second sync could succeed although the data is lost.
+            if error.errno not in _NOT_OFFERED:
+                raise
+        else:
+            return
+    if data_only and hasattr(os, "fdatasync"):
+        os.fdatasync(descriptor)
+    else:
+        os.fsync(descriptor)
+
+
 def sync(path: Path) -> None:
     """Have a file's content, or the names in a folder, on the disk. Raises OSError.
 
@@ -31,7 +57,7 @@ def sync(path: Path) -> None:
     """
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        os.fsync(descriptor)
+        sync_descriptor(descriptor)
     finally:
         os.close(descriptor)
 
@@ -50,7 +76,7 @@ def put(path: Path, text: str, *, durable: bool, mode: int | None = None, shared
         file.write(text)
         if durable:
             file.flush()
-            os.fsync(file.fileno())
+            sync_descriptor(file.fileno())
     draft.replace(path)
 
 

@@ -1,4 +1,4 @@
-"""A small file of checksummed records, each made durable with one write and one ``fdatasync``. Knows no Raft."""
+"""A small file of checksummed records, each made durable with one write and one sync. Knows no Raft."""
 
 from __future__ import annotations
 
@@ -59,10 +59,7 @@ class FlatFile:
         self._sync()
 
     def _sync(self) -> None:
-        if hasattr(os, "fdatasync"):
-            os.fdatasync(self._descriptor)
-        else:  # macOS
-            os.fsync(self._descriptor)
+        files.sync_descriptor(self._descriptor, data_only=True)
 
     def close(self) -> None:
         """Close the descriptor; the file stays."""

@@ -183,6 +183,7 @@ class RaftLog(Journal):  # type: ignore[misc]
             raise
 
     def _open(self, durable: bool) -> None:
+        self._execute("PRAGMA fullfsync=ON")  # F_FULLFSYNC on macOS, also at checkpoints; no effect on Linux
         # Exclusive before WAL: then the WAL's index lives in our memory, and no -shm file is made.
         self._execute("PRAGMA locking_mode=EXCLUSIVE")
         self._execute("PRAGMA journal_mode=" + ("WAL" if durable else "MEMORY"))

@@ -105,6 +105,7 @@ def open_writer(
     _create_file(path, mode)
     connection = _open(path, apsw.SQLITE_OPEN_READWRITE)
     try:
+        connection.pragma("fullfsync", 1)  # F_FULLFSYNC on macOS, also at checkpoints; no effect on Linux
         with forking.opening:
             found = connection.pragma("journal_mode", "wal")
             if applies and connection.read("main", 0, 18, 2)[1] != IN_WAL_MODE:

@@ -108,7 +108,7 @@ def _copy(
                 synced = backup.remaining if synced is None else synced
                 if synced - backup.remaining >= sync_pages:
                     synced = backup.remaining
-                    pace(lambda: os.fdatasync(descriptor))
+                    pace(lambda: files.sync_descriptor(descriptor, data_only=True))
     finally:
         writer.close(True)
 
@@ -138,12 +138,12 @@ def put_in_place(copy: Path, path: Path, mode: int, go_on: Callable[[], object])
             done = 0
             while done < size:
                 go_on()
-                written = os.sendfile(target, source, done, min(SYNC_BYTES, size - done))
+                written = os.pwrite(target, os.pread(source, min(SYNC_BYTES, size - done), done), done)
                 if not written:
                     raise OSError(f"{copy} became shorter")
                 done += written
-                pace(lambda: os.fdatasync(target))
-            os.fsync(target)
+                pace(lambda: files.sync_descriptor(target, data_only=True))
+            files.sync_descriptor(target)
         finally:
             os.close(target)
     except BaseException:

@@ -127,7 +127,10 @@ class WriteAheadLog:
         return apsw.SQLITE_OK
 
     def frames(self) -> tuple[int, int]:
-        """How many it has, and how many are in the file; -1 and -1 where the file is not in WAL mode."""
+        """Return the number of frames in the WAL, and how many of them are checkpointed.
+
+        Both are -1 if the database is not in WAL mode.
+        """
         return self._connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_NOOP)
 
     @property
@@ -207,8 +210,9 @@ class WriteAheadLog:
                 raise OSError(str(self._lost_write()))
 
     def mend(self) -> None:
-        """Have on the disk after all what an fsync has lost. Raises LostWrite; Damaged where the system has forgotten
-        it, too. Scratch must be rolled back.
+        """Write and sync the WAL again after a failed fsync. The caller must have rolled back the scratch connection.
+
+        Raises LostWrite if that fails too, and Damaged if the system's cache no longer holds what was written.
         """
         if self.lost is None:
             return
@@ -251,6 +255,6 @@ def _write_again(path: Path, size: int) -> None:
     try:
         for offset in range(0, size, _PIECE):
             os.pwrite(descriptor, os.pread(descriptor, min(_PIECE, size - offset), offset), offset)
-        os.fsync(descriptor)
+        files.sync_descriptor(descriptor)
     finally:
         os.close(descriptor)

@@ -259,11 +259,6 @@ class Calls:
         disk.remember(status.st_ino, _Change(offset, before, data, status.st_size))
         return os.pwrite(descriptor, data, offset)
 
-    def sendfile(self, descriptor: int, source: int, offset: int, count: int) -> int:
-        """The source is read from ``offset``, and the target is written at its end, as a new file is."""
-        data = os.pread(source, count, offset)
-        return self.pwrite(descriptor, data, os.fstat(descriptor).st_size)
-
     def ftruncate(self, descriptor: int, size: int) -> None:
         self._enter()
         disk, _ = self._disk(descriptor)

@@ -109,9 +109,14 @@ def _modules() -> list[ModuleType]:
     return [module for name, module in sorted(sys.modules.items()) if name.startswith(layers) and name not in outside]
 
 
-def _with_os(function: FunctionType, system: disk.Calls) -> FunctionType:
-    """The same function, on the disks of the world."""
-    return FunctionType(function.__code__, {**function.__globals__, "os": system}, function.__name__)
+def _files_on(system: disk.Calls) -> Substitute:
+    """Return the module ``files``, with its functions that create and sync working on the disks of the world."""
+    scope = {**vars(files), "os": system, "_FULL_SYNC": None}
+    names = ("create", "sync", "sync_descriptor")
+    for name in names:
+        scope[name] = FunctionType(getattr(files, name).__code__, scope, name)
+        scope[name].__kwdefaults__ = getattr(files, name).__kwdefaults__
+    return Substitute(files, **{name: scope[name] for name in names})
 
 
 @contextmanager
@@ -151,8 +156,8 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
         system = disk.Calls(world, vfs.disks)
         for each in (snapshot_source, snapshot_target, copying, wal, raft_log, flatfile):
             put(each, "os", system)
-        simulated = Substitute(files, create=_with_os(files.create, system), sync=_with_os(files.sync, system))
-        for each in (copying, wal, note, suspect, raft_log, flatfile):
+        simulated = _files_on(system)
+        for each in (snapshot_target, copying, wal, note, suspect, raft_log, flatfile):
             put(each, "files", simulated)
         put(library, "monotonicTime", threads.time.monotonic)
         put(library, "random", chance)

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from ...common import files
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ...sqlite.copying import Layout, NoSpace, need_space
@@ -282,7 +283,7 @@ class SnapshotTarget:
             if os.pwrite(descriptor, data, offset) != len(data):
                 raise OSError(f"{transfer.path} was written in part")
             if sync:
-                os.fdatasync(descriptor)
+                files.sync_descriptor(descriptor, data_only=True)
 
         def written(result: Exception | None) -> None:
             if self._transfer is not transfer:
@@ -300,7 +301,7 @@ class SnapshotTarget:
         descriptor = transfer.descriptor
 
         def check() -> bytes:
-            os.fsync(descriptor)
+            files.sync_descriptor(descriptor)
             return digest_of(descriptor, self._go_on)
 
         def checked(result: bytes | Exception) -> None:
