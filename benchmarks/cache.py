@@ -160,14 +160,14 @@ def operations(name: str) -> dict[str, Callable[[], int]]:
     """What is measured: each call returns how much it did."""
     from django.core.cache import caches
 
-    from django_raftsqlite.cache.process import share_of
+    from django_raftsqlite.cache.process import process_cache
 
     cache: Any = caches[name]
     cache.set_many(dict.fromkeys(MANY, VALUE), timeout=None)
     cache.set("one", VALUE, timeout=None)
     cache.set("count", 1, timeout=None)
     cache.incr("count")  # waits for all before
-    applied: Callable[[], object] = share_of("cache").store.batches.flush if name == OURS else int  # type: ignore[attr-defined]
+    applied: Callable[[], object] = process_cache("cache").store.batches.flush if name == OURS else int  # type: ignore[attr-defined]
 
     def get() -> int:
         for _ in range(AT_ONCE):

@@ -20,14 +20,12 @@ from django.db.transaction import TransactionManagementError
 from django.utils.asyncio import async_unsafe
 
 from . import exceptions as driver
-from .base import DatabaseWrapper, driver_style
+from .base import driver_style
 from .configuration import configure
 from .consistency import AliasUsage
-from .gateway import batches
-from .node.api import Node
-from .node.registry import open_node
+from .gateway import Gateway, Result, batches, gateway
+from .gateway.connections import has_node, in_own_transaction
 from .retrying import note_commit
-from .sqlite.entry import Result
 
 logger = logging.getLogger("django_raftsqlite.batches")
 
@@ -72,7 +70,7 @@ def execute(
         usage = AliasUsage(using, configuration.reads, configuration.node)
         with connection.wrap_database_errors:
             try:
-                sender = _sender(connection)
+                sender = _gateway(connection).batches
                 answers = sender.execute([driver_style(*each) for each in asked], atomic=atomic, timeout=timeout)
             except BaseException as error:
                 if isinstance(error, driver.CommitOutcomeUnknown) or not isinstance(error, driver.Error):
@@ -105,7 +103,7 @@ def send(
     """
     connection = connections[using]
     sent = _Sent(using, _asked(connection, statements), atomic, timeout, failed)
-    if _is_within_a_transaction(connection):
+    if in_own_transaction(connection):
         transaction.on_commit(sent.deliver, using=using, robust=True)
     else:
         sent.deliver()
@@ -116,7 +114,7 @@ def flush(*, using: str = DEFAULT_DB_ALIAS, timeout: float | None = None) -> boo
     """Return when all that this process has sent is settled; False when that takes more than ``timeout`` seconds."""
     connection = connections[using]
     _refuse_within_a_transaction(connection, "flush")
-    return connection.in_atomic_block or _sender(connection).flush(timeout)
+    return connection.in_atomic_block or _gateway(connection).batches.flush(timeout)
 
 
 def _asked(connection: Any, statements: Sequence[Statement]) -> list[tuple[str, Any]]:
@@ -129,25 +127,16 @@ def _asked(connection: Any, statements: Sequence[Statement]) -> list[tuple[str, 
     return asked
 
 
-def _sender(connection: Any) -> batches.Sender:
-    if not isinstance(connection, DatabaseWrapper):
+def _gateway(connection: Any) -> Gateway:
+    if not has_node(connection):
         raise ValueError(f"database {connection.alias!r} does not use this backend, so it cannot run batches")
     if not inspect.ismethod(connection.connect):
         connection.connect()  # says that this test must not use the database
-    config = configure(connection.alias, connection.settings_dict).node
-    return batches.sender(open_node(config), config.timeout)
-
-
-def _is_within_a_transaction(connection: Any) -> bool:
-    """Whether the caller has one of its own: that of a TestCase around it does not count."""
-    blocks = connection.atomic_blocks
-    if blocks:
-        return not all(getattr(block, "_from_testcase", False) for block in blocks)
-    return connection.connection is not None and not connection.autocommit
+    return gateway(connection.alias)
 
 
 def _refuse_within_a_transaction(connection: Any, name: str) -> None:
-    if _is_within_a_transaction(connection):
+    if in_own_transaction(connection):
         raise TransactionManagementError(
             f"batches.{name}() within a transaction of database {connection.alias!r} would wait for that to end: "
             "call it before or after the atomic() block, or use batches.send(), which goes out after the COMMIT. "
@@ -171,21 +160,21 @@ class _Sent:
         if connection.in_atomic_block:
             self._tell(_run_in_test(connection, self.asked, self.atomic))
             return
-        sender = _sender(connection)
+        node = _gateway(connection)
         asked = [driver_style(*each) for each in self.asked]
         try:
-            answers = sender.send(asked, atomic=self.atomic, timeout=self.timeout, patient=False)
+            answers = node.batches.send(asked, atomic=self.atomic, timeout=self.timeout, patient=False)
         except driver.Unavailable as error:
-            self._tell([error], sender.node)
+            self._tell([error], node)
         else:
             note_commit()
-            answers.add_done_callback(functools.partial(self._settled, sender.node))
+            answers.add_done_callback(functools.partial(self._settled, node))
 
-    def _settled(self, node: Node, answers: Future[list[Answer]]) -> None:
+    def _settled(self, node: Gateway, answers: Future[list[Answer]]) -> None:
         error = answers.exception()
         self._tell(answers.result() if error is None else [error], node)
 
-    def _tell(self, answers: Iterable[Answer | BaseException], node: Node | None = None) -> None:
+    def _tell(self, answers: Iterable[Answer | BaseException], node: Gateway | None = None) -> None:
         """Count, log and report what went wrong."""
         for answer in answers:
             if not isinstance(answer, Exception):
@@ -220,7 +209,7 @@ def _run_in_test(connection: Any, asked: list[tuple[str, Any]], atomic: bool) ->
 
 
 def _as_django(connection: Any, error: Exception) -> Exception:
-    """The exception that reaches the application."""
+    """Return the exception of django.db that reaches the application."""
     try:
         with connection.wrap_database_errors:
             raise error
@@ -229,11 +218,11 @@ def _as_django(connection: Any, error: Exception) -> Exception:
 
 
 def code_of(error: Exception) -> str:
-    """SQLite's name for what was wrong, or that of the exception; no values are in it."""
+    """Return SQLite's name for the error, or the exception's. Neither contains any of the user's values."""
     return str(getattr(error.__cause__, "sqlite_errorname", None) or type(error).__name__)
 
 
-def count_dropped(node: Node, why: Exception) -> None:
+def count_dropped(node: Gateway, why: Exception) -> None:
     """Record in the metrics and the log that the group did not take a write which nobody waited for."""
     node.note("dropped")
     _dropped.add(why)

@@ -25,6 +25,8 @@ from django.db import DEFAULT_DB_ALIAS, DataError, Error, OperationalError, conn
 
 from . import batches
 from .consistency import reads
+from .gateway import Gateway, OwnTable
+from .gateway.connections import knows_entry_time
 
 T = TypeVar("T")
 
@@ -39,7 +41,8 @@ AT_ONCE: Final = 1000
 BURIED: Final = 10
 """Keys whose time is over, and which a write removes along with its own work."""
 
-_TABLE: Final = (
+_TABLE: Final = OwnTable(
+    "raftsqlite_keys",
     # `value` is the last one: what lies before a long value is read without it.
     """CREATE TABLE IF NOT EXISTS raftsqlite_keys(
         id INTEGER PRIMARY KEY,
@@ -53,7 +56,6 @@ _TABLE: Final = (
     ) STRICT""",
     "CREATE INDEX IF NOT EXISTS raftsqlite_keys_expires ON raftsqlite_keys(expires) WHERE expires IS NOT NULL",
 )
-_MISSING: Final = "no such table: raftsqlite_keys"
 
 # {now} is the log time where the statement takes effect, or the nearest that is known.
 _OF: Final = "namespace = %(namespace)s AND key = %(key)s"
@@ -188,7 +190,7 @@ class Namespace:
     # ---- the table
 
     def _entries(self, keys: Iterable[str]) -> Iterator[tuple[str, Entry]]:
-        """Those that there are."""
+        """Yield the entries of those keys that exist."""
         now = None
         for some in _parts(map(_name, keys)):
             names = {f"key{n}": key for n, key in enumerate(some)}
@@ -209,17 +211,13 @@ class Namespace:
         try:
             return self._run(sql, values)[1]
         except OperationalError as error:
-            if _MISSING not in str(error):
+            if not _TABLE.is_missing(error):
                 raise
             return []
 
     def _write(self, sql: str, values: Mapping[str, Any], *, creates: bool = True) -> tuple[int, list[Any]]:
-        """Run it; how many rows it concerned, and what it returns."""
-        connection = connections[self.using]
-        connection.ensure_connection()
-        # Only a write of its own knows the time of its log entry, and only if the whole group can tell it.
-        alone = connection.autocommit and not connection.in_atomic_block
-        exact = alone and connection.connection.schema().definitions is not None
+        """Run a write, and return its row count and its rows."""
+        exact = knows_entry_time(connections[self.using])
         if exact:
             sql = sql.format(now="raftsqlite_time()")
         else:
@@ -227,17 +225,16 @@ class Namespace:
         try:
             done = self._run(sql, values)
         except OperationalError as error:
-            if _MISSING not in str(error):
+            if not _TABLE.is_missing(error):
                 raise
             if not creates:
                 return 0, []
-            with transaction.atomic(using=self.using):
-                for definition in _TABLE:
-                    self._run(definition, {})
+            with transaction.atomic(using=self.using), connections[self.using].cursor() as cursor:
+                _TABLE.create(cursor)
             done = self._run(sql, values)
         if exact:
             with suppress(Error):  # the write itself is done
-                self._bury()
+                self._delete_expired()
         return done
 
     def _run(self, sql: str, values: Mapping[str, Any]) -> tuple[int, list[Any]]:
@@ -247,12 +244,12 @@ class Namespace:
 
     def _log_time(self, *, writes: bool = False) -> int:
         connection = connections[self.using]
-        connection.ensure_connection()
+        node = Gateway.behind(connection)
         with connection.wrap_database_errors:
-            return int(connection.connection.node.log_time(writes=writes))
+            return node.log_time(writes=writes)
 
-    def _bury(self) -> None:
-        """Send, and do not wait for it, that some keys are removed whose time is over, of whatever namespace."""
+    def _delete_expired(self) -> None:
+        """Delete a few expired keys of any namespace, without waiting for the result."""
         with reads("local", using=self.using):
             sql = "SELECT id FROM raftsqlite_keys WHERE expires <= %(now)s ORDER BY expires LIMIT %(limit)s"
             over = [number for (number,) in self._read(sql, {"now": self._log_time(), "limit": BURIED})]

@@ -12,10 +12,7 @@ in the metrics.
 
 from __future__ import annotations
 
-import atexit
 import logging
-import os
-from functools import cache
 from typing import Any
 
 from django.core.exceptions import EmptyResultSet
@@ -25,15 +22,11 @@ from django.db.models.sql import InsertQuery, UpdateQuery
 
 from . import batches
 from .batches import flush
-from .node.events import Events
-from .signals import LaterFailed, Sender
+from .signals import send_later_failed
 
 __all__ = ["flush", "insert", "update"]
 
 logger = logging.getLogger("django_raftsqlite.batches")
-
-GRACE = 1.0
-"""Seconds for receivers of the signal when the process ends."""
 
 
 def update(queryset: QuerySet[Any] | Manager[Any], **values: Any) -> None:
@@ -80,17 +73,6 @@ def _send(model: type[Model], sql: str, parameters: Any, using: str) -> None:
             return  # counted, and in the log
         code = batches.code_of(error)
         logger.error("later: a write of %s failed with %s", model._meta.label, code)
-        _events(using).tell(LaterFailed(model, code))
+        send_later_failed(using, model, code)
 
     batches.send([(sql, tuple(parameters))], using=using, failed=failed)
-
-
-@cache
-def _events(using: str) -> Events:
-    """Tells receivers in a thread of its own: that of the batches must not wait for what they write."""
-    events = Events([Sender(using)], name=f"later.py for {using}")
-    atexit.register(events.close, GRACE)
-    return events
-
-
-os.register_at_fork(after_in_child=_events.cache_clear)

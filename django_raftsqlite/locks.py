@@ -17,9 +17,8 @@ from asgiref.sync import sync_to_async
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.transaction import TransactionManagementError
 
-from .gateway import locks
-from .sqlite.locks import LONGEST_LEASE, LONGEST_NAME
-from .status import node_of
+from .gateway import LONGEST_LEASE, LONGEST_NAME, gateway, locks
+from .gateway.connections import fenced, has_read, in_test_transaction, lease_claim
 
 F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")
@@ -54,15 +53,8 @@ class Held:
 
         Otherwise it raises LockLost, and nothing of it is kept.
         """
-        connection = connections[self._using]
-        connection.ensure_connection()
-        driver = connection.connection
-        before, driver.fences = driver.fences, (self._held.fence,)
-        try:
-            with transaction.atomic(using=self._using, durable=True):
-                yield
-        finally:
-            driver.fences = before
+        with fenced(connections[self._using], self._held), transaction.atomic(using=self._using, durable=True):
+            yield
 
     def __repr__(self) -> str:
         return f"<lock {self.name!r}, token {self.token}>"
@@ -111,9 +103,9 @@ class lock:
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         connection = connections[self.using]
-        claim = _claim(connection)
+        claim = lease_claim(connection)
         # Uncommitted writes: others may have the lock when they are committed, and no sooner.
-        self._give_back(claim, wait=claim is None or _in_test(connection))
+        self._give_back(claim, wait=claim is None or in_test_transaction(connection))
 
     async def __aenter__(self) -> Held:
         claim = await sync_to_async(self._look_around)()
@@ -159,15 +151,15 @@ class lock:
 
     def _look_around(self) -> bytes | None:
         """Refuse to deadlock with this thread's transaction. Returns that one's claim, if it is a TestCase's."""
-        node_of(self.using)
+        gateway(self.using)
         connection = connections[self.using]
-        claim = _claim(connection)
-        if claim is not None and not _in_test(connection):
+        claim = lease_claim(connection)
+        if claim is not None and not in_test_transaction(connection):
             raise TransactionManagementError(
                 f"lock({self.name!r}) within a transaction that has written: the holder may be waiting for this "
                 "transaction. Take the lock first: with lock(...) as held, held.atomic():"
             )
-        if connection.connection is not None and connection.connection.has_read and not _in_test(connection):
+        if has_read(connection) and not in_test_transaction(connection):
             warnings.warn(
                 f"lock({self.name!r}) within a transaction that has read: its data may be older than the lock. Take "
                 "the lock first: with lock(...) as held, held.atomic():",
@@ -180,9 +172,9 @@ class lock:
         with self._mutex:
             if self._held is not None:
                 raise RuntimeError(f"{self!r} is already in use: call lock(...) again for each block.")
-        node = node_of(self.using)
+        node = gateway(self.using)
         with connections[self.using].wrap_database_errors:
-            return locks.take(node, self.name, lease=self.lease, wait=self.wait, claim=claim, given_up=given_up)
+            return node.lock(self.name, lease=self.lease, wait=self.wait, claim=claim, given_up=given_up)
 
     def _hold(self, held: locks.Held) -> Held:
         with self._mutex:
@@ -207,15 +199,3 @@ def _in_own_thread(work: Callable[[], T]) -> Future[T]:
 def _abandon(taking: Future[locks.Held]) -> None:
     if not taking.cancelled() and taking.exception() is None:
         taking.result().release(wait=False)
-
-
-def _claim(connection: Any) -> bytes | None:
-    """What names the hold on the write lease of this thread's transaction, if that has written."""
-    claim: bytes | None = None if connection.connection is None else connection.connection.claim
-    return claim
-
-
-def _in_test(connection: Any) -> bool:
-    """Whether the open transaction is only the one in which a TestCase runs, which never ends before the test."""
-    blocks = connection.atomic_blocks
-    return bool(blocks) and all(getattr(block, "_from_testcase", False) for block in blocks)

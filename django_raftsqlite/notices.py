@@ -23,11 +23,7 @@ from asgiref.sync import sync_to_async
 from django.core.serializers.json import DjangoJSONEncoder
 from django.db import DEFAULT_DB_ALIAS, connections
 
-from .configuration import configure
-from .dbapi.errors import from_reader
-from .node.process import ProcessNode
-from .node.registry import open_node
-from .sqlite.tables import read_base
+from .gateway import Gateway, OwnTable, SQLiteConnection, gateway
 
 logger = logging.getLogger("django_raftsqlite.notices")
 
@@ -42,9 +38,10 @@ PATIENCE = 5.0
 PAUSE = 0.005
 """Seconds between two looks, however much is written."""
 
-_TABLE = (
+_TABLE = OwnTable(
+    "raftsqlite_notices",
     "CREATE TABLE IF NOT EXISTS raftsqlite_notices"
-    " (id INTEGER PRIMARY KEY AUTOINCREMENT, channel TEXT NOT NULL, payload TEXT NOT NULL) STRICT"
+    " (id INTEGER PRIMARY KEY AUTOINCREMENT, channel TEXT NOT NULL, payload TEXT NOT NULL) STRICT",
 )
 
 
@@ -65,7 +62,7 @@ def notify(channel: str, payload: Any = None, *, using: str = DEFAULT_DB_ALIAS) 
     newest = _newest(using).number
     with connections[using].cursor() as cursor:
         if newest == 0:
-            cursor.execute(_TABLE)
+            _TABLE.create(cursor)
         # The notice comes last: an error after it would make the caller send it twice.
         if newest > MOST_KEPT and random.random() < 0.01:
             cursor.execute("DELETE FROM raftsqlite_notices WHERE id <= %s", [newest - MOST_KEPT])
@@ -113,13 +110,13 @@ class Listener:
         """Return the next notice; None when ``timeout`` seconds have passed."""
         deadline = inf if timeout is None else time.monotonic() + timeout
         while True:
-            bell = _bell(self._using)
-            rung = bell.rung
+            notifier = _notifier(self._using)
+            wakeups = notifier.wakeups
             if not self._read:
                 self._read, self._place = self._read_page()
             if self._read:
                 return self._read.popleft()
-            if not bell.wait(rung, deadline):
+            if not notifier.wait(wakeups, deadline):
                 return None
 
     def __iter__(self) -> Iterator[Notice]:
@@ -129,17 +126,17 @@ class Listener:
 
     async def __aiter__(self) -> AsyncIterator[Notice]:
         while True:
-            bell = _bell(self._using)
-            rung = bell.rung
+            notifier = _notifier(self._using)
+            wakeups = notifier.wakeups
             if not self._read:
                 self._read, self._place = await asyncio.to_thread(self._read_page)
             if self._read:
                 yield self._read.popleft()
             else:
-                await bell.wait_async(rung)
+                await notifier.wait_async(wakeups)
 
     def _read_page(self) -> tuple[deque[Notice], _Place]:
-        """The next notices, and the place after them. It changes nothing, so a cancelled task loses none."""
+        """Return the next notices, and the place after them. It changes nothing, so a cancelled task loses none."""
         last = self._place
         with _reader(self._using) as connection:
             newest = _read_newest(connection)
@@ -179,23 +176,11 @@ class _Place(NamedTuple):
             raise ValueError(f"listen(after={text!r}): this is not the place of a notice") from None
 
 
-def _node(using: str) -> ProcessNode:
-    return open_node(configure(using, connections[using].settings_dict).node)
-
-
 @contextmanager
-def _reader(using: str) -> Iterator[apsw.Connection]:
-    """One snapshot of this node's file, outside of the caller's transaction."""
-    with connections[using].wrap_database_errors:
-        pool = _node(using).readers
-        connection = pool.acquire()
-        try:
-            connection.execute("BEGIN")
-            yield connection
-        except apsw.Error as error:
-            raise from_reader(error) from error
-        finally:
-            pool.release(connection)
+def _reader(using: str) -> Iterator[SQLiteConnection]:
+    """Lend one snapshot of this node's file, outside of the caller's transaction."""
+    with connections[using].wrap_database_errors, gateway(using).reading() as connection:
+        yield connection
 
 
 def _newest(using: str) -> _Place:
@@ -203,12 +188,14 @@ def _newest(using: str) -> _Place:
         return _read_newest(connection)
 
 
-def _read_newest(connection: apsw.Connection) -> _Place:
-    """The newest notice on this node; number 0 before the first one."""
-    lineage = read_base(connection).lineage
+def _read_newest(connection: SQLiteConnection) -> _Place:
+    """Return the place of the newest notice on this node, whose number is 0 before the first one."""
+    lineage = Gateway.lineage(connection)
     try:
         rows: Any = connection.execute("SELECT max(id) FROM raftsqlite_notices").fetchall()
-    except apsw.SQLError:  # there is no such table
+    except apsw.SQLError as error:
+        if not _TABLE.is_missing(error):
+            raise
         return _Place(lineage, 0)
     return _Place(lineage, rows[0][0] or 0)
 
@@ -217,7 +204,7 @@ class Notifier:
     """Wakes those who listen in this process when there may be a notice for them.
 
     Its thread waits for log entries, looks for a newer notice at most every :data:`PAUSE` seconds, and ends when
-    nobody has listened for a while. ``rung`` counts; ``_changed`` guards all that the threads share.
+    nobody has listened for a while. ``wakeups`` counts them; ``_changed`` guards what the threads share.
     """
 
     def __init__(self, using: str) -> None:
@@ -226,12 +213,12 @@ class Notifier:
         self._tasks: list[tuple[asyncio.AbstractEventLoop, asyncio.Event]] = []
         self._waited = 0.0
         self._running = False
-        self.rung = 0
+        self.wakeups = 0
 
-    def wait(self, rung: int, deadline: float) -> bool:
-        """Wait until it has rung more than ``rung`` times; False when the time is up."""
+    def wait(self, wakeups: int, deadline: float) -> bool:
+        """Wait until the count of wake-ups is no longer ``wakeups``. Return False when the time is up."""
         with self._changed:
-            while self.rung == rung:
+            while self.wakeups == wakeups:
                 self._need_thread()
                 left = deadline - time.monotonic()
                 if left <= 0:
@@ -239,13 +226,13 @@ class Notifier:
                 self._changed.wait(min(left, PATIENCE))
         return True
 
-    async def wait_async(self, rung: int) -> None:
-        """The same in a task, for as long as it takes."""
+    async def wait_async(self, wakeups: int) -> None:
+        """Wait as :meth:`wait` does, but in a task and without a deadline."""
         event = asyncio.Event()
         entry = asyncio.get_running_loop(), event
         while True:
             with self._changed:
-                if self.rung != rung:
+                if self.wakeups != wakeups:
                     return
                 self._need_thread()
                 if entry not in self._tasks:
@@ -274,9 +261,9 @@ class Notifier:
                 newest = _newest(self._using)
                 if newest != seen:
                     seen = newest
-                    self._ring()
+                    self._wake()
                 time.sleep(PAUSE)
-                index = _node(self._using).wait_for_entry(index, timeout=PATIENCE)
+                index = gateway(self._using).wait_for_entry(index, timeout=PATIENCE)
             except Exception as error:  # without this thread, listeners would never wake up
                 logger.warning("cannot read notices from the database %r, retrying: %s", self._using, error)
                 time.sleep(1.0)
@@ -285,9 +272,9 @@ class Notifier:
                     self._running = False
                     return
 
-    def _ring(self) -> None:
+    def _wake(self) -> None:
         with self._changed:
-            self.rung += 1
+            self.wakeups += 1
             self._changed.notify_all()
             tasks, self._tasks = self._tasks, []
         for loop, event in tasks:
@@ -297,11 +284,11 @@ class Notifier:
                 continue
 
 
-_bells: dict[str, Notifier] = {}
+_notifiers: dict[str, Notifier] = {}
 
 
-def _bell(using: str) -> Notifier:
-    return _bells.get(using) or _bells.setdefault(using, Notifier(using))
+def _notifier(using: str) -> Notifier:
+    return _notifiers.get(using) or _notifiers.setdefault(using, Notifier(using))
 
 
-os.register_at_fork(after_in_child=_bells.clear)
+os.register_at_fork(after_in_child=_notifiers.clear)

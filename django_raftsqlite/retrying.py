@@ -18,6 +18,7 @@ from django.db.transaction import TransactionManagementError
 from django.utils.asyncio import async_unsafe
 
 from .errors import CommitOutcomeUnknown, TransactionConflict
+from .gateway.connections import in_test_transaction
 
 F = TypeVar("F", bound=Callable[..., Any])
 Errors = type[BaseException] | tuple[type[BaseException], ...]
@@ -159,7 +160,7 @@ class retry:
     def _refuse_within_a_transaction(self) -> None:
         connection = connections[self.using]
         blocks = connection.atomic_blocks
-        if any(not getattr(block, "_from_testcase", False) for block in blocks):
+        if blocks and not in_test_transaction(connection):
             raise TransactionManagementError(
                 f"retry() within an atomic() block of database {self.using!r} would repeat a part of a transaction "
                 "that is lost as a whole: put retry() around the outermost atomic()."

@@ -8,7 +8,10 @@ waiting, only the signals after it.
 
 from __future__ import annotations
 
+import atexit
+import os
 from dataclasses import asdict, dataclass
+from functools import cache
 from typing import TYPE_CHECKING
 
 from django.db import connections
@@ -16,7 +19,7 @@ from django.db.utils import load_backend
 from django.dispatch import Signal
 
 from .backups.manifest import Manifest
-from .node.events import LeaderChanged, MemberChanged, NodeReady
+from .node.events import Events, LeaderChanged, MemberChanged, NodeReady
 from .node.integrity.suspect import Difference
 
 if TYPE_CHECKING:
@@ -113,3 +116,22 @@ def send_backup_finished(
     backup_finished.send_robust(
         DatabaseWrapper, using=using, node=node, place=place, manifest=manifest, seconds=seconds, error=error
     )
+
+
+GRACE = 1.0
+"""Seconds that receivers of ``later_failed`` still get when the process ends."""
+
+
+def send_later_failed(using: str, model: type[Model], code: str) -> None:
+    """Send ``later_failed`` from a separate thread: the batches' thread must not wait for what receivers write."""
+    _later_events(using).tell(LaterFailed(model, code))
+
+
+@cache
+def _later_events(using: str) -> Events:
+    events = Events([Sender(using)], name=f"later.py for {using}")
+    atexit.register(events.close, GRACE)
+    return events
+
+
+os.register_at_fork(after_in_child=_later_events.cache_clear)

@@ -5,11 +5,10 @@ from __future__ import annotations
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Mapping
 
-import apsw
 from django.core.signing import BadSignature, Signer
 from django.db import DEFAULT_DB_ALIAS, connections
 
-from .dbapi.errors import from_reader
+from .dbapi.errors import borrowed
 from .dbapi.freshness import SeenState
 from .node.api import NodeConfig
 from .node.registry import open_node
@@ -36,15 +35,8 @@ def session_token(using: str = DEFAULT_DB_ALIAS) -> str:
 
 def committed(config: NodeConfig) -> SeenState:
     """Return the state that a read would see that begins now on this node. Raises the driver's OperationalError."""
-    pool = open_node(config).readers
-    try:
-        connection = pool.acquire()
-        try:
-            base = read_base(connection)
-        finally:
-            pool.release(connection)
-    except apsw.Error as error:
-        raise from_reader(error) from error
+    with borrowed(open_node(config).readers) as reader:
+        base = read_base(reader)
     return SeenState(base.lineage, base.version)
 
 

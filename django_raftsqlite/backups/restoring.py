@@ -10,6 +10,7 @@ from typing import Any
 
 import apsw
 
+from ..dbapi.errors import borrowed
 from ..exceptions import Error
 from ..node.api import NodeConfig
 from ..node.process import ProcessNode
@@ -143,21 +144,14 @@ def _prepared(
 
 
 def _layout_of(node: ProcessNode) -> Layout:
-    connection = node.readers.acquire()
-    try:
-        return layout_of(connection)
-    finally:
-        node.readers.release(connection)
+    with borrowed(node.readers) as reader:
+        return layout_of(reader)
 
 
 def is_empty(config: NodeConfig) -> bool:
     """Return whether the database holds no tables but the package's own. Raises RestoreFailed."""
     try:
-        node = open_node(config)
-        connection = node.readers.acquire()
-        try:
-            return not holds_tables(connection)
-        finally:
-            node.readers.release(connection)
+        with borrowed(open_node(config).readers) as reader:
+            return not holds_tables(reader)
     except (Error, apsw.Error) as error:
         raise RestoreFailed(str(error)) from error

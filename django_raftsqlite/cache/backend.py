@@ -20,9 +20,9 @@ from django.db import DataError, Error, connections
 from .. import exceptions
 from ..common.wording import listed
 from ..consistency import user_session
-from ..sqlite.entry import Result
+from ..gateway import Result
 from .lock import Lock
-from .process import Change, Key, ProcessCache, share_of
+from .process import Change, Key, ProcessCache, process_cache
 from .statements import (
     ADD,
     CLEAR,
@@ -124,43 +124,43 @@ class GroupCache(BaseCache):
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         """See BaseCache."""
         name = self.make_and_validate_key(key, version=version)
-        share = share_of(self._alias)
+        local = process_cache(self._alias)
         session = self._is_session(key)
         if session if self._wait is None else self._wait:
-            stored = self._get_newest(share, name, session=session)
+            stored = self._get_newest(local, name, session=session)
         else:
             try:
-                stored = share.get(self._space, name, lasting=session)
+                stored = local.get(self._space, name, lasting=session)
             except exceptions.Error:  # a page needs no cache
                 stored = None
         value = MISSING if stored is None else self._values.load(name, stored)
-        share.count(1, found=value is not MISSING)
+        local.count(1, found=value is not MISSING)
         return default if value is MISSING else value
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         """See BaseCache."""
         names = {self.make_and_validate_key(key, version=version): key for key in keys}
-        share = share_of(self._alias)
+        local = process_cache(self._alias)
         try:
             if self._wait:
-                share.store.catch_up()
-            found = share.get_many(self._space, names)
+                local.store.catch_up()
+            found = local.get_many(self._space, names)
         except exceptions.Error:
             return {}
         values = {names[name]: self._values.load(name, stored) for name, stored in found.items()}
         values = {key: value for key, value in values.items() if value is not MISSING}
-        share.count(len(values), found=True)
-        share.count(len(names) - len(values), found=False)
+        local.count(len(values), found=True)
+        local.count(len(names) - len(values), found=False)
         return values
 
     def ttl(self, key: Any, version: int | None = None) -> int | None:
         """Return the seconds that an entry still lives: None if it has no end, 0 if there is none."""
         name = self.make_and_validate_key(key, version=version)
         with self._errors():
-            left = share_of(self._alias).seconds_left(self._space, name)
+            left = process_cache(self._alias).seconds_left(self._space, name)
         return None if left == inf else ceil(left)
 
-    def _get_newest(self, share: ProcessCache, name: str, *, session: bool) -> Stored | None:
+    def _get_newest(self, local: ProcessCache, name: str, *, session: bool) -> Stored | None:
         """As the user of this request has left it, on whatever node. Raises only for a session.
 
         Django takes a session that cannot be read for one that has ended, and deletes its cookie. So the middleware
@@ -168,8 +168,8 @@ class GroupCache(BaseCache):
         """
         try:
             with self._errors():
-                share.store.catch_up()
-                return share.get(self._space, name, lasting=session)
+                local.store.catch_up()
+                return local.get(self._space, name, lasting=session)
         except Error as error:
             if not session:
                 return None
@@ -209,12 +209,12 @@ class GroupCache(BaseCache):
         value = self.get(key, MISSING, version=version)
         if value is not MISSING:
             return value
-        share, name = share_of(self._alias), self.make_key(key, version=version)
-        with share.computing(self._space, name):
+        local, name = process_cache(self._alias), self.make_key(key, version=version)
+        with local.computing(self._space, name):
             value = self.get(key, MISSING, version=version)  # somebody else may be done by now
             if value is MISSING:
                 value = default() if callable(default) else default
-                self._put({key: value}, SET if share.differs(self._space, name) else ADD, timeout, version)
+                self._put({key: value}, SET if local.differs(self._space, name) else ADD, timeout, version)
         return value
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
@@ -225,23 +225,23 @@ class GroupCache(BaseCache):
         if self._waits(key):
             done = self._execute([asked], seen=True)
             return done is not None and bool(done.rows)
-        share = share_of(self._alias)
-        stored = self._there(share, name)
+        local = process_cache(self._alias)
+        stored = self._there(local, name)
         if stored is not None:
-            if share.differs(self._space, name):
+            if local.differs(self._space, name):
                 asked = (SET, (self._space, name, milliseconds, self._size(name, stored), 0, stored))
-            share.send({(self._space, name): Change(stored, _end(milliseconds))}, [asked])
+            local.send({(self._space, name): Change(stored, _end(milliseconds))}, [asked])
         return stored is not None
 
     def delete(self, key: Any, version: int | None = None) -> bool:
         """See BaseCache."""
         name = self.make_and_validate_key(key, version=version)
-        share = share_of(self._alias)
+        local = process_cache(self._alias)
         if self._waits(key):
             done = self._execute(deletes(self._space, [name]), seen=True)
             return done is not None and done.rowcount > 0
-        there = self._there(share, name) is not None
-        share.send({(self._space, name): Change(None)}, deletes(self._space, [name]))
+        there = self._there(local, name) is not None
+        local.send({(self._space, name): Change(None)}, deletes(self._space, [name]))
         return there
 
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
@@ -253,7 +253,7 @@ class GroupCache(BaseCache):
         if any(self._waits(key) for key in wanted):
             self._execute(deletes(self._space, names), seen=True)
         else:
-            share_of(self._alias).send(
+            process_cache(self._alias).send(
                 {(self._space, name): Change(None) for name in names}, deletes(self._space, names)
             )
 
@@ -277,9 +277,9 @@ class GroupCache(BaseCache):
             size += kept.size
             waits = waits or self._waits(key)
         if statements:
-            share = share_of(self._alias)
-            statements = self._upkeep(share, len(changes), size) + statements
-            if not (self._execute(statements, seen=True) if waits else share.send(changes, statements)):
+            local = process_cache(self._alias)
+            statements = self._upkeep(local, len(changes), size) + statements
+            if not (self._execute(statements, seen=True) if waits else local.send(changes, statements)):
                 return list(data)
         if refused:
             self.delete_many(refused, version=version)  # so that none keeps its old value
@@ -297,7 +297,7 @@ class GroupCache(BaseCache):
         kept = self._keep(key, name, value, lasting=lasting)
         if kept is None:
             return False
-        statements = self._upkeep(share_of(self._alias), 1, kept.size)
+        statements = self._upkeep(process_cache(self._alias), 1, kept.size)
         statements.append((ADD, (self._space, name, self._milliseconds(timeout), *kept)))
         done = self._execute(statements, seen=self._waits(key), name=name)
         return None if done is None else bool(done.rows)
@@ -305,7 +305,7 @@ class GroupCache(BaseCache):
     def incr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
         """See BaseCache; the entry ends when it would have. Raises OverflowError beyond 64 bits."""
         name = self.make_and_validate_key(key, version=version)
-        share = share_of(self._alias)
+        local = process_cache(self._alias)
         place = self._space, name
         while True:
             if type(delta) is int and fits(delta):
@@ -314,7 +314,7 @@ class GroupCache(BaseCache):
                     return done.rows[0][0]
             # What was sent before is applied by now.
             with self._errors():
-                stored = share.get(*place)
+                stored = local.get(*place)
             value = MISSING if stored is None else self._values.load(name, stored)
             if stored is None or value is MISSING:
                 raise ValueError(f"Key {key!r} not found")
@@ -387,16 +387,16 @@ class GroupCache(BaseCache):
     def _size(name: str, stored: Stored) -> int:
         return len(name) + ROW + (len(stored) if type(stored) is bytes else 8)
 
-    def _upkeep(self, share: ProcessCache, entries: int, size: int) -> list[Asked]:
+    def _upkeep(self, local: ProcessCache, entries: int, size: int) -> list[Asked]:
         limits = Limits(self._max_entries if self._limited else inf, self._max_bytes, self._cull_frequency)
         try:
-            return [*share.upkeep.bury(entries), *share.upkeep.make_room(self._space, limits, entries, size)]
+            return [*local.upkeep.bury(entries), *local.upkeep.make_room(self._space, limits, entries, size)]
         except exceptions.Error:
             return []
 
-    def _there(self, share: ProcessCache, name: str) -> Stored | None:
+    def _there(self, local: ProcessCache, name: str) -> Stored | None:
         try:
-            return share.get(self._space, name)
+            return local.get(self._space, name)
         except exceptions.Error:
             return None
 
@@ -405,12 +405,12 @@ class GroupCache(BaseCache):
     ) -> Result | None:
         """Write, and return the last result. ``seen``: by the same user, on every node. ``name``: what there is for
         this key decides."""
-        share = share_of(self._alias)
+        local = process_cache(self._alias)
         with self._errors():
             after = () if name is None else ((self._space, name), (self._space, None))
-            done = share.execute(statements, after=after)
+            done = local.execute(statements, after=after)
         if self._wait if seen is None else seen:
-            share.store.wrote()
+            local.store.wrote()
         return done
 
     def _errors(self) -> Any:

@@ -10,33 +10,24 @@ from typing import Any
 
 import apsw
 
-from ..common.unhooked import UnhookedConnection
-from ..dbapi.errors import from_reader
-from ..sqlite.entry import GROUPS_SINCE, Result
+from ..gateway import Result, from_reader, memory_database
 from .statements import Asked
 from .store import Batches
 
-_GROUP = f"""
-CREATE VIEW _raftsqlite_state AS SELECT raftsqlite_time() AS time;
-CREATE VIEW _raftsqlite_protocol AS SELECT {GROUPS_SINCE} AS version;
-"""
 
-
-def _time(*_: Any) -> int:
+def _time() -> int:
     return int(time.monotonic() * 1000)
 
 
 class MemoryStore:
-    """A :class:`~.process.Store` that everybody else is spared. Any thread; gone with the process."""
+    """An in-memory :class:`~.store.Store` for tests, which never touches the site's cache. Any thread may use it."""
 
     closed = False
 
     def __init__(self) -> None:
         self.batches: Batches = self
         self._lock = threading.Lock()
-        self._connection = UnhookedConnection(":memory:")
-        self._connection.create_scalar_function("raftsqlite_time", _time, 0)
-        self._connection.execute(_GROUP)
+        self._connection = memory_database(_time)
 
     def look(self, sql: str, values: tuple[Any, ...]) -> list[Any]:
         """See Store."""
@@ -74,6 +65,10 @@ class MemoryStore:
 
     def wrote(self) -> None:
         """See Store."""
+
+    def has_protocol(self) -> bool:
+        """See Store."""
+        return True
 
     def awaits_protocol(self) -> bool:
         """See Store."""

@@ -1,4 +1,4 @@
-"""A process's share of the cache of one group: what it reads, and what it has sent and its node has yet to apply."""
+"""One process's view of the cache: what it reads, and what it has sent that its node has not applied yet."""
 
 from __future__ import annotations
 
@@ -16,17 +16,15 @@ from typing import Any, NamedTuple
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
-from .. import dbapi
 from ..common.wording import listed
 from ..configuration import TEST
 from ..exceptions import Error, Unavailable
+from ..gateway import LogTime, Result, gateway, keep_for_ever
 from ..gateway.batches import Answer
-from ..node.telemetry.clocks import LogTime
-from ..sqlite import forking
-from ..sqlite.entry import GROUPS_SINCE, Result
+from ..gateway.connections import has_node
 from .memory import MemoryStore
-from .statements import CLEAR_PASSING, CREATE, GET, KNOWN, Asked, Stored, deletes, looks
-from .store import NodeStore, Store, lacks_table
+from .statements import CLEAR_PASSING, ENTRIES, GET, Asked, Stored, deletes, looks
+from .store import NodeStore, Store
 from .upkeep import Upkeep
 
 PAUSE = 1.0
@@ -72,7 +70,7 @@ class ProcessCache:
         self._settling = threading.Condition(self._lock)
         self._changes: dict[Key, Change] = {}
         self._owed: dict[Key, Change] = {}
-        self._repay_at = 0.0
+        self._delete_dropped_at = 0.0
         self._reads = [0, 0]  # misses and hits
         self._computing: dict[Key, tuple[threading.Event, int]] = {}
 
@@ -151,8 +149,8 @@ class ProcessCache:
             yield
 
     def _changed(self, space: str, key: str) -> Change | None:
-        if self._owed and time.monotonic() >= self._repay_at:
-            self._repay()
+        if self._owed and time.monotonic() >= self._delete_dropped_at:
+            self._delete_dropped()
         return self._changes.get((space, key)) or self._changes.get((space, None))
 
     def _now(self) -> int:
@@ -201,7 +199,7 @@ class ProcessCache:
             answer = self.store.batches.execute(statements)[-1]
             if isinstance(answer, Result):
                 return answer
-            if last or not lacks_table(answer):
+            if last or not ENTRIES.is_missing(answer):
                 raise answer
             self._ready = False
         return None
@@ -209,7 +207,7 @@ class ProcessCache:
     def _settle(self, key: Key) -> None:
         """Return when the group knows what was sent about a key. Raises Unavailable."""
         for _ in range(2):  # what was sent may be dropped; then it is to be deleted
-            if key in self._owed and not self._repay():
+            if key in self._owed and not self._delete_dropped():
                 break
             change = self._changes.get(key)
             with self._settling:
@@ -224,10 +222,10 @@ class ProcessCache:
         """Whether the group takes writes. The first one makes the table."""
         deadline = time.monotonic() + BEGINNING
         while not self._ready:
-            protocol, exists = self.store.look(KNOWN, ())[0]
-            if (protocol or 0) >= GROUPS_SINCE:
+            exists = self.store.look(ENTRIES.lookup, ())
+            if self.store.has_protocol():
                 if not exists:
-                    self.store.batches.send(CREATE, patient=False)
+                    self.store.batches.send(ENTRIES.statements, patient=False)
                 self._ready = True
             elif self.store.awaits_protocol() and time.monotonic() < deadline:
                 time.sleep(0.005)
@@ -247,7 +245,7 @@ class ProcessCache:
                         del self._changes[key]
                 self._settling.notify_all()
                 return
-            if lacks_table(error):  # the group was restored, say
+            if ENTRIES.is_missing(error):  # the group was restored, say
                 self._ready = False
             self._drop(changes)
             self._settling.notify_all()
@@ -264,9 +262,9 @@ class ProcessCache:
             self._owed = {(space, None): GONE for space, _ in self._owed}
             self._changes.update(self._owed)
 
-    def _repay(self) -> bool:
-        """Delete what could not be written; False where that cannot be sent, either."""
-        self._repay_at = time.monotonic() + PAUSE
+    def _delete_dropped(self) -> bool:
+        """Delete the keys whose writes were dropped, so that no stale value stays. Return False if that fails too."""
+        self._delete_dropped_at = time.monotonic() + PAUSE
         with suppress(Error):
             if not self._prepare():
                 return False
@@ -285,38 +283,38 @@ class ProcessCache:
 
 
 _mutex = threading.Lock()
-_shares: dict[str, ProcessCache] = {}
+_caches: dict[str, ProcessCache] = {}
 
 
-def share_of(alias: str) -> ProcessCache:
-    """This process's share of the cache in a database. Raises ImproperlyConfigured."""
+def process_cache(alias: str) -> ProcessCache:
+    """Return this process's view of the cache in a database. Raises ImproperlyConfigured."""
     return _current(alias) or _open(alias)
 
 
 def _current(alias: str) -> ProcessCache | None:
-    share = _shares.get(alias)
+    local = _caches.get(alias)
     # A test runner puts another database in the place of this one.
-    return share if share is not None and share.name is _name_of(alias) and not share.store.closed else None
+    return local if local is not None and local.name is _name_of(alias) and not local.store.closed else None
 
 
 def _open(alias: str) -> ProcessCache:
     with _mutex:
-        if (share := _current(alias)) is not None:  # another thread was first, and may have sent something
-            return share
+        if (local := _current(alias)) is not None:  # another thread was first, and may have sent something
+            return local
         wrapper = wrapper_of(alias)
         store: Store
         if _in_tests() and not wrapper.settings_dict.get(TEST):
             store = MemoryStore()
         else:
-            store = NodeStore(alias, wrapper.get_connection_params()["configuration"].node)
-        share = _shares[alias] = ProcessCache(store, _name_of(alias))
-        return share
+            store = NodeStore(alias, gateway(alias))
+        local = _caches[alias] = ProcessCache(store, _name_of(alias))
+        return local
 
 
 def wrapper_of(alias: str) -> Any:
     """This thread's wrapper of the database in which a cache is, not connected. Raises ImproperlyConfigured."""
     found: Any = connections[alias] if alias in connections.settings else None
-    if found is None or found.Database is not dbapi:
+    if found is None or not has_node(found):
         raise ImproperlyConfigured(
             f"CACHES: this GroupCache needs the django_raftsqlite database {alias!r}. Add "
             f'DATABASES["{alias}"] = {{"ENGINE": "django_raftsqlite", "NAME": BASE_DIR / "cache.sqlite3"}}, or set '
@@ -338,10 +336,10 @@ def _in_tests() -> bool:
 
 def _forget_in_child() -> None:
     """A forked child has a node of its own; what its parent has sent, the parent knows."""
-    global _mutex, _shares  # noqa: PLW0603 - it may be held by a thread that does not exist here
+    global _mutex, _caches  # noqa: PLW0603 - it may be held by a thread that does not exist here
     _mutex = threading.Lock()
-    forking.keep_for_ever(_shares)
-    _shares = {}
+    keep_for_ever(_caches)
+    _caches = {}
 
 
 os.register_at_fork(after_in_child=_forget_in_child)

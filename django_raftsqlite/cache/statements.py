@@ -10,16 +10,18 @@ from collections.abc import Sequence
 from functools import cache
 from typing import Any
 
+from ..gateway import ENTRY_TIME, OwnTable
+
 Stored = int | bytes
 """A value as it lies in the table: ints as they are, so that SQL can add to them."""
 Asked = tuple[str, tuple[Any, ...]]
 
 
 TABLE = "raftsqlite_cache"
-CREATE: list[Asked] = [
+ENTRIES = OwnTable(
+    TABLE,
     # `value` is the last one: what lies before a long value is read without it.
-    (
-        """CREATE TABLE IF NOT EXISTS raftsqlite_cache(
+    """CREATE TABLE IF NOT EXISTS raftsqlite_cache(
             id INTEGER PRIMARY KEY,
             space TEXT NOT NULL,
             key TEXT NOT NULL,
@@ -30,31 +32,16 @@ CREATE: list[Asked] = [
             value ANY NOT NULL,
             UNIQUE (space, key)
         ) STRICT""",
-        (),
-    ),
-    (
-        "CREATE INDEX IF NOT EXISTS raftsqlite_cache_expires ON raftsqlite_cache(expires) WHERE expires IS NOT NULL",
-        (),
-    ),
-    (
-        "CREATE INDEX IF NOT EXISTS raftsqlite_cache_written ON raftsqlite_cache(space, written, size, expires)"
-        " WHERE lasting = 0",
-        (),
-    ),
-]
-"""``lasting`` entries (sessions) are not thrown out before they end."""
-
-KNOWN = (
-    "SELECT (SELECT version FROM _raftsqlite_protocol),"
-    " EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'raftsqlite_cache')"
+    "CREATE INDEX IF NOT EXISTS raftsqlite_cache_expires ON raftsqlite_cache(expires) WHERE expires IS NOT NULL",
+    "CREATE INDEX IF NOT EXISTS raftsqlite_cache_written ON raftsqlite_cache(space, written, size, expires)"
+    " WHERE lasting = 0",
 )
+"""``lasting`` entries (sessions) are not thrown out before they end."""
 
 # ---- reads, of this node's file; the time of the newest entry comes along
 
-GET = "SELECT value, expires, time FROM raftsqlite_cache, _raftsqlite_state WHERE space = ? AND key = ?"
-_GET_MANY = (
-    "SELECT key, value, expires, time FROM raftsqlite_cache, _raftsqlite_state WHERE space = ? AND key IN ({marks})"
-)
+GET = f"SELECT value, expires, {ENTRY_TIME} FROM raftsqlite_cache WHERE space = ? AND key = ?"
+_GET_MANY = f"SELECT key, value, expires, {ENTRY_TIME} FROM raftsqlite_cache WHERE space = ? AND key IN ({{marks}})"
 EXPIRED = "SELECT id FROM raftsqlite_cache WHERE expires <= ? ORDER BY expires, id LIMIT ?"
 FILLED = (
     "SELECT count(*), total(size) FROM raftsqlite_cache"

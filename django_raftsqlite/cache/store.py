@@ -8,19 +8,11 @@ from collections.abc import Sequence
 from concurrent.futures import Future
 from typing import Any, Protocol
 
-import apsw
-
 from ..consistency import AliasUsage
-from ..dbapi.errors import from_reader
-from ..dbapi.freshness import LOCAL, ensure
-from ..dbapi.reading import Readers
 from ..exceptions import Error, Unavailable
-from ..gateway.batches import Answer, sender
-from ..node.api import NodeConfig
-from ..node.process import ProcessNode
-from ..node.registry import open_node
-from ..sqlite.entry import GROUPS_SINCE
-from .statements import TABLE, Asked
+from ..gateway import LOCAL, Gateway
+from ..gateway.batches import Answer
+from .statements import ENTRIES, Asked
 
 logger = logging.getLogger("django_raftsqlite.cache")
 
@@ -45,10 +37,10 @@ class Store(Protocol):
     def closed(self) -> bool: ...
 
     def look(self, sql: str, values: tuple[Any, ...]) -> list[Any]:
-        """The rows of a SELECT; none where there is no table. Raises PEP 249's exceptions."""
+        """Return the rows of a SELECT, or none if there is no table. Raises PEP 249's exceptions."""
 
     def time(self) -> int:
-        """The log time, about now. Raises PEP 249's exceptions."""
+        """Return the log time as of now. Raises PEP 249's exceptions."""
 
     def catch_up(self) -> None:
         """Return when what the user of this request has seen can be read."""
@@ -56,8 +48,11 @@ class Store(Protocol):
     def wrote(self) -> None:
         """The user of this request is to read what was written, wherever the next request arrives."""
 
+    def has_protocol(self) -> bool:
+        """Return whether the group uses a protocol that has the cache. Raises PEP 249's exceptions."""
+
     def awaits_protocol(self) -> bool:
-        """Whether the group is about to use the protocol that it lacks."""
+        """Return whether the group is about to use the protocol that it lacks."""
 
     def note(self, what: str, count: int = 1) -> None:
         """Count something for the metrics."""
@@ -66,14 +61,13 @@ class Store(Protocol):
 class NodeStore:
     """The table on this machine's node, read without a Django connection: no transaction has a part in it."""
 
-    def __init__(self, alias: str, config: NodeConfig) -> None:
+    def __init__(self, alias: str, node: Gateway) -> None:
         self._alias = alias
-        self._node: ProcessNode = open_node(config)
-        self._config = self._node.config
-        self._usage = AliasUsage(alias, LOCAL, config)
+        self._node = node
+        self._usage = AliasUsage(alias, LOCAL, node.config)
         self._trouble: tuple[Any, ...] | None = None
         self._again = 0.0
-        self.batches: Batches = sender(self._node, config.timeout)
+        self.batches: Batches = node.batches
 
     @property
     def closed(self) -> bool:
@@ -84,23 +78,19 @@ class NodeStore:
         if self._trouble is not None and time.monotonic() < self._again:
             raise Unavailable(*self._trouble)
         try:
-            pool = self._node.readers
-            connection = pool.acquire()
-        except (Error, apsw.Error) as error:
+            rows = self._node.rows(sql, values)
+        except Unavailable as error:
             if self._trouble is None:
                 logger.warning("the cache in database %r cannot be read: %s", self._alias, error)
-            self._trouble = str(error), getattr(error, "reason", "failed")
+            self._trouble = str(error), error.reason
             self._again = time.monotonic() + PAUSE
-            raise Unavailable(*self._trouble) from error
+            raise
+        except Error as error:
+            if not ENTRIES.is_missing(error):
+                raise
+            rows = []
         self._trouble = None
-        try:
-            return connection.execute(sql, values).fetchall()
-        except apsw.Error as error:
-            if lacks_table(error):
-                return []
-            raise from_reader(error) from error
-        finally:
-            pool.release(connection)
+        return rows
 
     def time(self) -> int:
         """See Store."""
@@ -114,25 +104,20 @@ class NodeStore:
             freshness.level == "session" and (seen is None or seen.reached is not None)
         ):
             return
-        readers = Readers(self._node.readers)
-        try:
-            ensure(freshness, self._node, readers, self._config.timeout)
-        finally:
-            readers.close()
+        self._node.catch_up(freshness, self._node.config.timeout)
 
     def wrote(self) -> None:
         """See Store."""
         self._usage.wrote()
 
+    def has_protocol(self) -> bool:
+        """See Store."""
+        return self._node.has_log_time()
+
     def awaits_protocol(self) -> bool:
-        """See Store. A member that is alone need not wait for others to speak it."""
-        return self._config.closed and self._config.protocols[1] >= GROUPS_SINCE
+        """See Store."""
+        return self._node.expects_log_time()
 
     def note(self, what: str, count: int = 1) -> None:
         """See Store."""
         self._node.note(what, count)
-
-
-def lacks_table(error: BaseException) -> bool:
-    """Whether that is what is wrong."""
-    return f"no such table: {TABLE}" in str(error)

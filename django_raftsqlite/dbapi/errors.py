@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 import apsw
 
 from ..exceptions import (
@@ -15,7 +18,9 @@ from ..exceptions import (
     OperationalError,
     ProgrammingError,
 )
+from ..sqlite.connections import Connection
 from ..sqlite.errors import StatementError, convert_error
+from ..sqlite.readers import ReaderPool
 
 _BY_PRIMARY_CODE: dict[int, type[Error]] = {
     apsw.SQLITE_INTERNAL: InternalError,
@@ -91,3 +96,16 @@ def from_reader(error: Exception) -> Exception:
     if converted.kind in {"overflow", "unicode"} and isinstance(error, OverflowError | UnicodeEncodeError):
         return error
     return from_statement(converted)
+
+
+@contextmanager
+def borrowed(pool: ReaderPool) -> Iterator[Connection]:
+    """Lend a reader for a block, whose APSW errors become PEP 249's. What the block has begun is rolled back."""
+    try:
+        reader = pool.acquire()
+        try:
+            yield reader
+        finally:
+            pool.release(reader)
+    except apsw.Error as error:
+        raise from_reader(error) from error

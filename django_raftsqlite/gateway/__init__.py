@@ -1,1 +1,47 @@
-"""The one way from the services to the core."""
+"""The one way from the services (cache, keys, locks, notices, batches, jobs, HTTP) to the core.
+
+A service asks :func:`gateway` for a :class:`Gateway`, and keeps its data in an :class:`OwnTable`. What it needs to
+know about the caller's Django connection is in :mod:`.connections`; :mod:`.batches` and :mod:`.locks` have the
+objects that a gateway hands out. Of the core itself, a service sees only the types and constants that are named here.
+
+This package is internal, and may change in any release.
+"""
+
+from __future__ import annotations
+
+from ..dbapi.connection import Connection
+from ..dbapi.errors import from_reader
+from ..dbapi.freshness import LOCAL, Freshness, SeenState
+from ..node.api import Ended, NodeConfig
+from ..node.telemetry.clocks import LogTime
+from ..sqlite.connections import Connection as SQLiteConnection
+from ..sqlite.entry import Result, Row, SQLiteValue
+from ..sqlite.forking import keep_for_ever
+from ..sqlite.locks import LONGEST_LEASE, LONGEST_NAME
+from ..sqlite.tables import PREFIX
+from .access import Gateway, gateway
+from .tables import ENTRY_TIME, OwnTable, memory_database
+
+__all__ = [
+    "ENTRY_TIME",
+    "LOCAL",
+    "LONGEST_LEASE",
+    "LONGEST_NAME",
+    "PREFIX",
+    "Connection",
+    "Ended",
+    "Freshness",
+    "Gateway",
+    "LogTime",
+    "NodeConfig",
+    "OwnTable",
+    "Result",
+    "Row",
+    "SQLiteConnection",
+    "SQLiteValue",
+    "SeenState",
+    "from_reader",
+    "gateway",
+    "keep_for_ever",
+    "memory_database",
+]

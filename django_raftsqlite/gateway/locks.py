@@ -7,12 +7,10 @@ import logging
 import os
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import NoReturn
 
-import apsw
-
-from ..dbapi.errors import from_reader, from_statement
+from ..dbapi.errors import borrowed, from_statement
 from ..exceptions import CommitOutcomeUnknown, Error, LeaseTimeout, LockLost, LockTimeout, Unavailable
 from ..node.api import Node
 from ..sqlite.entry import Fence
@@ -87,7 +85,7 @@ class Held:
         if self.lost is None:
             sent = clock()
             self._node.read_barrier(timeout=self._node.config.timeout)
-            with _reader(self._node) as reader:
+            with borrowed(self._node.readers) as reader:
                 reader.execute("BEGIN")
                 left = read_left(reader, self.fence)
             if left is not None:
@@ -231,23 +229,10 @@ class _Line:
 
     def _look(self) -> Claim | None:
         """The claim before this one, if there is one."""
-        with _reader(self._node) as reader:
+        with borrowed(self._node.readers) as reader:
             claims = read_claims(reader, self._wish.name)
         place = next((place for place, claim in enumerate(claims) if claim.owner == self._wish.owner), 0)
         return claims[place - 1] if place else None
-
-
-@contextlib.contextmanager
-def _reader(node: Node) -> Iterator[apsw.Connection]:
-    """A reader of this node's file; what is begun on it is rolled back."""
-    try:
-        reader = node.readers.acquire()
-        try:
-            yield reader
-        finally:
-            node.readers.release(reader)
-    except apsw.Error as error:
-        raise from_reader(error) from error
 
 
 def _ask(node: Node, wish: LockRequest, timeout: float, claim: bytes | None = None) -> tuple[int, str]:

@@ -22,7 +22,7 @@ from ..exceptions import (
     TransactionConflict,
     Unavailable,
 )
-from ..sqlite.entry import Row
+from ..gateway import Row
 from .limits import Refused
 from .parsing import Options
 

@@ -20,10 +20,8 @@ from django.http.response import HttpResponseBase
 from ..backups.restoring import RestoreFailed
 from ..backups.taking import BackupFailed
 from ..exceptions import CommitOutcomeUnknown, OperationalError, Unavailable
-from ..node.api import Node, NodeConfig
-from ..node.registry import open_node
+from ..gateway import Gateway, NodeConfig
 from ..sqlite.copying import NoSpace
-from ..sqlite.tables import load_state
 from .answers import OUTAGES, StatementOutcome, encode, explain, logged, results_of
 from .copies import MAGIC, copy_of, load_file, statements_of_dump
 from .keys import answer_key
@@ -52,7 +50,7 @@ class ApiRequest:
     """A request: the node it is for, who asks (empty: nobody in particular), its path and parameters."""
 
     http: HttpRequest
-    node: Node
+    node: Gateway
     user: str
     path: str
     query: Mapping[str, str]
@@ -145,7 +143,7 @@ class Api:
             return response
         query = request.GET.dict()
         options = replace(parse_options(query), seen=seen_by(request, self._alias))
-        answer = route.answer(self, ApiRequest(request, open_node(self._config), user, path, query, options))
+        answer = route.answer(self, ApiRequest(request, Gateway.open(self._config), user, path, query, options))
         if path.startswith(("/db/", KEYS)) and answer.status_code < 300:
             hand_out(answer, self._alias, self._config, options.seen)
         return answer
@@ -228,7 +226,7 @@ class Api:
 
     def _runner(self, asking: ApiRequest, body: bytes) -> RequestRunner:
         with self._mutex:
-            if self._guard is None or self._guard.node is not asking.node:  # another one after a fork
+            if self._guard is None or self._guard.node != asking.node:  # another one after a fork
                 self._guard = Guard(asking.node)
             return RequestRunner(asking.node, self._guard, self._numbers, asking.options, len(body))
 
@@ -239,7 +237,7 @@ class Api:
         if "noleader" not in asking.query:
             asking.node.read_barrier(timeout=self._config.timeout)
         try:
-            file = copy_of(self._config, asking.query)
+            file = copy_of(asking.node, asking.query)
         except (OSError, NoSpace, OperationalError, apsw.Error) as error:
             return _plain(500, f"{logged('the backup failed', error)}\n")
         kind = "application/sql" if asking.query.get("fmt", "").lower() == "sql" else "application/octet-stream"
@@ -253,7 +251,7 @@ class Api:
         if begun != MAGIC:
             return self._load_text(asking, begun + asking.body())
         try:
-            load_file(self._alias, self._config, begun, asking.http, self._backups)
+            load_file(self._alias, asking.node, begun, asking.http, self._backups)
         except Refused as error:
             return _json({"results": [{"error": str(error)}]})
         except (RestoreFailed, BackupFailed, NoSpace, OSError) as error:
@@ -338,11 +336,7 @@ def _indexed(asking: ApiRequest, answer: dict[str, Any]) -> HttpResponse:
     """The response to statements that are committed: only then does the log index include them."""
     if asking.options.raft_index:
         with suppress(*OUTAGES):  # status 503 would say that nothing was written
-            reader = asking.node.readers.acquire()
-            try:
-                answer["raft_index"] = load_state(reader).applied_index
-            finally:
-                asking.node.readers.release(reader)
+            answer["raft_index"] = asking.node.applied_index()
     return _json(answer, asking.options)
 
 

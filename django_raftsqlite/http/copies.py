@@ -10,19 +10,13 @@ from contextlib import closing
 from pathlib import Path
 from typing import IO
 
-import apsw
 from django.http import HttpRequest
 
 from ..backups.places import BLOCK, Folder
 from ..backups.restoring import from_file
 from ..backups.taking import scratch_folder, take_backup
-from ..node.api import NodeConfig
-from ..node.registry import open_node
-from ..sqlite import forking
-from ..sqlite.connections import Connection
-from ..sqlite.copying import copy_database, need_space
-from ..sqlite.functions import register
-from ..sqlite.tables import PREFIX
+from ..gateway import PREFIX, Gateway, SQLiteConnection
+from ..sqlite.copying import need_space
 from ..sqlite.text import quoted, statements, traits
 from .limits import MIB, MOST_LOADED, Refused
 from .parsing import ClientStatement
@@ -33,19 +27,15 @@ _LITERAL = "iif(typeof({0}) = 'text' AND instr({0}, char(0)), 'CAST(X''' || hex(
 """A column's value as SQL. quote() alone would cut a text off at its first null character."""
 
 
-def copy_of(config: NodeConfig, query: Mapping[str, str]) -> IO[bytes]:
+def copy_of(node: Gateway, query: Mapping[str, str]) -> IO[bytes]:
     """The database as a file, complete before anybody reads it, and gone when it is closed.
 
     ``query``: `fmt=sql` for text, with `tables=` for some of them only; `compress`, `vacuum`. Raises as copying does.
     """
-    open_node(config).readers.permit()
-    with scratch_folder(config) as folder:
+    with scratch_folder(node.config) as folder:
         made = folder / "copy.sqlite3"
-        copy_database(config.name, made, config.mode, lambda: None)
-        with forking.opening:
-            connection = Connection(str(made), flags=apsw.SQLITE_OPEN_READWRITE)
-        with closing(connection):
-            register(connection, config.registrars)
+        node.copy_to(made)
+        with closing(node.open_other(made)) as connection:
             _leave_out_ours(connection)
             if "vacuum" in query:
                 connection.execute("VACUUM")
@@ -63,7 +53,7 @@ def copy_of(config: NodeConfig, query: Mapping[str, str]) -> IO[bytes]:
         return made.open("rb")
 
 
-def _leave_out_ours(connection: Connection) -> None:
+def _leave_out_ours(connection: SQLiteConnection) -> None:
     # One file; and nothing of what is dropped is to be found in its free pages.
     connection.pragma("journal_mode", "delete")
     connection.pragma("secure_delete", 1)
@@ -73,7 +63,7 @@ def _leave_out_ours(connection: Connection) -> None:
             connection.execute(f"DROP TABLE {quoted(str(name))}")
 
 
-def _dump(connection: Connection, names: set[str]) -> Iterator[str]:
+def _dump(connection: SQLiteConnection, names: set[str]) -> Iterator[str]:
     """SQL that makes the database again, as rqlite writes it. ``names``: of these tables only, if there are any."""
     yield "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\n"
     kept = connection.execute("SELECT name FROM pragma_table_list WHERE type = 'shadow'").fetchall()
@@ -103,11 +93,12 @@ def _dump(connection: Connection, names: set[str]) -> Iterator[str]:
     yield "COMMIT;\n"
 
 
-def load_file(alias: str, config: NodeConfig, begun: bytes, rest: HttpRequest, backups: Path) -> None:
+def load_file(alias: str, node: Gateway, begun: bytes, rest: HttpRequest, backups: Path) -> None:
     """Put a SQLite file in the place of the group's content, after a backup of that into ``backups``.
 
     Raises Refused, RestoreFailed, BackupFailed, NoSpace and OSError; then nothing was replaced.
     """
+    config = node.config
     with scratch_folder(config) as folder:
         path = folder / "loaded.sqlite3"
         with path.open("wb") as file:
@@ -120,7 +111,7 @@ def load_file(alias: str, config: NodeConfig, begun: bytes, rest: HttpRequest, b
                 file.write(block)
                 block = rest.read(BLOCK)
         with from_file(config, path) as ready:
-            if _has_migrations(config.name) and not _has_migrations(ready.path):
+            if _has_migrations(node, config.name) and not _has_migrations(node, ready.path):
                 raise Refused(
                     "nothing was replaced: the database belongs to a Django project, but the file has no table"
                     " django_migrations. To load it anyway, use `manage.py raft load`"
@@ -129,10 +120,8 @@ def load_file(alias: str, config: NodeConfig, begun: bytes, rest: HttpRequest, b
             ready.restore()
 
 
-def _has_migrations(path: Path) -> bool:
-    with forking.opening:
-        connection = Connection(str(path), flags=apsw.SQLITE_OPEN_READONLY)
-    with closing(connection):
+def _has_migrations(node: Gateway, path: Path) -> bool:
+    with closing(node.open_other(path, writable=False)) as connection:
         return bool(connection.execute("SELECT 1 FROM sqlite_schema WHERE name = 'django_migrations'").fetchall())
 
 

@@ -93,7 +93,7 @@ def _version(asked: Mapping[str, str]) -> int | None:
 
 
 def _value(body: bytes, kind: str) -> Any:
-    """JSON if it says so, otherwise text, unless it is none."""
+    """Decode the body by its content type; keep the bytes if they are not UTF-8."""
     kind = kind.partition(";")[0].strip().lower()
     if kind == JSON:
         try:

@@ -12,7 +12,7 @@ import apsw
 
 from .. import __version__
 from ..exceptions import Error
-from ..node.api import Node
+from ..gateway import Gateway
 from ..status import has_leader, votes
 
 VERSION = f"v10.0.0+django-raftsqlite.{__version__}"
@@ -86,7 +86,7 @@ def status_of(status: Mapping[str, Any], url: str, *, users: bool, sequence: int
     }
 
 
-def readiness(node: Node, query: Mapping[str, str], timeout: float) -> tuple[bool, str]:
+def readiness(node: Gateway, query: Mapping[str, str], timeout: float) -> tuple[bool, str]:
     """Whether the node is ready, and the lines that `/readyz` answers."""
     lines = ["[+]node ok"]
     if "noleader" in query:

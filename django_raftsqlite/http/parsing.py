@@ -8,8 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple
 
-from ..dbapi.freshness import SeenState
-from ..sqlite.entry import SQLiteValue
+from ..gateway import SeenState, SQLiteValue
 from .limits import MOST_LISTS, MOST_STATEMENTS
 
 _UNITS = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "μs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}

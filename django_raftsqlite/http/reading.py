@@ -10,10 +10,7 @@ from typing import Any
 
 import apsw
 
-from ..dbapi.errors import from_reader
-from ..node.api import Node
-from ..sqlite.connections import Connection, Snapshot
-from ..sqlite.entry import Row
+from ..gateway import Gateway, Row, SQLiteConnection, from_reader
 from ..sqlite.text import quoted, renamed
 from .answers import Table
 from .limits import MOST_ANSWER, Refused, Room, overdue, time_limit
@@ -35,7 +32,7 @@ _VIEW = f"CREATE TEMP VIEW IF NOT EXISTS {quoted(LISTED)} AS SELECT * FROM main.
 class Reader:
     """A connection for the SELECTs of one request, which all see one state of the database, until its time is up."""
 
-    def __init__(self, connection: Connection, room: Room, seconds: float, *, qualify: bool) -> None:
+    def __init__(self, connection: SQLiteConnection, room: Room, seconds: float, *, qualify: bool) -> None:
         self._connection = connection
         self._room = room
         self._seconds = seconds
@@ -101,11 +98,7 @@ class Reader:
 
 
 @contextmanager
-def reader_of(node: Node, room: Room, longest: float | None, *, qualify: bool = False) -> Iterator[Reader]:
+def reader_of(node: Gateway, room: Room, longest: float | None, *, qualify: bool = False) -> Iterator[Reader]:
     """A Reader for one request. Raises Unavailable, and apsw.CantOpenError without a file."""
-    connection = node.readers.fresh()
-    connection.snapshot = Snapshot(time.monotonic(), "an HTTP request")
-    try:
+    with node.private_reader("an HTTP request") as connection:
         yield Reader(connection, room, time_limit(longest), qualify=qualify)
-    finally:
-        node.readers.release(connection, reuse=False)

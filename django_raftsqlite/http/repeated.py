@@ -9,10 +9,7 @@ from __future__ import annotations
 import hashlib
 from dataclasses import dataclass
 
-from ..dbapi.connection import Connection
-from ..gateway.batches import sender
-from ..node.api import Node
-from ..node.registry import open_node
+from ..gateway import Connection, Gateway, OwnTable
 from .limits import LONGEST_KEY, MIB, MOST_KEPT, Refused
 from .parsing import BadRequest
 from .running import Ended
@@ -21,7 +18,8 @@ from .statements import ANSWERS
 DAY = 24 * 3600 * 1000
 """Milliseconds for which an answer is kept at least."""
 
-_SCHEMA = (
+_TABLE = OwnTable(
+    ANSWERS,
     f"CREATE TABLE IF NOT EXISTS {ANSWERS}(user TEXT, key TEXT, asked BLOB NOT NULL, answer BLOB NOT NULL,"
     " time INTEGER NOT NULL, PRIMARY KEY (user, key)) WITHOUT ROWID",
     f"CREATE INDEX IF NOT EXISTS {ANSWERS}_time ON {ANSWERS}(time)",
@@ -44,6 +42,7 @@ class OtherRequest(Ended):
 class Repeatable:
     """A request with a key. ``asked`` is a digest of all that it says."""
 
+    node: Gateway
     user: str
     key: str
     asked: bytes
@@ -61,7 +60,7 @@ class Repeatable:
                 f"nothing was written: with an Idempotency-Key, the answer is limited to {MOST_KEPT // MIB} MiB"
             )
         # Not the newest entry's time: in a quiet group, that may be more than a day ago.
-        now = open_node(connection.node.config).log_time(writes=True)
+        now = self.node.log_time(writes=True)
         # Before a restore, log time was another one.
         connection.execute(f"DELETE FROM {ANSWERS} WHERE time < ? OR time > ?", (now - DAY, now + DAY))
         connection.execute(f"INSERT INTO {ANSWERS} VALUES (?, ?, ?, ?, ?)", (*self._name, self.asked, answer, now))
@@ -71,20 +70,15 @@ class Repeatable:
         return self.user, self.key
 
 
-def repeatable(node: Node, user: str, key: str, *said: bytes) -> Repeatable:
+def repeatable(node: Gateway, user: str, key: str, *said: bytes) -> Repeatable:
     """Make the table if there is none yet. Raises BadRequest, and what a write raises."""
     if not 0 < len(key) <= LONGEST_KEY:
         raise BadRequest(f"an Idempotency-Key must have 1 to {LONGEST_KEY} characters")
-    reader = node.readers.acquire()
-    try:
-        there = reader.execute("SELECT 1 FROM sqlite_schema WHERE name = ?", (f"{ANSWERS}_time",)).fetchall()
-    finally:
-        node.readers.release(reader)
-    if not there:
-        for answer in sender(node, node.config.timeout).execute([(sql, ()) for sql in _SCHEMA]):
+    if not node.rows(_TABLE.lookup):
+        for answer in node.batches.execute(_TABLE.statements):
             if isinstance(answer, Exception):
                 raise answer
     digest = hashlib.sha256()
     for part in said:
         digest.update(len(part).to_bytes(8, "big") + part)
-    return Repeatable(user, key, digest.digest())
+    return Repeatable(node, user, key, digest.digest())

@@ -12,12 +12,10 @@ from itertools import groupby
 from typing import Any, NamedTuple
 
 from ..batches import count_dropped
-from ..dbapi.connection import Connection
 from ..exceptions import CommitOutcomeUnknown
-from ..gateway.batches import Answer, Limit, Sender, ended_after, run, run_together, sender
-from ..node.api import Ended as EndedByNode
-from ..node.api import Node
-from ..sqlite.entry import Result
+from ..gateway import Connection, Gateway, Result
+from ..gateway import Ended as EndedByNode
+from ..gateway.batches import Answer, Limit, ended_after, run, run_together
 from ..sqlite.text import is_blank, statements, tokens, traits, without_comments
 from .answers import OUTAGES, StatementOutcome, Table, Written, logged
 from .limits import LONGEST_WAIT, SLOWEST, Refused, Room, overdue, time_limit
@@ -108,7 +106,7 @@ class RequestRunner:
     ``numbers`` are those of all requests of this process.
     """
 
-    def __init__(self, node: Node, guard: Guard, numbers: Numbers, options: Options, size: int) -> None:
+    def __init__(self, node: Gateway, guard: Guard, numbers: Numbers, options: Options, size: int) -> None:
         self._node = node
         self._guard = guard
         self._numbers = numbers
@@ -161,7 +159,7 @@ class RequestRunner:
         if refused is not None:
             return [StatementOutcome(refused, 0.0, reads=False)]
         told: list[StatementOutcome] = []
-        connection = Connection(self._node, timeout=self._timeout)
+        connection = self._node.connect(self._timeout)
         seconds, room = time_limit(self._options.longest), self._room
 
         def work() -> None:
@@ -194,7 +192,7 @@ class RequestRunner:
         Raises TimeoutError, Refused, and Unavailable where too much waits already.
         """
         if not units:
-            if self._options.wait and not self._sender.flush(self._timeout):
+            if self._options.wait and not self._node.batches.flush(self._timeout):
                 raise TimeoutError
             return
         refused = self._refusal(units)
@@ -203,7 +201,7 @@ class RequestRunner:
         asked = [(part, unit.values) for unit in units for part in unit.parts]
         unbounded = frozenset(sql for sql, _ in asked if _is_unbounded(sql))
         limit = Limit(unbounded, partial(_limited, seconds=time_limit(self._options.longest))) if unbounded else None
-        answers = self._sender.send(
+        answers = self._node.batches.send(
             asked, atomic=self._options.atomic, timeout=self._timeout, patient=False, limit=limit
         )
         if not self._options.wait:
@@ -212,10 +210,6 @@ class RequestRunner:
             raise Refused(logged("not all statements were written: check before you send them again", why))
 
     # ---- the parts of it
-
-    @property
-    def _sender(self) -> Sender:
-        return sender(self._node, self._node.config.timeout)
 
     def _count_if_dropped(self, answers: Future[list[Answer]]) -> None:
         error = answers.exception() or _why_dropped(answers.result())
@@ -287,7 +281,7 @@ class RequestRunner:
         """Write. Those of one text belong together, and so do all if it is ``atomic``."""
         began = time.monotonic()
         asked = [(part, unit.values) for unit in units for part in unit.parts]
-        answers = iter(self._sender.execute(asked, atomic=atomic, timeout=self._timeout))
+        answers = iter(self._node.batches.execute(asked, atomic=atomic, timeout=self._timeout))
         self._fresh = True
         seconds = (time.monotonic() - began) / len(units)
         told = []

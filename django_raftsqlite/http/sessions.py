@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from contextlib import closing, suppress
+from contextlib import suppress
 
 from django.http import HttpRequest
 from django.http.response import HttpResponseBase
 
 from .. import tokens
-from ..dbapi.freshness import Freshness, SeenState, ensure
-from ..dbapi.reading import Readers
 from ..exceptions import Error, Unavailable
+from ..gateway import Freshness, Gateway, NodeConfig, SeenState
 from ..middleware import SessionConsistencyMiddleware
-from ..node.api import Node, NodeConfig
 from .parsing import BadRequest, Options
 
 HEADER = SessionConsistencyMiddleware.header_name
@@ -40,16 +38,15 @@ def hand_out(response: HttpResponseBase, alias: str, config: NodeConfig, seen: S
         response[HEADER] = tokens.encode({alias: now})
 
 
-def catch_up(node: Node, options: Options, timeout: float) -> None:
+def catch_up(node: Gateway, options: Options, timeout: float) -> None:
     """Wait until this node's state is as new as the client asks. Raises StaleRead and Unavailable."""
     if options.level == "leader" or (options.level == "auto" and node.status()["role"] != "learner"):
         node.read_barrier(timeout=timeout)
         return
     if options.freshness is not None:
         try:
-            node.limit_staleness(options.freshness, timeout=timeout)
+            node.catch_up(Freshness("bounded", options.freshness), timeout)
         except Unavailable as error:
             raise StaleRead from error
     if options.seen is not None:
-        with closing(Readers(node.readers)) as readers:
-            ensure(Freshness("session", seen=options.seen), node, readers, timeout)
+        node.catch_up(Freshness("session", seen=options.seen), timeout)

@@ -9,11 +9,8 @@ from typing import Final, NamedTuple
 
 import apsw
 
-from ..node.api import Node
+from ..gateway import PREFIX, Gateway, SQLiteConnection
 from ..sqlite import pragmas
-from ..sqlite.connections import Connection
-from ..sqlite.functions import register
-from ..sqlite.tables import PREFIX
 from ..sqlite.text import CONTROL, DEFINING, tokens, traits, without_comments
 from .limits import Refused
 
@@ -135,10 +132,10 @@ class Guard:
     Any thread may call it; ``_mutex`` protects the model.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Gateway) -> None:
         self.node = node
         self._mutex = threading.Lock()
-        self._model: Connection | None = None
+        self._model: SQLiteConnection | None = None
         self._schema: tuple[int, object] | None = None
 
     def check(self, statements: Sequence[str]) -> list[Checked]:
@@ -167,10 +164,9 @@ class Guard:
         if model is not None:
             model.close()
 
-    def _renewed(self) -> Connection:
+    def _renewed(self) -> SQLiteConnection:
         """The model of the schema that this node has now."""
-        reader = self.node.readers.acquire()
-        try:
+        with self.node.reading() as reader:
             schema = (reader.generation, reader.pragma("schema_version"))
             if self._model is None or schema != self._schema:
                 if self._model is not None:
@@ -178,13 +174,10 @@ class Guard:
                 self._model = _model_of(reader, self.node)
                 self._schema = schema
             return self._model
-        finally:
-            self.node.readers.release(reader)
 
 
-def _model_of(reader: Connection, node: Node) -> Connection:
-    model = Connection(":memory:")
-    register(model, node.config.registrars)
+def _model_of(reader: SQLiteConnection, node: Gateway) -> SQLiteConnection:
+    model = node.open_other(None)
     for (sql,) in reader.execute("SELECT sql FROM sqlite_schema WHERE sql IS NOT NULL ORDER BY rowid").fetchall():
         with suppress(apsw.Error):  # a virtual table has made its own tables already
             model.execute(str(sql))
@@ -195,7 +188,7 @@ STEPS = 1_000_000
 """Steps of SQLite's that a definition may take on the model, which is empty: only a recursion needs more."""
 
 
-def _check(model: Connection, sql: str, *, defines: bool) -> Checked:
+def _check(model: SQLiteConnection, sql: str, *, defines: bool) -> Checked:
     rules = Rules()
     try:
         check_text(sql)

@@ -15,13 +15,15 @@ from django.db import connections
 
 from django_raftsqlite.common.wording import seconds
 from django_raftsqlite.errors import CommitOutcomeUnknown, LeaseTimeout, LockLost, TransactionConflict, Unavailable
+from django_raftsqlite.gateway import ENTRY_TIME, NodeConfig, OwnTable
 from django_raftsqlite.locks import Held
-from django_raftsqlite.node.api import NodeConfig
 
 from .only import PAUSE, add_arguments, make_runner
 
 TABLE = "raftsqlite_run"
-_SCHEMA = f"""
+_TABLE = OwnTable(
+    TABLE,
+    f"""
 CREATE TABLE {TABLE}(
     name TEXT PRIMARY KEY,
     run TEXT NOT NULL,
@@ -32,7 +34,8 @@ CREATE TABLE {TABLE}(
     ended REAL,
     status INTEGER
 ) STRICT
-"""
+""",
+)
 _UNITS = {"minute": 60.0, "hour": 3600.0, "day": 86400.0, "week": 604800.0}
 ATTEMPTS = 3
 GIVE_UP = 60.0
@@ -92,7 +95,7 @@ def _period(text: str) -> float:
 
 
 def run(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) -> int:
-    """Run it, if it is due; its exit status. Raises CommandError."""
+    """Run the command if it is due, and return its exit status. Raises CommandError."""
     name, alias, tell = options["name"], options["database"], command.stderr.write
     if options["attempts"] < 1:
         raise CommandError("--attempts must be at least 1")
@@ -134,10 +137,10 @@ def _told(run: Run) -> str:
 
 
 def _look(alias: str, name: str) -> tuple[Run | None, int]:
-    """The latest run, and the time of the newest log entry, which is the one that gave this process the lock."""
+    """Return the latest run, and the time of the newest log entry, which gave this process the lock."""
     with connections[alias].cursor() as cursor:
-        ((log_time,),) = cursor.execute("SELECT time FROM _raftsqlite_state").fetchall()
-        if not _is_there(cursor):
+        ((log_time,),) = cursor.execute(f"SELECT {ENTRY_TIME}").fetchall()
+        if not _TABLE.exists(cursor):
             return None, log_time
         rows = cursor.execute(
             f"SELECT run, attempt, machine, log_time, started, ended, status FROM {TABLE} WHERE name = %s", [name]
@@ -145,17 +148,13 @@ def _look(alias: str, name: str) -> tuple[Run | None, int]:
     return (Run(*rows[0]) if rows else None), log_time
 
 
-def _is_there(cursor: Any) -> bool:
-    return bool(cursor.execute("SELECT 1 FROM sqlite_schema WHERE name = %s", [TABLE]).fetchall())
-
-
 def _note(held: Held, alias: str, name: str, run: Run) -> None:
-    """Write it down. To do so twice changes nothing, so it is tried until it is known, or the lock is lost."""
+    """Record a run. The write is idempotent, so it is repeated until it succeeds or the lock is lost."""
 
     def write() -> None:
         with held.atomic(), connections[alias].cursor() as cursor:
-            if not _is_there(cursor):
-                cursor.execute(_SCHEMA)
+            if not _TABLE.exists(cursor):
+                _TABLE.create(cursor)
             cursor.execute(f"INSERT OR REPLACE INTO {TABLE} VALUES (%s, %s, %s, %s, %s, %s, %s, %s)", [name, *run])
 
     give_up = time.monotonic() + GIVE_UP

@@ -19,12 +19,9 @@ from typing import Any
 from django.core.management.base import BaseCommand, CommandError
 
 from django_raftsqlite.exceptions import Error, LockTimeout, NotSupportedError
-from django_raftsqlite.gateway.locks import RENEWALS, Held, clock, take
+from django_raftsqlite.gateway import LONGEST_LEASE, LONGEST_NAME, Gateway, NodeConfig
+from django_raftsqlite.gateway.locks import RENEWALS, Held, clock
 from django_raftsqlite.locks import SHORTEST_LEASE
-from django_raftsqlite.node.api import Node, NodeConfig
-from django_raftsqlite.node.fences import environment
-from django_raftsqlite.node.registry import open_node
-from django_raftsqlite.sqlite.locks import LONGEST_LEASE, LONGEST_NAME
 
 from .leased import FORWARDED, LOOK_EVERY
 
@@ -62,11 +59,11 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 
 def make_runner(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) -> CommandRunner:
-    """What runs the command. Raises CommandError for bad arguments."""
+    """Return the runner for the command. Raises CommandError for bad arguments."""
     if not 1 <= len(options["name"]) <= LONGEST_NAME or not options["name"].isprintable():
         raise CommandError(f"NAME must have 1 to {LONGEST_NAME} characters, all of them printable")
     check_lease(options["lease"])
-    return CommandRunner(open_node(config), options["name"], options["lease"], command.stderr.write)
+    return CommandRunner(Gateway.open(config), options["name"], options["lease"], command.stderr.write)
 
 
 def check_lease(lease: float) -> None:
@@ -76,7 +73,7 @@ def check_lease(lease: float) -> None:
 
 
 def run(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) -> int:
-    """Run it, here or nowhere; its exit status. Raises CommandError."""
+    """Run the command when this machine has the lock, and return its exit status. Raises CommandError."""
     runner = make_runner(command, config, options)
     while True:
         held = runner.wait()
@@ -98,7 +95,7 @@ class CommandRunner:
     end.
     """
 
-    def __init__(self, node: Node, name: str, lease: float, tell: Callable[[str], object]) -> None:
+    def __init__(self, node: Gateway, name: str, lease: float, tell: Callable[[str], object]) -> None:
         self._node = node
         self._name = name
         self._lease = lease
@@ -120,7 +117,7 @@ class CommandRunner:
             while not self._stopped:
                 left = max(deadline - time.monotonic(), 0.0)
                 try:
-                    return take(self._node, self._name, lease=self._lease, wait=left, tell=self._pass_on)
+                    return self._node.lock(self._name, lease=self._lease, wait=left, tell=self._pass_on)
                 except (LockTimeout, NotSupportedError) as error:
                     raise CommandError(str(error), returncode=1) from error
                 except Error as error:
@@ -151,7 +148,7 @@ class CommandRunner:
             with self._mutex:
                 self._pipe = write
             arguments = [sys.executable, str(GUARD), str(read), str(self._lease), repr(held.renewed), *command]
-            named = environment(self._node.config.name, held.fence)
+            named = self._node.fenced_environment(held)
             self._tell(f"{self._name}: starting here (token {token})")
             guard = self._guard = subprocess.Popen(  # noqa: S603 - the user's own command
                 arguments,

@@ -19,10 +19,10 @@ from django.db.transaction import TransactionManagementError
 from django.utils import timezone
 
 from ..errors import LockLost
+from ..gateway import gateway
 from ..locks import Held, lock
 from ..management.service import StopSignals
 from ..retrying import retry
-from ..status import node_of
 from .only import check_lease
 
 if TYPE_CHECKING:
@@ -133,7 +133,7 @@ class Worker:
                 self._stopped(LOOK)
 
     def _work(self, name: str, held: Held) -> None:
-        node = node_of(self._using)
+        node = gateway(self._using)
         while not self._stopped(0):
             close_old_connections()
             index = node.wait_for_entry(0, timeout=LOOK)  # at once, unless another process takes over the node
@@ -172,7 +172,7 @@ class Worker:
         running = [task for task in self._tasks.running() if task.worker_ids]
         if not running:
             return
-        alive = {each["name"] for each in node_of(self._using).status()["locks"] if each["holder"]}
+        alive = {each["name"] for each in gateway(self._using).status()["locks"] if each["holder"]}
         for task in running:
             owner = task.worker_ids[-1]
             if owner == name or (owner.startswith(PREFIX) and owner not in alive):

@@ -1,11 +1,13 @@
 """Imports point one way: Django modules -> dbapi -> node -> {raft, sqlite}; exceptions.py is below all of them.
 
-So do those among the folders of node/, and no modules import each other in a circle.
+So do those among the folders of node/, and no modules import each other in a circle. Services reach the core only
+through gateway/.
 """
 
 from __future__ import annotations
 
 import ast
+import re
 from collections.abc import Iterator
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
@@ -124,6 +126,59 @@ def test_an_import_upwards_is_found(
     path.parent.mkdir(exist_ok=True)
     path.write_text(statement)
     assert faults(path) != []
+
+
+SERVICES = {"batches", "cache", "http", "jobs", "keys", "later", "locks", "notices"}
+CORE = {"dbapi", "node", "raft", "sqlite"}
+SQL_TOOLS = ("sqlite.text.", "sqlite.pragmas", "sqlite.copying.NoSpace", "sqlite.copying.need_space")
+"""What the HTTP API may import all the same. These know neither a node nor its file."""
+INSIDES = re.compile(r"\b_raftsqlite_[a-z]+|\bconnection\.connection\.\w+|\.readers\b|\b_from_testcase|\bnode_of\b")
+"""Ways round the gateway that need no import of the core: its tables, the driver's connection, and a node."""
+
+
+def ways_round_the_gateway(path: Path) -> list[str]:
+    service = path.relative_to(ROOT).with_suffix("").parts[0]
+    names = [name.removeprefix(f"{PACKAGE}.") for name in imported(path) if name.startswith(f"{PACKAGE}.")]
+    allowed = SQL_TOOLS if service == "http" else ()
+    core = [name for name in names if name.partition(".")[0] in CORE and not name.startswith(allowed)]
+    return core + INSIDES.findall(path.read_text(encoding="utf-8"))
+
+
+@pytest.mark.parametrize("service", sorted(SERVICES))
+def test_a_service_reaches_the_core_only_through_the_gateway(service: str) -> None:
+    files = [path for path in FILES if path.relative_to(ROOT).with_suffix("").parts[0] == service]
+    assert files != []
+    assert {path.name: found for path in files if (found := ways_round_the_gateway(path))} == {}
+
+
+def test_the_gateway_knows_no_service() -> None:
+    used = {
+        name.partition(".")[0] for module, names in graph().items() if module.startswith("gateway") for name in names
+    }
+    assert used & SERVICES == set()
+
+
+@pytest.mark.parametrize(
+    ("place", "statement"),
+    [
+        ("keys.py", "from .node.registry import open_node"),
+        ("cache/x.py", "from .. import dbapi"),
+        ("cache/x.py", "from ..sqlite.text import quoted"),
+        ("http/x.py", "from ..sqlite.tables import load_state"),
+        ("jobs/x.py", "from django_raftsqlite.node.api import Node"),
+        ("jobs/x.py", "cursor.execute('SELECT time FROM _raftsqlite_state')"),
+        ("locks.py", "connection.connection.fences = ()"),
+        ("notices.py", "from .status import node_of"),
+    ],
+)
+def test_a_way_round_the_gateway_is_found(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, place: str, statement: str
+) -> None:
+    monkeypatch.setattr(f"{__name__}.ROOT", tmp_path)
+    path = tmp_path / place
+    path.parent.mkdir(exist_ok=True)
+    path.write_text(statement)
+    assert ways_round_the_gateway(path) != []
 
 
 ROOMS = (

@@ -21,8 +21,7 @@ from django.db import NotSupportedError, OperationalError, connections
 from django.test import SimpleTestCase, override_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
 
-from django_raftsqlite.cache import GroupCache, backend
-from django_raftsqlite.cache import process as share
+from django_raftsqlite.cache import GroupCache, backend, process
 from django_raftsqlite.cache.statements import TABLE
 from django_raftsqlite.configuration import TEST, configure
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, Unavailable
@@ -81,7 +80,7 @@ def hold(node: ProcessNode, monkeypatch: pytest.MonkeyPatch) -> Iterator[threadi
     monkeypatch.setattr(ordered, "submit_groups", held)
     yield go
     go.set()
-    share.share_of("cache").store.batches.flush()  # type: ignore[attr-defined]
+    process.process_cache("cache").store.batches.flush()  # type: ignore[attr-defined]
 
 
 def rows(node: ProcessNode, cache: GroupCache, what: str = "key") -> list[Any]:
@@ -121,7 +120,7 @@ def test_what_cannot_be_sent_is_deleted_later_and_hidden_until_then(
 ) -> None:
     """An old value must not come back because a new one, or its end, was dropped."""
     monkeypatch.setattr(batches, "MOST_WAITING", 1)
-    monkeypatch.setattr(share, "PAUSE", 0.0)
+    monkeypatch.setattr(process, "PAUSE", 0.0)
     hold.set()
     cache.set_many({"a": "old", "b": "old", "c": "old"})
     rows(node, cache)
@@ -150,8 +149,8 @@ def test_too_much_to_be_deleted_is_a_cache_to_be_emptied_but_for_sessions(
     cache: GroupCache, node: ProcessNode, hold: threading.Event, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(batches, "MOST_WAITING", 1)
-    monkeypatch.setattr(share, "PAUSE", 0.0)
-    monkeypatch.setattr(share, "MOST_OWED", 5)
+    monkeypatch.setattr(process, "PAUSE", 0.0)
+    monkeypatch.setattr(process, "MOST_OWED", 5)
     hold.set()
     session = f"{backend.SESSIONS}cache1"
     cache.set("other", "old")
@@ -221,9 +220,9 @@ def test_an_old_value_never_comes_back(
         return answers
 
     monkeypatch.setattr(ordered, "submit_groups", sometimes)
-    monkeypatch.setattr(share, "PAUSE", 0.0)
+    monkeypatch.setattr(process, "PAUSE", 0.0)
     monkeypatch.setattr(batches, "MOST_WAITING", 2)
-    monkeypatch.setattr(share, "MOST_OWED", chance.choice([1, 100]))
+    monkeypatch.setattr(process, "MOST_OWED", chance.choice([1, 100]))
     known: dict[str, set[int]] = {key: set() for key in "abc"}
     for number in range(0, 10_000, 100):
         key = chance.choice("abc")
@@ -234,7 +233,7 @@ def test_an_old_value_never_comes_back(
 
     def told() -> bool:
         cache.get("a")  # any use of the cache has it try again
-        return not share.share_of("cache")._changes
+        return not process.process_cache("cache")._changes
 
     eventually(told, "the group knows what was dropped")
     for key in rows(node, cache):
@@ -300,7 +299,7 @@ def test_to_count_keeps_the_end_and_loses_nothing(cache: GroupCache) -> None:
 def test_expired_entries_are_buried_two_by_two(
     cache: GroupCache, node: ProcessNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    upkeep = share.share_of("cache").upkeep
+    upkeep = process.process_cache("cache").upkeep
     write(node, f"DELETE FROM {TABLE}")  # of other tests, too
     upkeep._expired.clear()
     cache.set_many({f"old{number}": 1 for number in range(6)}, timeout=0.001)
@@ -501,7 +500,7 @@ def test_a_node_that_cannot_be_read_is_an_empty_cache(
     assert len(asked) == 1, "each page would wait"
     assert "the cache in database 'cache' cannot be read: its content differs" in caplog.text
     monkeypatch.undo()
-    monkeypatch.setattr(share.share_of("cache").store, "_again", 0.0)
+    monkeypatch.setattr(process.process_cache("cache").store, "_again", 0.0)
     assert cache.get("a") == 1
 
 
@@ -519,8 +518,8 @@ def test_a_forked_child_uses_the_cache_and_sends_nothing_of_its_parent(
     print(
         read(node, "select * from raftsqlite_cache"),
         read(node, "select * from _raftsqlite_state"),
-        share._shares["cache"]._changes,
-        share._shares["cache"]._time.now(),
+        process._caches["cache"]._changes,
+        process._caches["cache"]._time.now(),
     )
     assert cache.get("child") == 1
     assert cache.get("n") == 1
@@ -571,13 +570,13 @@ def test_without_a_location_it_is_in_the_database_called_cache(cache: GroupCache
 
 
 def test_threads_that_begin_together_share_what_was_sent(node: ProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    first = share.share_of("cache")
+    first = process.process_cache("cache")
 
     @contextmanager
     def behind_another_thread() -> Iterator[None]:
-        share._shares["cache"] = first
+        process._caches["cache"] = first
         yield
 
-    monkeypatch.setattr(share, "_shares", {})
-    monkeypatch.setattr(share, "_mutex", behind_another_thread())
-    assert share.share_of("cache") is first
+    monkeypatch.setattr(process, "_caches", {})
+    monkeypatch.setattr(process, "_mutex", behind_another_thread())
+    assert process.process_cache("cache") is first

@@ -152,7 +152,7 @@ def test_a_node_that_lags_answers_503_and_logs_nobody_out(site: Site, monkeypatc
         raise exceptions.Unavailable("this node lags", "too slow")
 
     site.send_to(1)
-    monkeypatch.setattr("django_raftsqlite.cache.store.ensure", catch_up)
+    monkeypatch.setattr("django_raftsqlite.gateway.access.ensure", catch_up)
     response = client.get("/who/")
     assert response.status_code == 503
     assert "sessionid" not in response.cookies

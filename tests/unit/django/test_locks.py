@@ -24,6 +24,7 @@ from asgiref.sync import sync_to_async
 from django.core.management import CommandError, call_command
 from django.db import DatabaseError, OperationalError, connections, transaction
 from django.db.transaction import TransactionManagementError
+from django.db.utils import ConnectionHandler
 from django.test import TestCase
 from ledger.models import Event
 
@@ -265,9 +266,10 @@ def test_what_cannot_be_is_refused_at_once(arguments: dict[str, Any], what: str)
 def test_a_decorator_without_a_name_says_how_it_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(TypeError, match='@lock\\("name"\\)'):
         lock(texts)  # type: ignore[arg-type]
-    monkeypatch.setitem(connections["default"].settings_dict, "ENGINE", "django.db.backends.sqlite3")
+    plain = ConnectionHandler({"default": {"ENGINE": "django.db.backends.sqlite3"}})["default"]
+    monkeypatch.setattr(connections._connections, "plain", plain, raising=False)
     with pytest.raises(ValueError, match="it has no node"):
-        lock("a").__enter__()
+        lock("a", using="plain").__enter__()
 
 
 # What the documentation shows ----------------------------------------------------------------------------------

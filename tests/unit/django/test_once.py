@@ -15,10 +15,10 @@ from django.core.management import CommandError, call_command
 from django.db import connection
 
 from django_raftsqlite.exceptions import OperationalError
+from django_raftsqlite.gateway import gateway, locks
 from django_raftsqlite.jobs import once, only
 from django_raftsqlite.jobs.leased import FORWARDED
 from django_raftsqlite.jobs.once import TABLE
-from django_raftsqlite.status import node_of
 from tests.support.nodes import eventually
 
 pytestmark = pytest.mark.usefixtures("database")
@@ -119,7 +119,7 @@ def test_a_command_that_its_guard_stopped_is_unfinished_even_if_the_lock_survive
 ) -> None:
     """So it starts again, unless SIGTERM came in the meantime."""
     ready = tmp_path / "ready"
-    runner = only.CommandRunner(node_of("default"), "late", 300, print)
+    runner = only.CommandRunner(gateway("default"), "late", 300, print)
     held = runner.wait()
     assert held is not None
 
@@ -152,7 +152,7 @@ def test_a_lock_that_was_granted_late_is_renewed_before_the_command_starts(
 def test_once_gives_up_when_the_group_is_down_for_a_whole_period(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise cron would pile up processes."""
     monkeypatch.setitem(once._UNITS, "minute", 0.0)
-    monkeypatch.setattr(only, "take", Mock(side_effect=[OperationalError("no leader")]))
+    monkeypatch.setattr(locks, "take", Mock(side_effect=[OperationalError("no leader")]))
     with pytest.raises(CommandError, match="no leader"):
         run("once", "a", "--every", "minute", "--", "true")
 

@@ -16,7 +16,7 @@ from django.test import override_settings
 
 from django_raftsqlite import tokens
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, LeaseTimeout, Unavailable
-from django_raftsqlite.gateway import batches
+from django_raftsqlite.gateway import Gateway, batches
 from django_raftsqlite.http import api as api_module
 from django_raftsqlite.http import limits, parsing, repeated, running, users
 from django_raftsqlite.http.api import Api
@@ -299,7 +299,7 @@ def test_an_error_of_the_group_tells_nothing_of_others(
     def fail(*_: Any, **__: Any) -> None:
         raise error
 
-    monkeypatch.setattr(running, "sender", fail)
+    monkeypatch.setattr(batches, "sender", fail)
     answer = client.post("/db/execute", "CREATE TABLE t(x)")
     assert answer.status == status and said in answer.body.decode() and "4711" not in answer.body.decode()
 
@@ -432,13 +432,13 @@ def test_an_endless_answer_ends_before_it_fills_the_memory(client: Client, monke
 
 def test_a_large_request_has_more_time(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     given: list[float] = []
-    send = running.Sender.execute
+    send = batches.Sender.execute
 
     def noted(self: Any, asked: Any, *, atomic: bool, timeout: float) -> Any:
         given.append(timeout)
         return send(self, asked, atomic=atomic, timeout=timeout)
 
-    monkeypatch.setattr(running.Sender, "execute", noted)
+    monkeypatch.setattr(batches.Sender, "execute", noted)
     client.execute("CREATE TABLE t(x)", ["INSERT INTO t VALUES(?)", "x" * 2**20])
     client.post("/db/execute?timeout=7s", "DROP TABLE t")
     assert 6 < given[0] < 8 and given[-1] == 7
@@ -472,7 +472,7 @@ def test_a_file_without_migrations_does_not_replace_a_projects_database(client: 
 
 
 def test_the_model_on_which_writes_are_checked_follows_the_schema(client: Client, node_config: NodeConfig) -> None:
-    guard = Guard(open_node(node_config))
+    guard = Guard(Gateway.open(node_config))
     client.execute("CREATE TABLE t(x)")
     assert [each.known for each in guard.check(["INSERT INTO t VALUES(1)", "INSERT INTO u VALUES(1)"])] == [
         True,

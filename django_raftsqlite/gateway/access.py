@@ -1,0 +1,207 @@
+"""A node as the services see it."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import apsw
+from django.db import connections
+
+from ..dbapi.connection import Connection
+from ..dbapi.errors import borrowed, from_reader
+from ..dbapi.freshness import Freshness, ensure
+from ..dbapi.reading import Readers
+from ..exceptions import Error, Unavailable
+from ..node import fences
+from ..node.api import NodeConfig
+from ..node.process import ProcessNode
+from ..node.registry import open_node
+from ..sqlite import forking
+from ..sqlite.connections import Connection as SQLiteConnection
+from ..sqlite.connections import Snapshot
+from ..sqlite.copying import copy_database
+from ..sqlite.entry import GROUPS_SINCE
+from ..sqlite.functions import register
+from ..sqlite.tables import load_state, read_base, read_protocol
+from . import batches, locks
+from .connections import has_node
+
+
+def gateway(alias: str) -> Gateway:
+    """Return the gateway to the node of a database, and open the node if necessary.
+
+    Raises ValueError for an alias of another backend, and ImproperlyConfigured.
+    """
+    connection: Any = connections[alias]
+    if not has_node(connection):
+        raise ValueError(f"database {alias!r} has the ENGINE {connection.settings_dict['ENGINE']!r}: it has no node")
+    return Gateway.open(connection.get_connection_params()["configuration"].node)
+
+
+@dataclass(frozen=True, slots=True)
+class Gateway:
+    """All that a service may ask of this process's node. Any thread may use it.
+
+    Its reads and writes are no part of the caller's transaction. The methods raise the driver's PEP 249 exceptions,
+    not Django's. Two gateways are equal if they lead to the same open node.
+    """
+
+    _node: ProcessNode
+
+    @classmethod
+    def open(cls, config: NodeConfig) -> Gateway:
+        """Return the gateway to the node with this configuration, and open the node if necessary."""
+        return cls(open_node(config))
+
+    @classmethod
+    def behind(cls, connection: Any) -> Gateway:
+        """Connect a Django connection, and return the gateway to its node without reading the settings again."""
+        connection.ensure_connection()
+        return cls(connection.connection.node)
+
+    @property
+    def config(self) -> NodeConfig:
+        """The configuration that the node was opened with."""
+        return self._node.config
+
+    @property
+    def closed(self) -> bool:
+        """Whether the node was closed. The caller then needs a new gateway."""
+        return self._node.closed
+
+    # ---- reading this node's file
+
+    def rows(self, sql: str, values: tuple[Any, ...] = ()) -> list[Any]:
+        """Return the rows of one SELECT. Raises Unavailable if, and only if, the node cannot be read at all."""
+        pool = self._node.readers
+        try:
+            reader = pool.acquire()
+        except (Error, apsw.Error) as error:
+            raise Unavailable(str(error), getattr(error, "reason", "failed")) from error
+        try:
+            return reader.execute(sql, values).fetchall()
+        except apsw.Error as error:
+            raise from_reader(error) from error
+        finally:
+            pool.release(reader)
+
+    @contextmanager
+    def reading(self) -> Iterator[SQLiteConnection]:
+        """Lend a read-only connection whose statements all see one state of the database."""
+        with borrowed(self._node.readers) as reader:
+            reader.execute("BEGIN")
+            yield reader
+
+    @contextmanager
+    def private_reader(self, purpose: str) -> Iterator[SQLiteConnection]:
+        """Lend a new read-only connection, which the caller may reconfigure, since it is closed afterwards.
+
+        The log names ``purpose`` if the connection stays open for too long. Errors are APSW's own.
+        """
+        pool = self._node.readers
+        reader = pool.fresh()
+        reader.snapshot = Snapshot(time.monotonic(), purpose)
+        try:
+            yield reader
+        finally:
+            pool.release(reader, reuse=False)
+
+    def copy_to(self, path: Path) -> None:
+        """Write a copy of the database into a new file. Raises what :func:`~..sqlite.copying.copy_database` does."""
+        self._node.readers.permit()
+        copy_database(self.config.name, path, self.config.mode, lambda: None)
+
+    def open_other(self, path: Path | None, *, writable: bool = True) -> SQLiteConnection:
+        """Open an existing file that is not replicated, or with None an empty database in memory.
+
+        The connection has the project's SQL functions. The caller closes it.
+        """
+        flags = apsw.SQLITE_OPEN_READWRITE if writable else apsw.SQLITE_OPEN_READONLY
+        with forking.opening:
+            connection = SQLiteConnection(":memory:" if path is None else str(path), flags=flags)
+        register(connection, self.config.registrars)
+        return connection
+
+    # ---- how far this node is
+
+    @staticmethod
+    def lineage(reader: SQLiteConnection) -> bytes:
+        """Return the lineage of the state that a reader sees. A restore changes it."""
+        return read_base(reader).lineage
+
+    def applied_index(self) -> int:
+        """Return the index of the newest log entry in this node's file."""
+        with borrowed(self._node.readers) as reader:
+            return load_state(reader).applied_index
+
+    def log_time(self, *, writes: bool = False) -> int:
+        """Return the log time as of now, in milliseconds; see :meth:`~..node.process.ProcessNode.log_time`."""
+        return self._node.log_time(writes=writes)
+
+    def catch_up(self, freshness: Freshness, timeout: float) -> None:
+        """Wait until a read that begins now is as fresh as demanded. Raises Unavailable and HostLost."""
+        with closing(Readers(self._node.readers)) as readers:
+            ensure(freshness, self._node, readers, timeout)
+
+    def read_barrier(self, *, timeout: float) -> None:
+        """Wait until this node has applied all that is committed anywhere. Raises Unavailable and HostLost."""
+        self._node.read_barrier(timeout=timeout)
+
+    def wait_for_entry(self, index: int, *, timeout: float) -> int:
+        """Wait until an entry after ``index`` is applied or the time is up, and return the newest applied index."""
+        return self._node.wait_for_entry(index, timeout=timeout)
+
+    # ---- writing
+
+    @property
+    def batches(self) -> batches.Sender:
+        """This process's queue of writes, which take effect in the order in which they are handed over."""
+        return batches.sender(self._node, self.config.timeout)
+
+    def has_log_time(self) -> bool:
+        """Return whether the group's protocol lets writes call `raftsqlite_time()`. Raises as :meth:`reading`."""
+        with borrowed(self._node.readers) as reader:
+            return read_protocol(reader) >= GROUPS_SINCE
+
+    def expects_log_time(self) -> bool:
+        """Return whether that protocol is only a moment away, because this node has no other members to wait for."""
+        return self.config.closed and self.config.protocols[1] >= GROUPS_SINCE
+
+    def connect(self, timeout: float) -> Connection:
+        """Open a connection for transactions, which :func:`.batches.run_together` runs. The caller closes it."""
+        return Connection(self._node, timeout=timeout)
+
+    # ---- locks
+
+    def lock(
+        self,
+        name: str,
+        *,
+        lease: float,
+        wait: float,
+        claim: bytes | None = None,
+        tell: Callable[[float], object] = lambda _renewed: None,
+        given_up: threading.Event | None = None,
+    ) -> locks.Held:
+        """Take a lock of the whole group; see :func:`.locks.take`."""
+        return locks.take(self._node, name, lease=lease, wait=wait, claim=claim, tell=tell, given_up=given_up)
+
+    def fenced_environment(self, held: locks.Held) -> Mapping[str, str]:
+        """Return the variables with which another process can write to this database only while the lock is held."""
+        return fences.environment(self.config.name, held.fence)
+
+    # ---- monitoring
+
+    def status(self) -> Mapping[str, Any]:
+        """Return what `manage.py raft status` shows."""
+        return self._node.status()
+
+    def note(self, what: str, count: int = 1) -> None:
+        """Count something for the metrics. This never waits or raises."""
+        self._node.note(what, count)

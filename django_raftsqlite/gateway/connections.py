@@ -1,0 +1,61 @@
+"""What services need to know about the caller's Django connection and its open transaction."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from .. import dbapi
+from .locks import Held
+
+
+def has_node(connection: Any) -> bool:
+    """Return whether a Django connection uses this backend."""
+    return connection.Database is dbapi
+
+
+def in_test_transaction(connection: Any) -> bool:
+    """Return whether the only open transaction is a TestCase's, which does not end before the test does."""
+    blocks = connection.atomic_blocks
+    return bool(blocks) and all(getattr(block, "_from_testcase", False) for block in blocks)
+
+
+def in_own_transaction(connection: Any) -> bool:
+    """Return whether the caller has a transaction open. The transaction of a TestCase does not count."""
+    if connection.atomic_blocks:
+        return not in_test_transaction(connection)
+    return connection.connection is not None and not connection.autocommit
+
+
+def has_read(connection: Any) -> bool:
+    """Return whether the open transaction has read anything."""
+    return connection.connection is not None and bool(connection.connection.has_read)
+
+
+def lease_claim(connection: Any) -> bytes | None:
+    """Return the id of the open transaction's claim on the write lease, or None if it has not written."""
+    claim: bytes | None = None if connection.connection is None else connection.connection.claim
+    return claim
+
+
+def knows_entry_time(connection: Any) -> bool:
+    """Return whether the next write can call `raftsqlite_time()` for the time of its log entry.
+
+    Only a write in autocommit knows its entry, and only if all members have that function.
+    """
+    connection.ensure_connection()
+    alone = connection.autocommit and not connection.in_atomic_block
+    return alone and connection.connection.schema().definitions is not None
+
+
+@contextmanager
+def fenced(connection: Any, held: Held) -> Iterator[None]:
+    """Let the connection commit within the block only while the lock is still held."""
+    connection.ensure_connection()
+    driver = connection.connection
+    before, driver.fences = driver.fences, (held.fence,)
+    try:
+        yield
+    finally:
+        driver.fences = before
