@@ -17,6 +17,7 @@ from ..sqlite.locks import LockRequest
 from ..sqlite.readers import ReaderPool
 from .events import Observer
 from .requests import Request
+from .status_types import NodeStatus
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,14 +200,8 @@ class Ended(OperationalError):
     """Somebody has ended the transaction, which is not to be begun again; the text says who."""
 
 
-class WriteSession(Protocol):
-    """An interactive transaction that has the write lease, working on scratch.
-
-    Used by one thread at a time. Nothing of it is committed before :meth:`commit` returns. After :meth:`commit` or
-    :meth:`rollback`, or after any of its methods raised LeaseLost, HostLost or Unavailable, the session is over.
-    Any of them may raise Ended, too, which ends it for good.
-    After Moved nothing of the transaction is on scratch, and :meth:`resume` begins it again under the same lease.
-    """
+class _Session(Protocol):
+    """What :class:`WriteSession` and :class:`BackendSession` share: all of a transaction except its COMMIT."""
 
     @property
     def base(self) -> Base:
@@ -233,6 +228,19 @@ class WriteSession(Protocol):
     def in_transaction(self) -> bool:
         """False when SQLite itself ended the transaction (OR ROLLBACK, RAISE(ROLLBACK))."""
 
+    def rollback(self) -> None:
+        """Roll scratch back and give the lease up. Never raises, and may be called again."""
+
+
+class WriteSession(_Session, Protocol):
+    """An interactive transaction that has the write lease, working on scratch.
+
+    Used by one thread at a time. Nothing of it is committed before :meth:`commit` returns. After :meth:`commit` or
+    :meth:`rollback`, or after any of its methods raised LeaseLost, HostLost or Unavailable, the session is over.
+    Any of them may raise Ended, too, which ends it for good.
+    After Moved nothing of the transaction is on scratch, and :meth:`resume` begins it again under the same lease.
+    """
+
     def commit(self, statements: Sequence[Statement], *, timeout: float, fences: Sequence[Fence] = ()) -> None:
         """Replicate the net writes with this session's base, and return when they are applied here.
 
@@ -242,9 +250,6 @@ class WriteSession(Protocol):
         committed), Unavailable, LeaseTimeout (surely not committed) or CommitOutcomeUnknown. A host that ends
         meanwhile is replaced: never raises HostLost.
         """
-
-    def rollback(self) -> None:
-        """Roll scratch back and give the lease up. Never raises, and may be called again."""
 
 
 class Node(Protocol):
@@ -335,7 +340,7 @@ class Node(Protocol):
         another one, or was restored). Raises Unavailable, HostLost.
         """
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> NodeStatus:
         """Return what `manage.py raft status` shows; plain types only."""
 
     def figures(self) -> dict[str, Any]:
@@ -352,33 +357,12 @@ class Node(Protocol):
         """Release this process's share: stop hosting, or detach. Idempotent."""
 
 
-class BackendSession(Protocol):
+class BackendSession(_Session, Protocol):
     """An interactive transaction on the host's scratch.
 
     As WriteSession, but its COMMIT is a request that was numbered and encoded by its author's process, which sends
-    it again elsewhere when the host ends meanwhile. ``claim`` (16 bytes) names its hold on the write lease.
+    it again elsewhere when the host ends meanwhile.
     """
-
-    @property
-    def base(self) -> Base:
-        """See WriteSession."""
-
-    @property
-    def claim(self) -> bytes:
-        """See above."""
-
-    def execute(self, statement: Statement) -> Result:
-        """See WriteSession."""
-
-    def repeat(self, statements: Sequence[Statement]) -> list[Result | StatementError]:
-        """See WriteSession."""
-
-    def resume(self) -> None:
-        """See WriteSession."""
-
-    @property
-    def in_transaction(self) -> bool:
-        """See WriteSession."""
 
     def seal(self) -> None:
         """No more statements: scratch is left, the lease is kept until :meth:`commit` or :meth:`rollback`.
@@ -393,9 +377,6 @@ class BackendSession(Protocol):
         An open deferred foreign key raises StatementError (SQLITE_CONSTRAINT_FOREIGNKEY) before anything is sent,
         and leaves the session open; so does Moved. Otherwise the session is over.
         """
-
-    def rollback(self) -> None:
-        """See WriteSession."""
 
 
 class Backend(Protocol):
@@ -503,7 +484,7 @@ class Backend(Protocol):
         and Unavailable where nobody answered: it may still come about then.
         """
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> NodeStatus:
         """See Node."""
 
     def figures(self) -> dict[str, Any]:

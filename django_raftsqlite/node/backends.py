@@ -10,7 +10,7 @@ import time
 import weakref
 from collections import Counter
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import apsw
 
@@ -30,6 +30,7 @@ from .greenlets import who_replaced_threads
 from .host import HostedNode
 from .integrity.suspect import SuspectMarker
 from .lock import FolderLock
+from .status_types import NodeStatus
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -122,15 +123,15 @@ class Backends:
                     raise
 
     def told(self, answer: T) -> T:
-        """Note what the backend says about the node's present file: the next read must not use an older one."""
+        """Make the next read check whether the file was replaced, and return ``answer`` unchanged."""
         if self._mark is not None:
             self._mark.look_again()
         return answer
 
-    def status(self, timeout: float) -> dict[str, Any]:
+    def status(self, timeout: float) -> NodeStatus:
         """Return the host's status, with the ids of attached processes."""
 
-        def status(backend: Backend, _left: float) -> dict[str, Any]:
+        def status(backend: Backend, _left: float) -> NodeStatus:
             server = self._server
             return backend.status() if server is None else server.status()
 

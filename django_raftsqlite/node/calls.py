@@ -34,6 +34,7 @@ from .messages import Outcomes
 from .protocol import CLAIM_BACKUP, LOCKS, RESTORE, VERIFY, Protocol, in_words
 from .report import Report
 from .requests import OriginClosed, PendingRequest, Request, Requests
+from .status_types import NodeStatus
 from .telemetry.clocks import DeadlineClock, LogTime
 from .telemetry.figures import end_of
 from .telemetry.measures import Measures
@@ -86,13 +87,8 @@ class Calls:
 
     def open_origin(self, origin: bytes, *, timeout: float) -> None:
         """See Backend."""
-        opening = PendingItem(origin, self._patience.now() + timeout)
-        self._driver.call(self._open, opening)
-        answer = opening.wait(self._patience.until(opening.deadline + ANSWER_GRACE))
-        if isinstance(answer, RequestRefused):
-            raise self._refused(answer)
-        if answer is None:
-            raise self._unavailable("this process could not be made known to the group")
+        item = PendingItem(origin, self._patience.now() + timeout)
+        self._order(item, self._open, "this process could not be made known to the group")
 
     def close_origin(self, origin: bytes) -> None:
         """See Backend."""
@@ -301,26 +297,16 @@ class Calls:
         deadline = self._patience.now() + timeout
         self._need(VERIFY, "a verification", timeout=timeout)
         verification = os.urandom(16)
-        opening = PendingItem(verification, deadline, ItemKind.VERIFY)
-        self._driver.call(self._core.open_origin, opening)
-        answer = opening.wait(self._patience.until(opening.deadline + ANSWER_GRACE))
-        if isinstance(answer, RequestRefused):
-            raise self._refused(answer)
-        if answer is None:
-            raise self._unavailable("the verification was not ordered")
+        item = PendingItem(verification, deadline, ItemKind.VERIFY)
+        self._order(item, self._core.open_origin, "the verification was not ordered")
         return verification.hex()
 
     def claim_backup(self, name: bytes, *, timeout: float) -> None:
         """See Backend."""
         deadline = self._patience.now() + timeout
         self._need(CLAIM_BACKUP, "a backup that this database knows for its own", timeout=timeout)
-        opening = PendingItem(name, deadline, ItemKind.CLAIM_BACKUP)
-        self._driver.call(self._open, opening)
-        answer = opening.wait(self._patience.until(opening.deadline + ANSWER_GRACE))
-        if isinstance(answer, RequestRefused):
-            raise self._refused(answer)
-        if answer is None:
-            raise self._unavailable("the database was not told of its backup")
+        item = PendingItem(name, deadline, ItemKind.CLAIM_BACKUP)
+        self._order(item, self._open, "the database was not told of its backup")
 
     def snapshot(self, *, timeout: float) -> str:
         """See Backend."""
@@ -388,7 +374,7 @@ class Calls:
             raise OperationalError(str(answer))
         return answer
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> NodeStatus:
         """See Backend."""
         status = self._ask(self._report.status)
         if status is None:
@@ -420,6 +406,15 @@ class Calls:
                     f"speak {protocol}: {why}"
                 )
             self._applied.wait_for(lambda: self._protocol.used >= protocol, lambda: min(left(), ASK_AGAIN))
+
+    def _order(self, item: PendingItem, send: Callable[[PendingItem], object], failure: str) -> None:
+        """Have the loop ``send`` an item, and wait until it is applied. A timeout raises with ``failure``."""
+        self._driver.call(send, item)
+        answer = item.wait(self._patience.until(item.deadline + ANSWER_GRACE))
+        if isinstance(answer, RequestRefused):
+            raise self._refused(answer)
+        if answer is None:
+            raise self._unavailable(failure)
 
     def _ask(self, question: Callable[[], T]) -> T | None:
         """Return the loop thread's answer; None if it does not come in time."""

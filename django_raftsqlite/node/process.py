@@ -20,6 +20,7 @@ from .api import NOBODY, UNLIMITED, Allowance, Author, Backend, BackendSession, 
 from .backends import Backends
 from .exactly_once import Origin, RequestSender
 from .group.staleness import ASK_AT, moment
+from .status_types import NodeStatus
 from .telemetry import tracing
 from .telemetry.clocks import LogTime
 
@@ -191,7 +192,7 @@ class ProcessNode:
             raise OperationalError(f"nothing was restored: {error}") from error
         return lineage
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> NodeStatus:
         """See Node; with the process ids that are attached."""
         return self._backends.status(self.config.timeout)
 

@@ -8,14 +8,15 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from ... import __version__
 from ...exceptions import HostLost, OperationalError
 from ...sqlite.entry import Base, Outcome, Result, Statement, decode_outcome, plain
 from ...sqlite.errors import StatementError
-from ..api import NOBODY, UNLIMITED, Allowance, Author, LeaseLost, NodeConfig
+from ..api import NOBODY, UNLIMITED, Allowance, Author, Backend, LeaseLost, NodeConfig
 from ..requests import Request
+from ..status_types import NodeStatus
 from . import wire
 
 CONNECT_TIMEOUT = 2.0
@@ -23,6 +24,22 @@ CLOSE_TIMEOUT = 1.0
 MAX_IDLE_SOCKETS = 8
 ALIVE_EVERY = 1.0
 """Seconds without an answer after which the host is asked whether it is there, and asked again."""
+
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def _remote(verb: str, _declared: Callable[Concatenate[Backend, P], T]) -> Callable[Concatenate[AttachedNode, P], T]:
+    """Return a method that sends ``verb``, its positional arguments and ``timeout``, and returns the host's answer.
+
+    The type checker takes the method's signature from ``_declared``.
+    """
+
+    def method(node: AttachedNode, *arguments: object, timeout: float) -> Any:
+        return node._call([verb, *arguments, timeout], timeout)
+
+    return cast("Callable[Concatenate[AttachedNode, P], T]", method)
 
 
 class AttachedNode:
@@ -47,9 +64,17 @@ class AttachedNode:
         self.host_pid = self.host_pid or pid
         self._idle.append(first)
 
-    def open_origin(self, origin: bytes, *, timeout: float) -> None:
-        """See Backend."""
-        self._call(["open_origin", origin, timeout], timeout)
+    open_origin = _remote("open_origin", Backend.open_origin)
+    permit_reads = _remote("permit_reads", Backend.permit_reads)
+    read_barrier = _remote("barrier", Backend.read_barrier)
+    staleness = _remote("staleness", Backend.staleness)
+    reach = _remote("reach", Backend.reach)
+    wait_for_entry = _remote("entry", Backend.wait_for_entry)
+    verify = _remote("verify", Backend.verify)
+    claim_backup = _remote("claim_backup", Backend.claim_backup)
+    snapshot = _remote("snapshot", Backend.snapshot)
+    retry = _remote("retry", Backend.retry)
+    end_transaction = _remote("end", Backend.end_transaction)
 
     def close_origin(self, origin: bytes) -> None:
         """See Backend."""
@@ -87,61 +112,14 @@ class AttachedNode:
             raise
         return AttachedSession(self, sock, Base(*base), claim)
 
-    def permit_reads(self, *, timeout: float) -> None:
-        """See Backend."""
-        self._call(["permit_reads", timeout], timeout)
-
-    def read_barrier(self, *, timeout: float) -> None:
-        """See Backend."""
-        self._call(["barrier", timeout], timeout)
-
-    def staleness(self, limit: float, *, timeout: float) -> float:
-        """See Backend."""
-        age: float = self._call(["staleness", limit, timeout], timeout)
-        return age
-
-    def reach(self, lineage: bytes, version: int, *, timeout: float) -> bool:
-        """See Backend."""
-        reached: bool = self._call(["reach", lineage, version, timeout], timeout)
-        return reached
-
-    def wait_for_entry(self, index: int, *, timeout: float) -> int:
-        """See Backend."""
-        newest: int = self._call(["entry", index, timeout], timeout)
-        return newest
-
-    def verify(self, *, timeout: float) -> str:
-        """See Backend."""
-        verification: str = self._call(["verify", timeout], timeout)
-        return verification
-
-    def claim_backup(self, name: bytes, *, timeout: float) -> None:
-        """See Backend."""
-        self._call(["claim_backup", name, timeout], timeout)
-
-    def snapshot(self, *, timeout: float) -> str:
-        """See Backend."""
-        done: str = self._call(["snapshot", timeout], timeout)
-        return done
-
-    def retry(self, *, timeout: float) -> str:
-        """See Backend."""
-        done: str = self._call(["retry", timeout], timeout)
-        return done
-
-    def end_transaction(self, name: str, by: str, *, timeout: float) -> str:
-        """See Backend."""
-        done: str = self._call(["end", name, by, timeout], timeout)
-        return done
-
     def change_members(self, verb: str, address: str, *, learner: bool, timeout: float) -> str:
         """See Backend."""
         done: str = self._call(["members", verb, address, learner, timeout], timeout)
         return done
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> NodeStatus:
         """See Backend."""
-        status: dict[str, Any] = self._call(["status"], self.config.timeout)
+        status: NodeStatus = self._call(["status"], self.config.timeout)
         return status
 
     def figures(self) -> dict[str, Any]:
