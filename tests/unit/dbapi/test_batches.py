@@ -6,6 +6,7 @@ import random
 import sqlite3
 import threading
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import replace
 from typing import Any
 from unittest.mock import Mock
@@ -242,7 +243,7 @@ def plainly(connection: sqlite3.Connection, statements: list[str], *, atomic: bo
 def test_a_batch_answers_as_sqlite_does(batches: Sender, db: dbapi.Connection, seed: int) -> None:
     """Random statements, errors among them, for themselves or together."""
     chance = random.Random(seed)
-    with sqlite3.connect(":memory:", isolation_level=None) as plain:
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as plain:
         plain.execute("PRAGMA foreign_keys = ON")
         plain.executescript(TABLES)
         for _ in range(12):

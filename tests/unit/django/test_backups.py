@@ -215,10 +215,10 @@ class TestTaking:
 
     def test_a_suspect_node_gives_no_backup(self, node: ProcessNode, config: NodeConfig, place: Place) -> None:
         """Its file is not to be relied on."""
-        taking.Mark(config.folder).set("it differs")
+        taking.SuspectMarker(config.folder).set("it differs")
         with pytest.raises(BackupFailed, match="it differs"):
             take_backup("default", config, place)
-        taking.Mark(config.folder).set(None)
+        taking.SuspectMarker(config.folder).set(None)
 
     def test_what_a_killed_backup_left_goes_with_a_later_one(
         self, node: ProcessNode, config: NodeConfig, place: Place, monkeypatch: pytest.MonkeyPatch
