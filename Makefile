@@ -27,7 +27,8 @@ $(WITH)%: pyproject.toml constraints.txt | $(BIN)/pip
 	$(BIN)/python -m compileall -q -j 0 $(VENV)/lib/python*/site-packages/django
 	touch $@
 
-install: $(INSTALLED) $(WITH)test-quick $(WITH)lint $(WITH)docs $(WITH)package  ## What any of the tests and checks needs, at once.
+install: $(WITH)test,bench,lint,docs,package  ## What any of the tests and checks needs, in one run of pip.
+	touch $(addprefix $(WITH),nothing test-quick test bench lint docs package)
 
 demo: $(WITH)nothing  ## Three nodes of the shop in testproject/, with data in it. Ctrl-C stops them.
 	$(BIN)/python testproject/manage.py runcluster --nodes 3 --dir .raftsqlite --migrate --run "seed --admin admin"

@@ -20,6 +20,8 @@ from django_raftsqlite.node.log.snapshot_source import SnapshotSource
 from django_raftsqlite.node.threads import Latch
 from tests.support.nodes import Group, eventually, group, read, write
 
+pytestmark = pytest.mark.slow
+
 
 class Observed(list[Difference]):
     """An observer that remembers the differences that it is told of."""

@@ -19,6 +19,8 @@ from django_raftsqlite.sqlite import machine
 from django_raftsqlite.sqlite.copying import NoSpace
 from tests.support.nodes import Group, eventually, group, read, write
 
+pytestmark = pytest.mark.slow
+
 SMALL: dict[str, Any] = {"log_entries": 50, "durable": False}
 
 
