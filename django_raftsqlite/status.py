@@ -5,9 +5,8 @@ Pages and probes of the application, load balancers, orchestrators and health ch
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Literal
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, Error, connections
@@ -15,9 +14,13 @@ from django.db import DEFAULT_DB_ALIAS, Error, connections
 from .configuration import configure
 from .node.process import ProcessNode
 from .node.registry import open_node
+from .node.status_types import MemberStatus, NodeFigures, NodeStatus
+
+Obstacle = Literal["failed", "suspect", "stuck", "no leader", "catching up", "lagging"]
+"""A reason why a node may not count as ready."""
 
 
-def node_status(using: str = DEFAULT_DB_ALIAS) -> dict[str, Any]:
+def node_status(using: str = DEFAULT_DB_ALIAS) -> NodeStatus:
     """Return what ``manage.py raft status --format json`` prints, as plain types. Opens the node if necessary.
 
     Raises ValueError for an alias of another backend, ImproperlyConfigured, or django.db.OperationalError.
@@ -27,7 +30,7 @@ def node_status(using: str = DEFAULT_DB_ALIAS) -> dict[str, Any]:
         return node.status()
 
 
-def node_figures(using: str = DEFAULT_DB_ALIAS) -> dict[str, Any]:
+def node_figures(using: str = DEFAULT_DB_ALIAS) -> NodeFigures:
     """Return what the node has counted and measured, for all of its processes, as plain types.
 
     ``counters``, ``writes`` (by how they ended), ``histograms`` and ``recent`` (the last ten minutes). Opens the node
@@ -39,7 +42,7 @@ def node_figures(using: str = DEFAULT_DB_ALIAS) -> dict[str, Any]:
 
 
 def node_of(using: str) -> ProcessNode:
-    """This process's node for an alias. Raises ValueError or ImproperlyConfigured."""
+    """Return this process's node for an alias. Raises ValueError or ImproperlyConfigured."""
     settings_dict = connections[using].settings_dict
     if settings_dict["ENGINE"] != __package__:
         raise ValueError(f"database {using!r} has the ENGINE {settings_dict['ENGINE']!r}: it has no node")
@@ -47,17 +50,17 @@ def node_of(using: str) -> ProcessNode:
 
 
 def aliases() -> list[str]:
-    """The aliases that use this backend, in the order of DATABASES."""
+    """Return the aliases that use this backend, in the order of DATABASES."""
     return [alias for alias, each in connections.settings.items() if each["ENGINE"] == __package__]
 
 
-def has_leader(status: Mapping[str, Any]) -> bool:
-    """Whether the node knows a leader and reaches it."""
+def has_leader(status: NodeStatus) -> bool:
+    """Return whether the node knows a leader and reaches it."""
     return status.get("leader") is not None and bool(status.get("leader_reachable", True))
 
 
-def votes(member: Mapping[str, Any]) -> bool:
-    """Whether a member counts for majorities."""
+def votes(member: MemberStatus) -> bool:
+    """Return whether a member counts for majorities."""
     return member["role"] not in {"learner", "newcomer"}
 
 
@@ -83,14 +86,14 @@ class Demands:
 
 
 def why_not_ready(using: str, demands: Demands) -> str | None:
-    """Why the node of an alias does not meet the demands, in words that tell strangers nothing; None if it does.
+    """Return why the node of an alias does not meet the demands, or None if it does.
 
-    Raises ValueError for an alias of another backend.
+    The reason is a few words that are safe to show to anyone. Raises ValueError for an alias of another backend.
     """
     try:
         node = node_of(using)
         with connections[using].wrap_database_errors:
-            why = _of_status(node.status(), demands)
+            why = next(iter(obstacles(node.status(), demands)), None)
             if why is None and demands.sync:
                 timeout = demands.timeout or configure(using, connections[using].settings_dict).node.timeout
                 node.read_barrier(timeout=timeout)
@@ -101,16 +104,18 @@ def why_not_ready(using: str, demands: Demands) -> str | None:
         return "not synchronized" if demands.sync else "no answer"
 
 
-def _of_status(status: Mapping[str, Any], demands: Demands) -> str | None:
-    if status["role"] == "failed":
-        return "failed"
-    for trouble in ("suspect", "stuck"):
-        if status[trouble] is not None:
-            return trouble
-    if not has_leader(status) and (demands.leader or demands.max_lag is not None or demands.sync):
-        return "no leader"
-    if not status["ready"]:
-        return "catching up"
-    if demands.max_lag is not None and status["commit_index"] - status["applied_index"] > demands.max_lag:
-        return "lagging"
-    return None
+def obstacles(status: NodeStatus, demands: Demands) -> list[Obstacle]:
+    """Return all that keeps a node with this status from meeting the demands, the gravest first.
+
+    Every probe of readiness uses this rule. The read barrier of ``demands.sync`` is left to the caller.
+    """
+    needs_leader = demands.leader or demands.max_lag is not None or demands.sync
+    found: dict[Obstacle, bool] = {
+        "failed": status["role"] == "failed",
+        "suspect": status.get("suspect") is not None,
+        "stuck": status.get("stuck") is not None,
+        "no leader": needs_leader and not has_leader(status),
+        "catching up": not status.get("ready"),
+        "lagging": demands.max_lag is not None and status["commit_index"] - status["applied_index"] > demands.max_lag,
+    }
+    return [obstacle for obstacle, present in found.items() if present]

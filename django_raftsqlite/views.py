@@ -8,6 +8,7 @@ from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_safe
 
+from .node.status_types import NodeStatus
 from .status import Demands, aliases, node_status, why_not_ready
 from .web.access import guarded
 
@@ -21,14 +22,14 @@ class BadQuery(ValueError):
 @require_safe
 @never_cache
 def livez(_request: HttpRequest) -> HttpResponse:
-    """This process answers. The group is not looked at, since to restart a process does not heal a group."""
+    """Answer 200 without looking at the group, since restarting this process would not heal a group."""
     return HttpResponse("ok\n", content_type=PLAIN)
 
 
 @require_safe
 @never_cache
 def readyz(request: HttpRequest) -> HttpResponse:
-    """200 when the nodes of all aliases (or ``?database=``) are ready, otherwise 503 and why, in a few words.
+    """Answer 200 when the nodes of all aliases (or ``?database=``) are ready, otherwise 503 and why, in a few words.
 
     ``?leader``, ``?max_lag=ENTRIES`` and ``?sync`` (``?sync=SECONDS``): see :class:`~.status.Demands`.
     """
@@ -45,15 +46,15 @@ def readyz(request: HttpRequest) -> HttpResponse:
 @never_cache
 @guarded
 def status(request: HttpRequest) -> HttpResponse:
-    """``{alias: status}``, each as ``manage.py raft status --format json`` prints it, or ``{"error": text}``.
+    """Answer with each alias's status, as ``manage.py raft status --format json`` prints it.
 
-    503 when none of the nodes answered.
+    A node that does not answer has ``{"error": text}`` instead. If none answers, the status code is 503.
     """
     try:
         asked = _aliases(request)
     except BadQuery as error:
         return HttpResponse(f"{error}\n", status=400, content_type=PLAIN)
-    told = {}
+    told: dict[str, NodeStatus | dict[str, str]] = {}
     for alias in asked:
         try:
             told[alias] = node_status(alias)
@@ -67,7 +68,7 @@ def status(request: HttpRequest) -> HttpResponse:
 @never_cache
 @guarded
 def metrics(_request: HttpRequest) -> HttpResponse:
-    """The figures of all nodes in Prometheus's text format; 501 without prometheus_client."""
+    """Answer with the figures of all nodes in Prometheus's text format, or with 501 without prometheus_client."""
     try:
         from .metrics import exposition  # noqa: PLC0415 - an optional extra
     except ImportError:

@@ -17,6 +17,7 @@ from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_POST, require_safe
 
 from ..models import Raft
+from ..node.status_types import NodeStatus, TransactionStatus
 from ..status import aliases, node_figures, node_status
 from ..web.access import APP, MODEL
 from ..web.access import CHANGE as MAY_ACT
@@ -151,14 +152,7 @@ class RaftAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
             for action in ACTIONS
             if may_act and not action.about
         ]
-        of_members = {
-            member["address"]: [
-                action
-                for action in ACTIONS
-                if may_act and action.about == "member" and action.offered(status, member)
-            ]
-            for member in status.get("members", ())
-        }
+        of_members = {} if status is None else _member_actions(status, may_act=may_act)
         return {
             "picture": shown,
             "buttons": buttons,
@@ -170,17 +164,28 @@ class RaftAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         }
 
 
-def _transaction(alias: str, name: str) -> dict[str, Any] | None:
+def _member_actions(status: NodeStatus, *, may_act: bool) -> dict[str, list[Action]]:
+    """Return the actions that are offered for each member, by its address."""
+    actions = [action for action in ACTIONS if may_act and action.about == "member"]
+    return {
+        member["address"]: [action for action in actions if action.offered(status, member)]
+        for member in status["members"]
+    }
+
+
+def _transaction(alias: str, name: str) -> TransactionStatus | None:
     """Describe the transaction, so that nobody ends the wrong one."""
-    return next((each for each in _look(alias)[1].get("transactions", ()) if each["id"] == name), None)
+    _, status = _look(alias)
+    transactions = [] if status is None else status["transactions"]
+    return next((each for each in transactions if each["id"] == name), None)
 
 
-def _look(alias: str) -> tuple[Picture, dict[str, Any]]:
+def _look(alias: str) -> tuple[Picture, NodeStatus | None]:
     try:
         status = node_status(alias)
         return picture(alias, status, node_figures(alias)["recent"]), status
     except (Error, ImproperlyConfigured) as error:
-        return broken(alias, error), {}
+        return broken(alias, error), None
 
 
 admin.site.register(Raft, RaftAdmin)

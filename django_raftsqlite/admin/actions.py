@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
 
 from django.conf import settings
 from django.db import connections
@@ -14,6 +13,7 @@ from django.db import connections
 from ..backups.places import storage_place
 from ..backups.taking import BackupFailed, take_backup
 from ..configuration import configure
+from ..node.status_types import MemberStatus, NodeStatus
 from ..status import node_of, votes
 
 logger = logging.getLogger("django_raftsqlite.admin")
@@ -43,7 +43,7 @@ class Action:
     explains: str
     run: Callable[[str, str, str], str]
     about: str = ""
-    offered: Callable[[Mapping[str, Any], Mapping[str, Any]], bool] = lambda _status, _member: True
+    offered: Callable[[NodeStatus, MemberStatus], bool] = lambda _status, _member: True
     missing: Callable[[str], str | None] = lambda _alias: None
     grave: bool = False
 
@@ -77,11 +77,11 @@ def _end(alias: str, transaction: str, user: str) -> str:
         return node.backend().end_transaction(transaction, who, timeout=node.config.timeout)
 
 
-def _is_other_voter(status: Mapping[str, Any], member: Mapping[str, Any]) -> bool:
+def _is_other_voter(status: NodeStatus, member: MemberStatus) -> bool:
     return bool(votes(member) and member["address"] != status["leader"] and member["reachable"])
 
 
-def _is_other_member(status: Mapping[str, Any], _member: Mapping[str, Any]) -> bool:
+def _is_other_member(status: NodeStatus, _member: MemberStatus) -> bool:
     return len(status["members"]) > 1
 
 

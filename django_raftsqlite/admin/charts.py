@@ -5,15 +5,13 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
 
 from ..common.wording import UNKNOWN, rate, seconds
+from ..node.status_types import RecentPoint
 
 SPANS = (60.0, 120.0, 300.0, 600.0)
 """Seconds that a chart shows: the least of these that holds all points, or the last."""
 
-Point = Mapping[str, Any]
-"""See :meth:`~.figures.Recent.plain`."""
 Values = Sequence[float | None]
 
 
@@ -44,21 +42,19 @@ class Chart:
     spoken: str
 
 
-def writes(recent: Sequence[Point]) -> Chart:
+def writes(recent: Sequence[RecentPoint]) -> Chart:
     """Chart the group's writes."""
     curves = {"writes": [writes_per_second(point) for point in recent]}
     return _Kind("writes", "Writes per second", "/s", rate).draw(recent, curves)
 
 
-def latency(recent: Sequence[Point]) -> Chart:
+def latency(recent: Sequence[RecentPoint]) -> Chart:
     """Chart how long this node's commits took."""
-    curves = {
-        name: [point[key] for point in recent] for name, key in (("half within", "p50"), ("99 % within", "p99"))
-    }
+    curves = {"half within": [point["p50"] for point in recent], "99 % within": [point["p99"] for point in recent]}
     return _Kind("latency", "Commit latency", "", seconds).draw(recent, curves)
 
 
-def writes_per_second(point: Point) -> float:
+def writes_per_second(point: RecentPoint) -> float:
     """Return the transactions that the group committed in a second."""
     return float(point["writes"]) / max(float(point["seconds"]), 0.001)
 
@@ -70,7 +66,7 @@ class _Kind:
     unit: str
     shown: Callable[[float], str]
 
-    def draw(self, recent: Sequence[Point], curves: Mapping[str, Values]) -> Chart:
+    def draw(self, recent: Sequence[RecentPoint], curves: Mapping[str, Values]) -> Chart:
         times = [float(point["ago"]) for point in recent]
         span = next((span for span in SPANS if not times or times[0] <= span), SPANS[-1])
         inside = [[value for value, ago in zip(each, times, strict=True) if ago <= span] for each in curves.values()]
@@ -93,7 +89,7 @@ class _Kind:
 
 
 def path(times: Iterable[float], values: Values, top: float, span: float) -> str:
-    """A curve through the values at the times (seconds ago, oldest first); it breaks where nothing is known."""
+    """Return a curve through the values at the times (seconds ago, oldest first); it breaks where nothing is known."""
     parts: list[str] = []
     joined = False
     for ago, value in zip(times, values, strict=True):

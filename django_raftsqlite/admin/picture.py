@@ -3,19 +3,27 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 from ..checks.node import BACKUP_AGE, CLOCKS_APART
 from ..common.wording import UNKNOWN, catching_up, known, left_archive, rate, seconds, size
+from ..node.status_types import (
+    ArchiveStatus,
+    BackupStatus,
+    CatchingUpStatus,
+    LogStatus,
+    MemberStatus,
+    NodeStatus,
+    RecentPoint,
+    SpaceStatus,
+)
 from ..status import has_leader, votes
 from .charts import Chart, latency, writes, writes_per_second
 
 OLD_READER = 60.0
 LARGE_WAL = 64 * 1024 * 1024
-
-Status = Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +82,7 @@ def broken(alias: str, error: object) -> Picture:
     return Picture(alias, "The node does not answer.", True, [PageWarning(str(error), grave=True)])
 
 
-def picture(alias: str, status: Status, recent: Sequence[Mapping[str, Any]], now: float | None = None) -> Picture:
+def picture(alias: str, status: NodeStatus, recent: Sequence[RecentPoint], now: float | None = None) -> Picture:
     """Describe a node's status and the points of its last minutes. ``now`` is Unix time."""
     now = time.time() if now is None else now
     warnings = sorted(warnings_of(status, now), key=lambda warned: not warned.grave)
@@ -100,7 +108,7 @@ def picture(alias: str, status: Status, recent: Sequence[Mapping[str, Any]], now
     )
 
 
-def warnings_of(status: Status, now: float) -> Iterator[PageWarning]:
+def warnings_of(status: NodeStatus, now: float) -> Iterator[PageWarning]:
     """Yield everything that somebody should know, in plain words."""
     yield from _of_this_node(status)
     yield from _of_members(status)
@@ -126,7 +134,7 @@ def warnings_of(status: Status, now: float) -> Iterator[PageWarning]:
         yield PageWarning(f"The last backup is {seconds(now - last['time'])} old.")
 
 
-def _of_this_node(status: Status) -> Iterator[PageWarning]:
+def _of_this_node(status: NodeStatus) -> Iterator[PageWarning]:
     if status["role"] == "failed":
         yield PageWarning(f"This node stopped itself: {status['reason']}", grave=True)
     if status["suspect"]:
@@ -143,7 +151,7 @@ def _of_this_node(status: Status) -> Iterator[PageWarning]:
         yield PageWarning("This node has yet to catch up with its group.")
 
 
-def _of_archive(archive: Status | None, backup: Status | None) -> Iterator[PageWarning]:
+def _of_archive(archive: ArchiveStatus | None, backup: BackupStatus | None) -> Iterator[PageWarning]:
     if archive is None:
         return
     for problem in (archive["problem"], left_archive(archive, backup)):
@@ -156,7 +164,7 @@ def _of_archive(archive: Status | None, backup: Status | None) -> Iterator[PageW
         )
 
 
-def _of_members(status: Status) -> Iterator[PageWarning]:
+def _of_members(status: NodeStatus) -> Iterator[PageWarning]:
     members = status["members"]
     voters = [member for member in members if votes(member)]
     away = [member["address"] for member in members if not member["reachable"]]
@@ -175,7 +183,7 @@ def _of_members(status: Status) -> Iterator[PageWarning]:
         yield from _of_member(member, own=member["address"] == status["node"])
 
 
-def _of_member(member: Status, *, own: bool) -> Iterator[PageWarning]:
+def _of_member(member: MemberStatus, *, own: bool) -> Iterator[PageWarning]:
     address = member["address"]
     if not own:
         if member["failed"]:
@@ -194,19 +202,19 @@ def _of_member(member: Status, *, own: bool) -> Iterator[PageWarning]:
         yield PageWarning(
             f"The disk of {address} has {size(space['free'])} left; a copy needs {size(space['database'])}."
         )
-    verified = member["verified"] or {}
-    if verified.get("problem"):
+    verified = member["verified"]
+    if verified and verified.get("problem"):
         yield PageWarning(f"{address} could not verify its content: {verified['problem']}")
 
 
-def _summary(status: Status, warnings: Sequence[PageWarning], *, grave: bool) -> str:
+def _summary(status: NodeStatus, warnings: Sequence[PageWarning], *, grave: bool) -> str:
     state = "Something does not work" if grave else "Something to look at" if warnings else "All is well"
     leader = f"{status['leader']} leads" if has_leader(status) else "there is no leader"
     reachable = sum(member["reachable"] for member in status["members"])
     return f"{state}: {leader}, {reachable} of {len(status['members'])} members are in reach."
 
 
-def _facts(status: Status, recent: Sequence[Status], now: float) -> Iterator[tuple[str, str, str]]:
+def _facts(status: NodeStatus, recent: Sequence[RecentPoint], now: float) -> Iterator[tuple[str, str, str]]:
     since = status["leader_since"]
     yield (
         "Leader",
@@ -216,7 +224,7 @@ def _facts(status: Status, recent: Sequence[Status], now: float) -> Iterator[tup
     latest = recent[-1] if recent else None
     yield "Writes", "?" if latest is None else f"{rate(writes_per_second(latest))} /s", "committed by the group"
     timed = next((point for point in reversed(recent) if point["p50"] is not None), None)
-    if timed is None:
+    if timed is None or timed["p50"] is None or timed["p99"] is None:
         yield "Commit latency", UNKNOWN, "no commit on this node lately"
     else:
         below = f"99 % within {seconds(timed['p99'])}"
@@ -240,8 +248,8 @@ def _facts(status: Status, recent: Sequence[Status], now: float) -> Iterator[tup
     yield from _verified(status["members"])
 
 
-def _last_snapshot(log: Status) -> tuple[str, str, str]:
-    """Return when this node's database file last took the place of the beginning of its Raft log."""
+def _last_snapshot(log: LogStatus) -> tuple[str, str, str]:
+    """Return when this node last truncated its Raft log."""
     first = log["first_index"]
     if log["synced_ago"] is not None:
         return "Last snapshot", f"{seconds(log['synced_ago'])} ago", f"the Raft log begins at index {first}"
@@ -250,7 +258,7 @@ def _last_snapshot(log: Status) -> tuple[str, str, str]:
     return "Last snapshot", "none yet", "the Raft log has all since its beginning"
 
 
-def _archive(archive: Status | None) -> tuple[str, str]:
+def _archive(archive: ArchiveStatus | None) -> tuple[str, str]:
     """Return how far the log is kept outside of the group, and a few words below that."""
     if archive is None:
         return "none", 'OPTIONS["archive"] is not set'
@@ -264,7 +272,7 @@ def _archive(archive: Status | None) -> tuple[str, str]:
     return f"{archive['behind']} behind", f"log entries; {end}"
 
 
-def _verified(members: Sequence[Status]) -> Iterator[tuple[str, str, str]]:
+def _verified(members: Sequence[MemberStatus]) -> Iterator[tuple[str, str, str]]:
     """Return the newest verification that the members report."""
     told = [member["verified"] for member in members if member["verified"]]
     if not told:
@@ -282,7 +290,7 @@ def _verified(members: Sequence[Status]) -> Iterator[tuple[str, str, str]]:
     yield "Verified", found, f"at log index {index}"
 
 
-def _row(member: Status, status: Status) -> Row:
+def _row(member: MemberStatus, status: NodeStatus) -> Row:
     own = member["address"] == status["node"]
     state = (
         "failed"
@@ -316,16 +324,18 @@ def _row(member: Status, status: Status) -> Row:
     )
 
 
-def _copied(told: Status | None) -> int | None:
-    return 100 * told["bytes"] // max(told["size"], 1) if told and told["size"] is not None else None
+def _copied(told: CatchingUpStatus | None) -> int | None:
+    if told is None or told["bytes"] is None or told["size"] is None:
+        return None
+    return 100 * told["bytes"] // max(told["size"], 1)
 
 
-def _on_disk(space: Status) -> int | None:
-    """Return the database file and what is yet to be written back to it."""
+def _on_disk(space: SpaceStatus) -> int | None:
+    """Return the size of the database file together with its WAL."""
     return space["database"] + space.get("wal", 0) if "database" in space else None
 
 
-def _details(status: Status) -> Iterator[tuple[str, str]]:
+def _details(status: NodeStatus) -> Iterator[tuple[str, str]]:
     host = status["host"]
     yield "File", str(status["name"])
     yield "Hosted by process", str(host["pid"]) + (" (reluctant to lead)" if host.get("reluctant") else "")

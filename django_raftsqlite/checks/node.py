@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import replace
-from typing import Any
 
 from django.core import checks
 
 from ..exceptions import Error
 from ..node.api import NodeConfig
 from ..node.registry import attach_node
+from ..node.status_types import NodeStatus
 
 CLOCKS_APART = 5.0
 """Seconds."""
@@ -19,7 +19,7 @@ BACKUP_AGE = 7 * 24 * 3600.0
 ASK_TIMEOUT = 2.0
 
 
-def status_of(node: NodeConfig) -> dict[str, Any] | None:
+def status_of(node: NodeConfig) -> NodeStatus | None:
     """Return the status from the hosting process, or None if there is none or it does not answer. Never hosts."""
     if not node.folder.is_dir():
         return None
@@ -35,7 +35,7 @@ def status_of(node: NodeConfig) -> dict[str, Any] | None:
         return None
 
 
-def of_group(alias: str, status: Mapping[str, Any]) -> Iterator[checks.CheckMessage]:
+def of_group(alias: str, status: NodeStatus) -> Iterator[checks.CheckMessage]:
     """Yield warnings about the members, as the node knows them."""
     members = status["members"]
     for member in members:
@@ -49,8 +49,8 @@ def of_group(alias: str, status: Mapping[str, Any]) -> Iterator[checks.CheckMess
             )
     versions: dict[str, list[str]] = {}
     for member in members:
-        if member.get("sqlite"):
-            versions.setdefault(member["sqlite"], []).append(member["address"])
+        if sqlite := member.get("sqlite"):
+            versions.setdefault(sqlite, []).append(member["address"])
     if len(versions) > 1:
         told = "; ".join(f"{version} on {', '.join(who)}" for version, who in sorted(versions.items()))
         yield checks.Warning(
@@ -60,7 +60,7 @@ def of_group(alias: str, status: Mapping[str, Any]) -> Iterator[checks.CheckMess
         )
 
 
-def of_backups(alias: str, status: Mapping[str, Any]) -> Iterator[checks.CheckMessage]:
+def of_backups(alias: str, status: NodeStatus) -> Iterator[checks.CheckMessage]:
     """Warn if no member knows of a recent backup."""
     last = status.get("last_backup")
     if last is None:

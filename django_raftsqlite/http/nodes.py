@@ -13,17 +13,18 @@ import apsw
 from .. import __version__
 from ..exceptions import Error
 from ..gateway import Gateway
-from ..status import has_leader, votes
+from ..node.status_types import NodeStatus
+from ..status import Demands, obstacles, votes
 
 VERSION = f"v10.0.0+django-raftsqlite.{__version__}"
-"""In the place of rqlite's: clients look at the first number."""
+"""The version that is reported in place of rqlite's. Clients look at its first number."""
 
 
 STARTED = time.monotonic()
 
 
-def members_of(status: Mapping[str, Any], url: str) -> list[dict[str, Any]]:
-    """The members, as `/nodes` tells them.
+def members_of(status: NodeStatus, url: str) -> list[dict[str, Any]]:
+    """Return the members as `/nodes` lists them.
 
     ``url`` is where the client reached this node. Each member is said to be there: this node serves all requests, and
     knows no address at which a client could reach the others.
@@ -47,8 +48,8 @@ def members_of(status: Mapping[str, Any], url: str) -> list[dict[str, Any]]:
     return sorted(found, key=lambda member: str(member["id"]))
 
 
-def status_of(status: Mapping[str, Any], url: str, *, users: bool, sequence: int) -> dict[str, Any]:
-    """What `/status` tells: as much of rqlite's as clients read."""
+def status_of(status: NodeStatus, url: str, *, users: bool, sequence: int) -> dict[str, Any]:
+    """Return the answer to `/status`, with those parts of rqlite's answer that clients read."""
     applied, leader = status["applied_index"], status["leader"] or ""
     state = {"leader": "Leader", "candidate": "Candidate"}.get(status["role"], "Follower")
     return {
@@ -87,17 +88,18 @@ def status_of(status: Mapping[str, Any], url: str, *, users: bool, sequence: int
 
 
 def readiness(node: Gateway, query: Mapping[str, str], timeout: float) -> tuple[bool, str]:
-    """Whether the node is ready, and the lines that `/readyz` answers."""
+    """Return whether the node is ready, and the lines that `/readyz` answers."""
     lines = ["[+]node ok"]
     if "noleader" in query:
         return True, lines[0]
     status = node.status()
+    found = obstacles(status, Demands(leader=True))
     if not status["leader"]:
         return False, "\n".join([*lines, "[+]leader does not exist"])
-    if not has_leader(status):
+    if "no leader" in found:
         return False, "\n".join([*lines, f"[+]leader not contactable: {status['leader']}"])
     lines.append("[+]leader ok")
-    if not status["ready"] or status["suspect"] or status["stuck"]:
+    if {"catching up", "suspect", "stuck"}.intersection(found):
         return False, "\n".join([*lines, "[+]store not ready"])
     lines.append("[+]store ok")
     if "sync" in query:

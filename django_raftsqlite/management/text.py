@@ -3,20 +3,32 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import TypedDict
 
 from ..common.wording import catching_up, known, left_archive, seconds
+from ..node.status_types import (
+    ArchiveStatus,
+    BackupStatus,
+    HostStatus,
+    MemberStatus,
+    NodeStatus,
+    ProtocolStatus,
+    ReceivingStatus,
+    SendingStatus,
+    SnapshotsStatus,
+    VerificationStatus,
+)
 from ..status import votes
 
 FAR = 0.005
 """Seconds of a round trip that are worth a word."""
 
 
-def render(alias: str, status: Mapping[str, Any]) -> str:
+def render(alias: str, status: NodeStatus) -> str:
     """Return the status as an aligned table, the members below it."""
-    host = status.get("host") or {}
+    host = status["host"]
     attached = host.get("attached") or []
     role = str(status["role"])
     if status.get("reason"):
@@ -34,7 +46,7 @@ def render(alias: str, status: Mapping[str, Any]) -> str:
         ("applied index", status["applied_index"]),
         ("version", status["version"]),
         ("digest", status["digest"]),
-        ("protocol", _protocol(status.get("protocol") or {})),
+        ("protocol", _protocol(status["protocol"])),
         ("host", f"process {host.get('pid')}" + (f", {len(attached)} attached" if attached else "") + _shy(host)),
         ("write lease", status.get("lease") or "free"),
     ]
@@ -49,12 +61,13 @@ def render(alias: str, status: Mapping[str, Any]) -> str:
     log = status.get("log")
     if log:
         held = f"{log['entries']} entries from {log['first_index']} on, {log['bytes'] / 2**20:.1f} MiB"
-        if log.get("synced_ago") is not None:
-            held += f", cut {seconds(log['synced_ago'])} ago"
+        if (ago := log.get("synced_ago")) is not None:
+            held += f", cut {seconds(ago)} ago"
         pairs.append(("Raft log", held))
     if (archive := status.get("archive")) is not None:
         pairs.append(("archive", _archive(archive, status.get("last_backup"))))
-    pairs += [("snapshot", line) for line in _snapshots(status.get("snapshots") or {})]
+    if snapshots := status.get("snapshots"):
+        pairs += [("snapshot", line) for line in _snapshots(snapshots)]
     pairs += [
         ("catching up", f"{member['address']}: {catching_up(told)}")
         for member in status["members"]
@@ -87,7 +100,7 @@ def render(alias: str, status: Mapping[str, Any]) -> str:
     return "\n".join([*lines, "", *table(members)])
 
 
-def at_work(status: Mapping[str, Any]) -> str:
+def at_work(status: NodeStatus) -> str:
     """Return the transactions of all nodes as a table, and whose are not known."""
     rows = [("id", "node", "process", "thread", "age", "state", "last statement")]
     rows += [
@@ -115,7 +128,7 @@ def table(rows: Sequence[Sequence[str]]) -> Iterable[str]:
         yield "  ".join(f"{cell:<{width}}" for cell, width in zip(row, widths, strict=True)).rstrip()
 
 
-def _archive(archive: Mapping[str, Any], backup: Mapping[str, Any] | None) -> str:
+def _archive(archive: ArchiveStatus, backup: BackupStatus | None) -> str:
     if archive["name"] is None:
         shown = "not begun yet"
     elif archive["index"] is None:
@@ -129,7 +142,7 @@ def _archive(archive: Mapping[str, Any], backup: Mapping[str, Any] | None) -> st
     return f"{shown}; {archive['problem']}" if archive["problem"] else shown
 
 
-def _snapshots(told: Mapping[str, Any]) -> Iterable[str]:
+def _snapshots(told: SnapshotsStatus) -> Iterable[str]:
     """Say which members receive a copy of whose database, and how far that is."""
     for sent in told.get("sending") or ():
         yield f"to {sent['to']}: {_share(sent)} sent"
@@ -140,44 +153,59 @@ def _snapshots(told: Mapping[str, Any]) -> Iterable[str]:
         yield str(told["problem"])
 
 
-def _share(transfer: Mapping[str, Any]) -> str:
+def _share(transfer: SendingStatus | ReceivingStatus) -> str:
     return f"{transfer['bytes'] / 2**20:.1f} of {transfer['size'] / 2**20:.1f} MiB (log index {transfer['index']})"
 
 
-def _distance(status: Mapping[str, Any]) -> Iterable[tuple[str, str]]:
+def _distance(status: NodeStatus) -> Iterable[tuple[str, str]]:
     """Yield the election timeout, and how far the other members are, where they are not near."""
-    trips = {m["address"]: m["round_trip"] for m in status["members"] if m.get("round_trip") is not None}
+    trips = {m["address"]: trip for m in status["members"] if (trip := m.get("round_trip")) is not None}
     if status.get("election_timeout") is not None:
         far = ", ".join(f"{address} {1000 * trip:.0f} ms" for address, trip in trips.items() if trip >= FAR)
         yield "elections", f"after {status['election_timeout']:g} s" + (f"; round trips: {far}" if far else "")
 
 
-def _protocol(told: Mapping[str, Any]) -> str:
+def _protocol(told: ProtocolStatus) -> str:
     """Say which protocol the group uses, and which members keep it from using this node's newest one."""
-    used, (_, newest), waits_for = told.get("used"), told.get("speaks", (None, None)), told.get("waits_for") or []
-    text = known(used)
-    return f"{text}, and {newest} when all members speak it: {', '.join(waits_for)}" if waits_for else text
+    used = known(told.get("used"))
+    if not told.get("waits_for"):
+        return used
+    return f"{used}, and {told['speaks'][1]} when all members speak it: {', '.join(told['waits_for'])}"
 
 
-def _trouble(member: Mapping[str, Any]) -> str:
+def _trouble(member: MemberStatus) -> str:
     trouble = next((f", {name}" for name in ("suspect", "stuck") if member.get(name)), None)
     return _shy(member) if trouble is None else trouble
 
 
-def _shy(told: Mapping[str, Any]) -> str:
+def _shy(told: HostStatus | MemberStatus) -> str:
     return ", reluctant to lead" if told.get("reluctant") else ""
+
+
+class Answer(TypedDict):
+    """One member's part in a verification.
+
+    ``answer`` is "equal", "DIFFERENT", "suspect", "no answer", "at work" or "FAILED". It is "differs" if no majority
+    shows which member is wrong.
+    """
+
+    address: str
+    answer: str
+    index: int | None
+    digest: str | None
+    seconds: float | None
+    bytes: int | None
+    problem: str | None
 
 
 @dataclass(frozen=True)
 class Found:
-    """What is known so far. ``complete``: nobody is at work any more. ``status`` is the exit status: 0 equal, 1
-    different, 2 where not all members answered.
+    """The results of a verification so far. It is ``complete`` when no member is at work any more.
 
-    ``told`` has a dict for each member: address, answer ("equal", "DIFFERENT", "differs" where nobody can tell who is
-    wrong, "suspect", "no answer", "at work" or "FAILED"), index, digest, seconds, bytes, problem.
+    ``status`` is the exit status: 0 if the contents are equal, 1 if they differ, 2 if not all members answered.
     """
 
-    told: list[dict[str, Any]]
+    told: list[Answer]
     complete: bool
     status: int
 
@@ -185,8 +213,8 @@ class Found:
         """Return a table, and what it means."""
         rows = [["member", "content", "log index", "hash", "bytes", "seconds"]]
         for each in self.told:
-            shown = [_shown(each[key])[:16] for key in ("answer", "index", "digest", "bytes", "seconds")]
-            rows.append([each["address"], *shown])
+            values = (each["answer"], each["index"], each["digest"], each["bytes"], each["seconds"])
+            rows.append([each["address"], *(_shown(value)[:16] for value in values)])
         problems = [f"{each['address']}: {each['problem']}" for each in self.told if each["problem"]]
         return "\n".join([*table(rows), *problems, "", _VERDICTS[self.status]])
 
@@ -199,7 +227,7 @@ _VERDICTS = {
 
 
 def outcome_of(
-    verification: str, members: Iterable[Mapping[str, Any]], seen: dict[str, Mapping[str, Any]] | None = None
+    verification: str, members: Iterable[MemberStatus], seen: dict[str, VerificationStatus] | None = None
 ) -> Found:
     """Return the results of a verification so far, from the ``members`` of a status.
 
@@ -207,17 +235,21 @@ def outcome_of(
     content.
     """
     seen = {} if seen is None else seen
-    found = []
+    found: list[Answer] = []
     for member in members:
         verified = member.get("verified")
         if verified is not None and verified["id"] == verification:
             seen[member["address"]] = verified
-        verified = seen.get(member["address"], {})
+        verified = seen.get(member["address"])
         found.append(
             {
                 "address": member["address"],
                 "answer": _answer(member, verified),
-                **{key: verified.get(key) for key in ("index", "digest", "seconds", "bytes", "problem")},
+                "index": verified.get("index") if verified else None,
+                "digest": verified.get("digest") if verified else None,
+                "seconds": verified.get("seconds") if verified else None,
+                "bytes": verified.get("bytes") if verified else None,
+                "problem": verified.get("problem") if verified else None,
             }
         )
     digests = Counter(each["digest"] for each in found if each["digest"] is not None)
@@ -234,10 +266,10 @@ def outcome_of(
     return Found(found, not waiting, status)
 
 
-def _answer(member: Mapping[str, Any], verified: Mapping[str, Any]) -> str:
-    if verified.get("digest") is not None:
+def _answer(member: MemberStatus, verified: VerificationStatus | None) -> str:
+    if verified and verified.get("digest") is not None:
         return "equal"
-    if verified.get("problem"):
+    if verified and verified.get("problem"):
         return "FAILED"
     if member.get("suspect"):
         return "suspect"

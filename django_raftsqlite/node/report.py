@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from dataclasses import asdict
+from collections.abc import Sequence
 from typing import Any
 
 from ..raft.config import RaftView
@@ -25,6 +25,7 @@ from .log.archive import Archiver
 from .log.retention import Upkeep
 from .messages import Host, Message
 from .protocol import Protocol
+from .status_types import ApplyingStatus, MemberStatus, NodeStatus, TransactionStatus, VerificationStatus
 from .telemetry.catching_up import CatchingUp
 from .telemetry.measures import Measures
 
@@ -35,7 +36,7 @@ COPY_AFTER = 300.0
 
 
 class Report:
-    """Reads what the parts of a node know; changes nothing. Loop thread."""
+    """Collects what the parts of a node know, without changing anything. It is used by the loop thread."""
 
     def __init__(
         self,
@@ -78,10 +79,16 @@ class Report:
         self._agreement = agreement
         self._host = host
 
-    def status(self) -> dict[str, Any]:
-        """See Backend."""
+    def status(self) -> NodeStatus:
+        """Return the node's status."""
         view = self._driver.view
         state = self._applier.state
+        transactions = self._transactions_by_member()
+        upkeep = self._upkeep.status(view)
+        # These parts return untyped dicts.
+        protocol: Any = self._protocol.status()
+        locks: Any = self._applier.locks()
+        archive: Any = None if self._archiver is None else self._archiver.status(view)
         return {
             "node": self._config.address,
             "name": str(self._config.name),
@@ -102,7 +109,7 @@ class Report:
             "version": state.base.version,
             "lineage": state.base.lineage.hex(),
             "digest": state.digest.hex(),
-            "protocol": self._protocol.status(),
+            "protocol": protocol,
             "applying": _plain(self._busy.here()),
             "wal_bytes": self._applier.wal_bytes,
             "oldest_snapshot": self._snapshot_age(),
@@ -113,11 +120,17 @@ class Report:
             "lease": self._at_work(),
             "waiting": len(self._core.leader.sequencer) + len(self._turns),
             "queue": self._queue(),
-            **self._all_transactions(view),
-            "locks": self._applier.locks(),
-            **state.counts,
-            "archive": None if self._archiver is None else self._archiver.status(view),
-            **self._upkeep.status(view),
+            "transactions": [
+                _transaction(address, row) for address in sorted(transactions) for row in transactions[address]
+            ],
+            "transactions_unknown": sorted(view.members.by_address.keys() - transactions.keys()),
+            "locks": locks,
+            "origins": state.counts["origins"],
+            "outcomes": state.counts["outcomes"],
+            "parted": state.counts["parted"],
+            "archive": archive,
+            "log": upkeep["log"],
+            "snapshots": upkeep["snapshots"],
             **self._measures.status(self._core.peers.values()),
         }
 
@@ -126,12 +139,12 @@ class Report:
         return None if stuck is None else str(stuck)
 
     def _snapshot_age(self) -> float | None:
-        """Seconds since the oldest state was current that this process still reads."""
+        """Return the age in seconds of the oldest state that this process still reads."""
         oldest = self._host.oldest_snapshot()
         return None if oldest is None else round(time.monotonic() - oldest.since, 3)
 
     def _at_work(self) -> str | None:
-        """The transaction that has its turn, as far as this node knows; the leader's word is half a second old."""
+        """Return the transaction that holds the write lease. Other members' reports are up to half a second old."""
         holder = self._core.leader.sequencer.holder
         if self._turns.holder is not None or holder is None or holder.source == self._config.address:
             return self._turns.who()
@@ -145,19 +158,11 @@ class Report:
         ]
         return [*self._turns.waiting(), *others][:QUEUE_SHOWN]
 
-    def _all_transactions(self, view: RaftView) -> dict[str, Any]:
-        """Those of all members that tell of theirs, and the members that do not."""
+    def _transactions_by_member(self) -> dict[str, list[tuple[Any, ...]]]:
+        """Return the transactions of each member that reports them."""
         heard = self._core.heard()
-        told = {self._config.address: self._transactions.plain()}
-        told |= {peer: heard[peer]["transactions"] for peer in tellers(heard)}
-        return {
-            "transactions": [
-                {"node": address, **dict(zip(FIELDS, each, strict=False))}
-                for address in sorted(told)
-                for each in told[address]
-            ],
-            "transactions_unknown": sorted(view.members.by_address.keys() - told.keys()),
-        }
+        others = {peer: heard[peer]["transactions"] for peer in tellers(heard)}
+        return {self._config.address: self._transactions.plain(), **others}
 
     def _role(self, view: RaftView) -> str:
         if self._host.failed:
@@ -167,8 +172,8 @@ class Report:
             return "joining"
         return view.role if me is None or me.role is Role.VOTER else me.role.value
 
-    def _member(self, member: Member, view: RaftView) -> dict[str, Any]:
-        """A member as this node knows it; its own words about itself are up to half a second old."""
+    def _member(self, member: Member, view: RaftView) -> MemberStatus:
+        """Return a member as this node knows it. The member's own report is up to half a second old."""
         address = member.address
         own = address == self._config.address
         told = {**self.progress(), "heard": time.monotonic()} if own else self._core.peers.get(address, {})
@@ -189,7 +194,7 @@ class Report:
             "failed": told.get("failed"),
             "suspect": told.get("suspect"),
             "stuck": told.get("stuck"),
-            "verified": _told_of(told.get("verified")),
+            "verified": _verification(told.get("verified")),
             "reluctant": told.get("reluctant"),
             "applying": told.get("applying"),
             "heard": round(time.monotonic() - told["heard"], 3) if told else None,
@@ -223,9 +228,7 @@ class Report:
         }
 
     def _wanted_copy(self) -> int | None:
-        """Return the lowest index of a copy with which this node becomes sound again, or can continue, if it needs
-        one.
-        """
+        """Return the lowest log index that a copy of the database must have, or None if this node needs no copy."""
         if self._trust.wants_copy() and self._driver.halted:
             return self._upkeep.useful_from
         stuck = self._applier.stuck
@@ -235,18 +238,34 @@ class Report:
 
 
 def _commit_index(told: Message, view: RaftView) -> int:
-    """Return what was committed when a member last reported, or by now if that is long ago."""
+    """Return the commit index at the time of a member's last report, or the current one if that report is old."""
     lately = time.monotonic() - float(told["heard"]) < LATELY
     return int(told["commit"]) if lately and "commit" in told else view.commit_index
 
 
-def _told_of(verified: dict[str, Any] | None) -> dict[str, Any] | None:
-    """A verification as the status shows it."""
+def _transaction(address: str, row: Sequence[Any]) -> TransactionStatus:
+    """Name the values that a member reports about a transaction. A newer release may append more."""
+    told = dict(zip(FIELDS, row, strict=False))
+    return {
+        "node": address,
+        "id": told["id"],
+        "process": told["process"],
+        "thread": told["thread"],
+        "seconds": told["seconds"],
+        "state": told["state"],
+        "statement": told["statement"],
+    }
+
+
+def _verification(verified: Any) -> VerificationStatus | None:
+    """Return the verification that a member reported, with its id and digest in hexadecimal."""
     if verified is None:
         return None
     digest = verified["digest"]
     return {**verified, "id": verified["id"].hex(), "digest": None if digest is None else digest.hex()}
 
 
-def _plain(applying: Applying | None) -> dict[str, Any] | None:
-    return None if applying is None else asdict(applying)
+def _plain(applying: Applying | None) -> ApplyingStatus | None:
+    if applying is None:
+        return None
+    return {"index": applying.index, "seconds": applying.seconds, "statement": applying.statement}

@@ -8,18 +8,22 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from ..messages import Message
+from ..status_types import CatchingUpStatus
 
 FAR = 1000
-"""Log entries. A member that lacks fewer follows; it does not catch up."""
+"""A member counts as catching up when it lacks at least this many log entries."""
 EVERY = 1.0
 WINDOW = 30
-"""Points, from the first to the last of which the speed is taken."""
+"""The number of points over which the speed is measured."""
 LEAST = 3.0
-"""Seconds that must be seen before anything is foretold."""
+"""A member is observed for this many seconds before its remaining time is estimated."""
 
 
 class Point(NamedTuple):
-    """Where a member was: ``left`` of its task ``what``, in bytes or entries. ``copy`` is what it told of that."""
+    """A member's progress at one moment.
+
+    ``left`` is what remains of the task ``what``, in bytes or entries. ``copy`` describes the copy that it receives.
+    """
 
     at: float
     what: object
@@ -29,14 +33,14 @@ class Point(NamedTuple):
 
 
 class CatchingUp:
-    """Looks at what the members tell of themselves, once a second. Owned by the loop thread."""
+    """Samples the members' reports once a second. It is owned by the loop thread."""
 
     def __init__(self) -> None:
         self._next = 0.0
         self._seen: dict[str, deque[Point]] = {}
 
     def tick(self, told: Mapping[str, Message], commit_index: int) -> None:
-        """Time passes. ``told`` is what the members in reach say, this one included."""
+        """Take a sample if one is due. ``told`` has the reports of all reachable members, including this one."""
         now = time.monotonic()
         if now < self._next:
             return
@@ -51,12 +55,8 @@ class CatchingUp:
                 points.append(point)
                 self._seen[address] = points
 
-    def of(self, address: str) -> dict[str, Any] | None:
-        """For the node's status, None for a member that does not catch up.
-
-        ``entries`` are what it lacks; ``bytes``, ``size`` and ``phase`` belong to the copy of the database that it
-        gets, and are None without one; ``seconds`` are what it still needs, None where nobody can tell.
-        """
+    def of(self, address: str) -> CatchingUpStatus | None:
+        """Return the progress of a member, or None if it is not catching up."""
         points = self._seen.get(address)
         if points is None:
             return None
@@ -78,7 +78,7 @@ def _point(now: float, told: Message, commit_index: int) -> Point | None:
 
 
 def _seconds_left(points: deque[Point]) -> float | None:
-    """At the speed of the last half minute; a copy that is complete is yet to be checked and installed."""
+    """Estimate the remaining time from the last half minute. Checking and installing a copy has no estimate."""
     first, last = points[0], points[-1]
     passed, done = last.at - first.at, first.left - last.left
     if passed < LEAST or done <= 0 or not last.left:

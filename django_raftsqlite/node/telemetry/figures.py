@@ -10,10 +10,10 @@ import time
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from typing import Any
 
 from ...exceptions import CommitOutcomeUnknown, LeaseTimeout, Unavailable
 from ...sqlite.entry import Outcome, Status
+from ..status_types import HistogramFigures, RecentPoint, Totals
 
 SECONDS = (0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 60.0)
 BYTES = (256.0, 1024.0, 4096.0, 16384.0, 65536.0, 262144.0, 1048576.0, 4194304.0)
@@ -48,13 +48,13 @@ class Histogram:
         self.counts[bisect_left(self.bounds, value)] += 1
         self.sum += value
 
-    def plain(self) -> dict[str, Any]:
-        """``{"bounds": [...], "counts": [...], "sum": x}``; a count for each bound, and one for what is above all."""
+    def plain(self) -> HistogramFigures:
+        """Return the histogram as plain types."""
         return {"bounds": list(self.bounds), "counts": list(self.counts), "sum": self.sum}
 
 
 def quantile(bounds: Sequence[float], counts: Sequence[int], share: float) -> float | None:
-    """The value that ``share`` (0 to 1) of those counted do not exceed, interpolated; None where none was counted."""
+    """Return the interpolated quantile ``share`` (0 to 1) of a histogram, or None if the histogram is empty."""
     wanted = share * sum(counts)
     if not wanted:
         return None
@@ -91,26 +91,26 @@ class Figures:
         self._mutex = threading.Lock()
 
     def applied(self, seconds: float, transactions: int, size: int) -> None:
-        """An entry with so many transactions, and bytes, was applied in so many seconds."""
+        """Record how long an entry took to apply, its number of transactions, and its size in bytes."""
         self.apply.observe(seconds)
         if transactions:
             self.batch.observe(transactions)
         self.batch_bytes.observe(size)
 
     def ended(self, how: str, seconds: float) -> None:
-        """A write of this node ended, ``seconds`` after its host was given it."""
+        """Record how a write of this node ended, ``seconds`` after the host received it."""
         with self._mutex:
             self._writes[how] += 1
             if how == "done":
                 self.commit.observe(seconds)
 
     def waited(self, seconds: float) -> None:
-        """A transaction waited for its turn under the write lease, and got it or gave up."""
+        """Record how long a transaction waited for the write lease, whether it got it or gave up."""
         with self._mutex:
             self.lease_wait.observe(seconds)
 
     def confirmed(self, seconds: float) -> None:
-        """A read barrier was reached."""
+        """Record how long a read barrier took."""
         with self._mutex:
             self.read_barrier.observe(seconds)
 
@@ -121,8 +121,8 @@ class Figures:
         with self._mutex:
             self._notes.update({name: int(counts[name]) for name in NOTES if name in counts})
 
-    def plain(self) -> dict[str, Any]:
-        """All of it as plain types."""
+    def plain(self) -> Totals:
+        """Return all counters and histograms as plain types."""
         histograms = {
             "fsync": self.fsync,
             "apply": self.apply,
@@ -169,12 +169,13 @@ class Recent:
 
     def __init__(self, commit: Histogram) -> None:
         self._commit = commit
-        self._points: tuple[dict[str, Any], ...] = ()  # never changed, but replaced: any thread may look at it
+        # Each point with the time of its end. The tuple is replaced as a whole, so any thread may read it.
+        self._points: tuple[tuple[float, RecentPoint], ...] = ()
         self._began = time.monotonic()
         self._seen: tuple[int, list[int]] | None = None
 
     def tick(self, version: int) -> None:
-        """Time passes; to be called often. The database's ``version`` grows by one with each commit of the group."""
+        """Add a point if one is due. The database's ``version`` grows by one with each commit of the group."""
         now, seen = time.monotonic(), self._seen
         passed = now - self._began
         if seen is not None and passed < EVERY:
@@ -185,8 +186,8 @@ class Recent:
             return
         before, counted = seen
         fresh = [new - old for new, old in zip(counts, counted, strict=True)]
-        point = {
-            "at": round(now, 3),
+        point: RecentPoint = {
+            "ago": 0.0,
             "seconds": round(passed, 3),
             # A restored database may have another number.
             "writes": max(version - before, 0),
@@ -194,13 +195,9 @@ class Recent:
             "p50": quantile(self._commit.bounds, fresh, 0.5),
             "p99": quantile(self._commit.bounds, fresh, 0.99),
         }
-        self._points = (*self._points[1 - POINTS :], point)
+        self._points = (*self._points[1 - POINTS :], (round(now, 3), point))
 
-    def plain(self) -> list[dict[str, Any]]:
-        """The points, oldest first: ``ago`` (seconds since its end), ``seconds`` (its length), ``writes`` (committed
-        by the group), ``commits`` (by this node), and their ``p50`` and ``p99`` (seconds, or None)."""
+    def plain(self) -> list[RecentPoint]:
+        """Return the points, oldest first."""
         now = time.monotonic()
-        return [
-            {"ago": round(now - point["at"], 1), **{key: point[key] for key in point if key != "at"}}
-            for point in self._points
-        ]
+        return [{**point, "ago": round(now - end, 1)} for end, point in self._points]

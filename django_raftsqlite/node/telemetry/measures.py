@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
-from typing import Any
 
 import apsw
 
@@ -23,6 +22,7 @@ from ...raft.members import Members, Role
 from ..api import NodeConfig
 from ..events import Events, LeaderChanged, MemberChanged, NodeReady
 from ..messages import Message
+from ..status_types import BackupStatus, MemberMeasures, NodeFigures, NodeMeasures, SpaceStatus
 from .clocks import Clocks
 from .figures import Figures, Recent
 
@@ -43,18 +43,18 @@ class Space:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._next = 0.0
-        self._known: dict[str, int] = {}
+        self._known: SpaceStatus = {}
 
-    def plain(self) -> dict[str, int]:
-        """``{"database": bytes, "wal": bytes, "free": bytes}``; what cannot be found out is missing."""
+    def plain(self) -> SpaceStatus:
+        """Return the sizes in bytes. Those that cannot be found out are missing."""
         now = time.monotonic()
         if now >= self._next:
             self._next = now + LOOK_EVERY
             self._known = self._look()
-        return dict(self._known)
+        return self._known.copy()
 
-    def _look(self) -> dict[str, int]:
-        known = {}
+    def _look(self) -> SpaceStatus:
+        known: SpaceStatus = {}
         with suppress(OSError):
             known["database"] = self._path.stat().st_size
             found = os.statvfs(self._path.parent)
@@ -63,8 +63,8 @@ class Space:
         return known
 
 
-def read_last_backup(folder: Path) -> dict[str, Any] | None:
-    """Return the note: ``{"time": Unix time, "index": log index, "place": where to, "file": name}``, or None."""
+def read_last_backup(folder: Path) -> BackupStatus | None:
+    """Return the last backup that this node took, or None if its note is missing or unreadable."""
     try:
         told = json.loads((folder / LAST_BACKUP).read_text())
         return {
@@ -78,7 +78,7 @@ def read_last_backup(folder: Path) -> dict[str, Any] | None:
 
 
 def last_backed_up(folder: Path) -> str | None:
-    """The id (hexadecimal) of the database of which this node took its last backup, from its note."""
+    """Return the hexadecimal id of the database that this node last backed up."""
     try:
         named = json.loads((folder / LAST_BACKUP).read_text())["database"]
         return named if isinstance(named, str) else None
@@ -95,9 +95,9 @@ class LastBackup:
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._next = 0.0
-        self._known: dict[str, Any] | None = None
+        self._known: BackupStatus | None = None
 
-    def __call__(self) -> dict[str, Any] | None:
+    def __call__(self) -> BackupStatus | None:
         """Return what this node's own note says; see :func:`read_last_backup`."""
         now = time.monotonic()
         if now >= self._next:
@@ -106,7 +106,7 @@ class LastBackup:
         return self._known
 
 
-def newest(known: Iterable[Any]) -> dict[str, Any] | None:
+def newest(known: Iterable[BackupStatus | None]) -> BackupStatus | None:
     """Return the newest backup of those that the members know."""
     told = [each for each in known if isinstance(each, dict)]
     return max(told, key=lambda each: float(each["time"]), default=None)
@@ -115,7 +115,7 @@ def newest(known: Iterable[Any]) -> dict[str, Any] | None:
 class Measures:
     """The one place where a node's parts leave what they measure; nothing depends on it.
 
-    ``figures`` and ``clocks`` are written by those parts. Loop thread, but for :meth:`plain`.
+    Those parts write ``figures`` and ``clocks``. All methods except :meth:`plain` belong to the loop thread.
     """
 
     def __init__(self, config: NodeConfig, events: Events) -> None:
@@ -134,7 +134,7 @@ class Measures:
         self.recent = Recent(self.figures.commit)
 
     def on_view(self, view: RaftView) -> None:
-        """The member's place in the group changed."""
+        """Count elections, and announce a new leader."""
         before, self._view = self._view, view
         if view.role in {"candidate", "leader"} and (before is None or view.term != before.term):
             self.figures.elections += 1
@@ -162,8 +162,9 @@ class Measures:
         self._events.tell(LeaderChanged(self._address, view.leader, former, view.term))
 
     def tick(self, ask: Callable[[Callable[[int | None], None]], object], *, version: int, applied: int) -> None:
-        """Time passes. ``ask`` is a read barrier: it tells what is to be applied before the node is ready.
+        """Update the recent points, and announce when the node has caught up.
 
+        ``ask`` is a read barrier, which gives the log index that must be applied before the node is ready.
         ``version`` and ``applied`` are the newest version and log index that are applied here.
         """
         self.recent.tick(version)
@@ -183,7 +184,7 @@ class Measures:
             self._events.tell(NodeReady(self._address, self._view.leader, self._ready_at))
 
     def on_members(self, before: Members | None, members: Members) -> None:
-        """The group's members are others, by an entry that is committed."""
+        """Announce the changes of membership that a committed entry made."""
         if before is None or not before.index:
             return
         for address in sorted(before.by_address.keys() | members.by_address.keys()):
@@ -216,7 +217,7 @@ class Measures:
             "sqlite": apsw.sqlite_lib_version(),
         }
 
-    def status(self, told: Iterable[Message]) -> dict[str, Any]:
+    def status(self, told: Iterable[Message]) -> NodeMeasures:
         """Return this part of the node's status; ``told`` is what the others reported."""
         seconds = round(time.monotonic() - self._since, 3)
         return {
@@ -227,7 +228,7 @@ class Measures:
             "sqlite": apsw.sqlite_lib_version(),
         }
 
-    def of_member(self, address: str, told: Message) -> dict[str, Any]:
+    def of_member(self, address: str, told: Message) -> MemberMeasures:
         """Return this part of a member's status, from its own report."""
         return {
             "clock_offset": self.clocks.offsets.get(address),
@@ -237,6 +238,6 @@ class Measures:
             "sqlite": told.get("sqlite"),
         }
 
-    def plain(self) -> dict[str, Any]:
-        """See Backend.figures. Any thread."""
+    def plain(self) -> NodeFigures:
+        """Return the node's figures. Any thread may call this."""
         return {**self.figures.plain(), "recent": self.recent.plain()}
