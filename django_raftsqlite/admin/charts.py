@@ -89,7 +89,7 @@ class _Kind:
 
 
 def path(times: Iterable[float], values: Values, top: float, span: float) -> str:
-    """Return a curve through the values at the times (seconds ago, oldest first); it breaks where nothing is known."""
+    """Return a curve through the values at the times (seconds ago, oldest first), with gaps for unknown values."""
     parts: list[str] = []
     joined = False
     for ago, value in zip(times, values, strict=True):

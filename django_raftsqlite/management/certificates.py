@@ -1,4 +1,4 @@
-"""``raft cert``: an authority of the group's own, and the certificates of its members."""
+"""Creates a group's own authority and the certificates of its members, for ``manage.py raft cert``."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import datetime
 import ipaddress
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from django.core.management.base import CommandError
 
@@ -14,8 +14,6 @@ from django_raftsqlite.common import files
 from django_raftsqlite.common.addresses import parse_address
 
 if TYPE_CHECKING:
-    from argparse import ArgumentParser
-
     from cryptography import x509
     from cryptography.hazmat.primitives.asymmetric import ec
 
@@ -27,47 +25,6 @@ _EARLIER = datetime.timedelta(minutes=10)
 
 class CertificateError(CommandError):
     """A certificate could not be made; nothing was written."""
-
-
-def add_cert(verbs: Any) -> ArgumentParser:
-    """Describe the sub-command and its own sub-commands."""
-    cert: ArgumentParser = verbs.add_parser("cert", help="create an authority, and certificates for the members")
-    deeds = cert.add_subparsers(dest="deed", required=True, metavar="init|issue")
-    init = deeds.add_parser(
-        "init", help="create an authority: authority.pem goes to all members, authority.key stays private"
-    )
-    init.add_argument(
-        "--name", default="django-raftsqlite", help="what the authority is called; default: %(default)s"
-    )
-    issue = deeds.add_parser("issue", help="create a certificate for a member: HOST.pem and HOST.key")
-    issue.add_argument(
-        "hosts",
-        nargs="+",
-        metavar="HOST",
-        help='the host in the member\'s "node", a name or an IP address; name all of them if it has several',
-    )
-    for deed, days in ((init, AUTHORITY_DAYS), (issue, MEMBER_DAYS)):
-        deed.add_argument("--dir", default=".", metavar="DIR", help="where the authority is; default: this folder")
-        deed.add_argument("--days", type=int, default=days, help="how long it is valid; default: %(default)s")
-    issue.add_argument("--out", metavar="DIR", help="where the member's files go; default: as --dir")
-    return cert
-
-
-def run_cert(options: dict[str, Any]) -> str:
-    """Run the sub-command, and return a message about what was done. Raises CertificateError."""
-    try:
-        import cryptography  # noqa: F401, PLC0415 - an extra
-    except ImportError:
-        raise CertificateError("this needs cryptography: pip install 'django-raftsqlite[certs]'") from None
-    folder, days = Path(options["dir"]), options["days"]
-    if not 1 <= days <= AUTHORITY_DAYS * 10:
-        raise CertificateError(f"--days {days} is not from 1 to {AUTHORITY_DAYS * 10}")
-    try:
-        if options["deed"] == "init":
-            return init_authority(folder, options["name"], days)
-        return issue_certificate(folder, options["hosts"], days, Path(options["out"] or folder))
-    except OSError as error:
-        raise CertificateError(str(error)) from error
 
 
 def init_authority(folder: Path, name: str, days: int) -> str:

@@ -257,12 +257,22 @@ def _transaction(address: str, row: Sequence[Any]) -> TransactionStatus:
     }
 
 
-def _verification(verified: Any) -> VerificationStatus | None:
+def _verification(verified: Message | None) -> VerificationStatus | None:
     """Return the verification that a member reported, with its id and digest in hexadecimal."""
     if verified is None:
         return None
     digest = verified["digest"]
-    return {**verified, "id": verified["id"].hex(), "digest": None if digest is None else digest.hex()}
+    status: VerificationStatus = {
+        "id": verified["id"].hex(),
+        "index": verified["index"],
+        "digest": None if digest is None else digest.hex(),
+        "problem": verified["problem"],
+    }
+    if "seconds" in verified:
+        status["seconds"] = verified["seconds"]
+    if "bytes" in verified:
+        status["bytes"] = verified["bytes"]
+    return status
 
 
 def _plain(applying: Applying | None) -> ApplyingStatus | None:

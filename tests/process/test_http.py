@@ -17,6 +17,7 @@ from contextlib import ExitStack, suppress
 from http.client import HTTPException
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -148,12 +149,15 @@ def test_it_ends_at_a_signal_and_leaves_a_complete_file(tmp_path: Path) -> None:
 def test_what_makes_no_sense_is_refused_before_it_listens(tmp_path: Path, arguments: list[str], said: str) -> None:
     from django.core.management import CommandError
 
-    from django_raftsqlite.management.http import run_http
+    from django_raftsqlite.management.verbs import http
     from django_raftsqlite.node.api import NodeConfig
 
     options = {"bind": "127.0.0.1:0", "users": None, "allow_load": None}
     for name, value in zip(arguments[::2], arguments[1::2], strict=True):
         options[name.strip("-").replace("-", "_")] = value
     config = NodeConfig(name=tmp_path / "db.sqlite3", address="localhost", peers=("localhost",))
+    context = Mock(
+        alias="default", config=config, options=options, ready=lambda text: pytest.fail(f"it listens: {text}")
+    )
     with pytest.raises(CommandError, match=said):
-        run_http("default", config, options, lambda text: pytest.fail(f"it listens: {text}"))
+        http.run(context)

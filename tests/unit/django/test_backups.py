@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 import contextlib
 import gzip
 import hashlib
@@ -15,10 +14,11 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import IO, Any
+from unittest.mock import patch
 
 import pytest
 from django.core.files.storage import FileSystemStorage
-from django.core.management.base import BaseCommand, CommandError
+from django.core.management.base import CommandError
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -29,7 +29,7 @@ from django_raftsqlite.backups.ownership import Owner
 from django_raftsqlite.backups.places import Folder, Place, PlaceError, StoragePlace, check_kept
 from django_raftsqlite.backups.progress import Progress
 from django_raftsqlite.backups.taking import BackupFailed, take_backup
-from django_raftsqlite.management.backup_verbs import BackupVerbs, add_verbs
+from django_raftsqlite.management.commands import raft
 from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.registry import close_node, open_node
@@ -454,23 +454,13 @@ class TestKeeping:
         assert (tmp_path / "fetched").stat().st_size < 2 * 2**20
 
 
-class Console(BaseCommand):
-    def __init__(self) -> None:
-        super().__init__(stdout=io.StringIO(), no_color=True)
-
-    @property
-    def text(self) -> str:
-        return str(self.stdout._out.getvalue())
-
-
 def command(config: NodeConfig, *arguments: str) -> str:
     """Run a sub-command; what it printed."""
-    parser = argparse.ArgumentParser()
-    add_verbs(parser.add_subparsers(dest="verb"))
-    options = vars(parser.parse_args(arguments))
-    console = Console()
-    BackupVerbs(console, "default", config, options).run(options["verb"])
-    return console.text
+    out = io.StringIO()
+    options = raft.Command().create_parser("manage.py", "raft").parse_args(arguments)
+    with patch("django_raftsqlite.management.context.Context.config", config):
+        raft.Command(stdout=out, no_color=True).handle(**vars(options))
+    return out.getvalue()
 
 
 def test_an_interrupted_command_says_where_to_look(

@@ -16,13 +16,14 @@ from unittest.mock import Mock
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured
-from django.core.management import CommandError, call_command
+from django.core.management import CommandError, call_command, execute_from_command_line
 from django.db import OperationalError, connections, transaction
 
-from django_raftsqlite import retry
+from django_raftsqlite import __version__, retry
 from django_raftsqlite.client import DatabaseClient
 from django_raftsqlite.exceptions import Unavailable
-from django_raftsqlite.management.commands import raft, runcluster
+from django_raftsqlite.management import context
+from django_raftsqlite.management.commands import runcluster
 from django_raftsqlite.management.text import at_work, render
 from django_raftsqlite.status import has_leader
 from tests.support.printing import Printing
@@ -30,6 +31,7 @@ from tests.support.printing import Printing
 pytestmark = pytest.mark.slow
 
 TESTPROJECT = Path(__file__).resolve().parents[3] / "testproject"
+VERBS = "django_raftsqlite.management.verbs"
 DEADLINE = 30.0
 
 STATUS: dict[str, Any] = {
@@ -74,6 +76,20 @@ def shown(*arguments: str) -> str:
     return out.getvalue()
 
 
+def test_version_is_that_of_this_package(capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit) as caught:
+        execute_from_command_line(["manage.py", "raft", "--version"])
+    assert caught.value.code == 0
+    assert capsys.readouterr().out == f"{__version__}\n"
+
+
+@pytest.mark.parametrize("verb", ["status --wait 600", "status --watch", "keys list a", "worker"])
+def test_a_verb_refuses_an_unknown_database_at_once(verb: str) -> None:
+    with pytest.raises(CommandError, match="there is no database 'nope'") as caught:
+        shown(*verb.split(), "--database", "nope")
+    assert caught.value.returncode == 1
+
+
 class VerifyingNode(FakeNode):
     """Its members answer one after the other, and the last one forgets what it found."""
 
@@ -115,7 +131,7 @@ class VerifyingNode(FakeNode):
 def test_verify_shows_what_each_member_found_and_says_so_by_its_exit_status(
     monkeypatch: pytest.MonkeyPatch, node: VerifyingNode, status: int, answers: list[str]
 ) -> None:
-    monkeypatch.setattr(raft, "attach_node", lambda _config: node)
+    monkeypatch.setattr(context, "attach_node", lambda _config: node)
     for form in ("table", "json"):
         out = StringIO()
         node._asked = 0
@@ -143,7 +159,7 @@ def test_verify_shows_what_each_member_found_and_says_so_by_its_exit_status(
 def test_verify_that_cannot_run_does_not_look_like_a_difference(
     monkeypatch: pytest.MonkeyPatch, arguments: tuple[str, ...], options: dict[str, Any], reason: str
 ) -> None:
-    monkeypatch.setattr(raft, "attach_node", lambda _config: None)
+    monkeypatch.setattr(context, "attach_node", lambda _config: None)
     monkeypatch.setitem(connections.settings, "default", {**connections.settings["default"], "OPTIONS": options})
     with pytest.raises(CommandError, match=reason) as error:
         shown("verify", *arguments)
@@ -152,8 +168,8 @@ def test_verify_that_cannot_run_does_not_look_like_a_difference(
 
 def test_status_watch_outlasts_a_restart_of_the_node_and_ends_with_ctrl_c(monkeypatch: pytest.MonkeyPatch) -> None:
     nodes = [FakeNode(STATUS), None, FakeNode(STATUS), KeyboardInterrupt]
-    monkeypatch.setattr(raft, "attach_node", Mock(side_effect=nodes))
-    monkeypatch.setattr(raft, "POLL", 0)
+    monkeypatch.setattr(context, "attach_node", Mock(side_effect=nodes))
+    monkeypatch.setattr(f"{VERBS}.status.WATCH_POLL", 0)
     out, err = StringIO(), StringIO()
     call_command("raft", "status", "--watch", stdout=out, stderr=err)
     assert out.getvalue().count(render("default", STATUS)) == 2
@@ -164,8 +180,8 @@ def test_status_wait_returns_when_the_node_has_caught_up_or_says_what_is_missing
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     lagging, ready = FakeNode(STATUS), FakeNode({**STATUS, "commit_index": 95, "applied_index": 90})
-    monkeypatch.setattr(raft, "attach_node", Mock(side_effect=[None, lagging, ready, ready, lagging]))
-    monkeypatch.setattr(raft, "VERIFY_POLL", 0)
+    monkeypatch.setattr(context, "attach_node", Mock(side_effect=[None, lagging, ready, ready, lagging]))
+    monkeypatch.setattr(f"{VERBS}.status.WAIT_POLL", 0)
     assert json.loads(shown("status", "--wait", "60", "--format", "json"))["applied_index"] == 90
     with pytest.raises(CommandError, match="up to 88 of 90") as error:
         shown("status", "--wait", "0")
@@ -177,8 +193,8 @@ def test_systemd_restarts_a_node_that_failed_unless_it_was_removed(
     monkeypatch: pytest.MonkeyPatch, removed: bool
 ) -> None:
     node = Mock(status=lambda: {"role": "failed", "reason": "why", "removed": removed})
-    monkeypatch.setattr(raft, "open_node", lambda _config: node)
-    monkeypatch.setattr(raft, "StopSignals", lambda *_signals: Mock(within=lambda _seconds: False))
+    monkeypatch.setattr(f"{VERBS}.node.open_node", lambda _config: node)
+    monkeypatch.setattr(f"{VERBS}.node.StopSignals", lambda *_signals: Mock(within=lambda _seconds: False))
     with pytest.raises(CommandError, match="stopped itself: why") as error:
         shown("node")
     assert error.value.returncode == (3 if removed else 1)
@@ -196,7 +212,7 @@ def test_snapshot_tells_what_the_host_did_or_why_not(monkeypatch: pytest.MonkeyP
             return "it is cut"
 
     node = Node({})
-    monkeypatch.setattr(raft, "attach_node", lambda _config: node)
+    monkeypatch.setattr(context, "attach_node", lambda _config: node)
     assert shown("snapshot", "--timeout", "3") == "it is cut\n"
     assert node.closed
     node.refused = "the disk is slow"
@@ -382,7 +398,7 @@ def test_members_whose_transactions_are_not_known_are_named() -> None:
 
 def test_status_exits_with_1_without_a_leader(monkeypatch: Any) -> None:
     node = FakeNode({**STATUS, "leader": None})
-    monkeypatch.setattr(raft, "attach_node", lambda config: node)
+    monkeypatch.setattr(context, "attach_node", lambda config: node)
     with pytest.raises(SystemExit) as caught:
         shown("status")
     assert caught.value.code == 1
@@ -391,7 +407,7 @@ def test_status_exits_with_1_without_a_leader(monkeypatch: Any) -> None:
 
 def test_status_waits_until_the_node_has_what_was_committed(monkeypatch: Any) -> None:
     seen = iter([{"leader": None}, {}, {"commit_index": 95, "applied_index": 89}, {"applied_index": 90}, {}])
-    monkeypatch.setattr(raft, "attach_node", lambda config: FakeNode({**STATUS, **next(seen)}))
+    monkeypatch.setattr(context, "attach_node", lambda config: FakeNode({**STATUS, **next(seen)}))
     assert "127.0.0.1:7101" in shown("status", "--wait", "20")
     assert list(seen) == []
 
@@ -406,7 +422,7 @@ def test_status_waits_until_the_node_has_what_was_committed(monkeypatch: Any) ->
     ],
 )
 def test_status_says_what_it_waited_for_in_vain(changed: dict[str, Any], missing: str, monkeypatch: Any) -> None:
-    monkeypatch.setattr(raft, "attach_node", lambda config: FakeNode({**STATUS, **changed}))
+    monkeypatch.setattr(context, "attach_node", lambda config: FakeNode({**STATUS, **changed}))
     with pytest.raises(CommandError, match=missing) as caught:
         shown("status", "--wait", "0")
     assert caught.value.returncode == 1

@@ -31,7 +31,6 @@ from django_raftsqlite import batches, later, node_status, retry
 from django_raftsqlite.configuration import TEST, configure, find_problems
 from django_raftsqlite.configuration.environment import environment_variable, merge
 from django_raftsqlite.keys import Namespace
-from django_raftsqlite.management.commands import raft
 from django_raftsqlite.node.registry import close_node, open_node
 from django_raftsqlite.signals import backup_finished, later_failed
 from django_raftsqlite.validation import check_settings
@@ -261,7 +260,9 @@ def test_the_page_of_backups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     settings["OPTIONS"]["archive"]["interval"] = 0.1
     settings["OPTIONS"]["timeout"] = 60
     settings["NAME"] = tmp_path / "db.sqlite3"
-    monkeypatch.setattr(raft, "configuration_of", lambda alias: configure(alias, settings))
+    monkeypatch.setattr(
+        "django_raftsqlite.management.context.configuration_of", lambda alias: configure(alias, settings)
+    )
     monkeypatch.chdir(tmp_path)
     Path("srv").mkdir()
     here = {"/srv/backups": "srv"}

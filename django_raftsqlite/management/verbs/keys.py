@@ -1,10 +1,9 @@
-"""The verbs of ``manage.py raft keys``."""
+"""``manage.py raft keys`` reads and writes the keys of a namespace."""
 
 from __future__ import annotations
 
 import json
 import sys
-from argparse import ArgumentParser
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
@@ -12,12 +11,14 @@ from typing import Any
 from django.core.management.base import CommandError, OutputWrapper
 from django.db import Error
 
-from django_raftsqlite.keys import LARGEST_VALUE, Entry, Namespace, from_json, to_json
+from ...keys import LARGEST_VALUE, Entry, Namespace, from_json, to_json
+from ..arguments import Verbs, add_database
+from ..context import Context, configuration_of
 
 
-def add_keys(verbs: Any) -> list[ArgumentParser]:
-    """Describe the sub-command; its own sub-commands."""
-    keys: ArgumentParser = verbs.add_parser("keys", help="read and write keys of a namespace: see docs/keys.md")
+def add(verbs: Verbs) -> None:
+    """Add the verb and its arguments."""
+    keys = verbs.add_parser("keys", help="read and write keys of a namespace: see docs/keys.md")
     deeds = keys.add_subparsers(dest="deed", required=True, metavar="ACTION")
     get = deeds.add_parser("get", help="print the value of a key; exit status 1 if there is none")
     put = deeds.add_parser("set", help="write the value of a key")
@@ -46,14 +47,17 @@ def add_keys(verbs: Any) -> list[ArgumentParser]:
             metavar="VERSION",
             help="only if the key still has this version (0: if it does not exist); otherwise exit status 1",
         )
-    return parsers
+    for deed in parsers:
+        add_database(deed)
 
 
-def run_keys(database: str, options: Mapping[str, Any], out: OutputWrapper) -> None:
+def run(context: Context) -> None:
     """Run the action. Raises CommandError: status 1 for a missing key or another version, 2 for anything else."""
+    configuration_of(context.alias)  # refuses an alias of another backend
+    options = context.options
     try:
-        namespace = Namespace(options["namespace"], using=database)
-        _DEEDS[options["deed"]](namespace, options, out)
+        namespace = Namespace(options["namespace"], using=context.alias)
+        _DEEDS[options["deed"]](namespace, options, context.command.stdout)
     except (Error, OverflowError, TypeError, ValueError) as error:
         raise CommandError(str(error), returncode=2) from error
 

@@ -1,26 +1,25 @@
-"""``manage.py raft http``: rqlite's HTTP API, for programs in any language."""
+"""``manage.py raft http`` serves rqlite's HTTP API, for programs in any language."""
 
 from __future__ import annotations
 
 import dataclasses
 import signal
-from argparse import ArgumentParser
-from collections.abc import Callable, Mapping
 from pathlib import Path
 from types import FrameType
 from typing import Any
 
 from django.core.management.base import CommandError
 
-from django_raftsqlite.common.addresses import is_loopback, parse_address
-from django_raftsqlite.exceptions import OperationalError
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.registry import open_node
+from ...common.addresses import is_loopback, parse_address
+from ...exceptions import OperationalError
+from ...node.registry import open_node
+from ..arguments import Verbs, add_database
+from ..context import Context
 
 
-def add_http(verbs: Any) -> ArgumentParser:
-    """Add the sub-command; its parser."""
-    parser: ArgumentParser = verbs.add_parser("http", help="serve rqlite's HTTP API, until SIGTERM or SIGINT")
+def add(verbs: Verbs) -> None:
+    """Add the verb and its arguments."""
+    parser = verbs.add_parser("http", help="serve rqlite's HTTP API, until SIGTERM or SIGINT")
     parser.add_argument(
         "--bind", default="127.0.0.1:4001", metavar="HOST:PORT", help="where to listen; default: 127.0.0.1:4001"
     )
@@ -32,15 +31,16 @@ def add_http(verbs: Any) -> ArgumentParser:
         metavar="FOLDER",
         help="let clients replace the database through /db/load; a backup goes into this folder first",
     )
-    return parser
+    add_database(parser)
 
 
-def run_http(alias: str, config: NodeConfig, options: Mapping[str, Any], ready: Callable[[str], object]) -> None:
-    """Serve until a signal comes. ``ready`` is told where. Raises CommandError."""
-    from django_raftsqlite.http.api import Api  # noqa: PLC0415 - no other verb needs it
-    from django_raftsqlite.http.users import Users, UsersFault  # noqa: PLC0415
-    from django_raftsqlite.http.wsgi import make_server  # noqa: PLC0415
+def run(context: Context) -> None:
+    """Serve until SIGTERM or SIGINT."""
+    from ...http.api import Api  # noqa: PLC0415 - no other verb needs it
+    from ...http.users import Users, UsersFault  # noqa: PLC0415
+    from ...http.wsgi import make_server  # noqa: PLC0415
 
+    alias, config, options = context.alias, context.config, context.options
     host, port = _address(options["bind"], alone=options["users"] is None)
     backups = None if options["allow_load"] is None else Path(options["allow_load"]).absolute()
     if backups is not None and not backups.is_dir():
@@ -58,12 +58,12 @@ def run_http(alias: str, config: NodeConfig, options: Mapping[str, Any], ready: 
         raise CommandError(str(error)) from error
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, _stop)
-    ready(f"serving {alias} at {_shown(server)}")
+    context.ready(f"serving {alias} at {_shown(server)}")
     server.run()
 
 
 def _shown(server: Any) -> str:
-    """Its addresses: a name such as localhost may stand for several."""
+    """Return the server's addresses. A name such as localhost may stand for several."""
     listening = getattr(server, "effective_listen", None) or [(server.effective_host, server.effective_port)]
     return ", ".join(
         f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}" for host, port in listening
@@ -75,7 +75,7 @@ def _stop(_number: int, _frame: FrameType | None) -> None:
 
 
 def _address(text: str, *, alone: bool) -> tuple[str, int]:
-    """Host and port. ``alone``: there are no users, so other machines must not get in. Raises CommandError."""
+    """Return the host and the port. With ``alone``, only a loopback address is accepted. Raises CommandError."""
     host, _, port = text.rpartition(":")
     host = host.strip("[]")
     fault = parse_address(text) if port != "0" else None

@@ -1,0 +1,97 @@
+"""What the verbs ``backup``, ``backups``, ``restore`` and ``load`` share."""
+
+from __future__ import annotations
+
+import sys
+from argparse import ArgumentParser
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import apsw
+from django.core.management.base import CommandError
+
+from ..backups.keeping import NoBackup
+from ..backups.ownership import Owner, owner_of
+from ..backups.places import Folder, Place, PlaceError, storage_place
+from ..backups.progress import Progress
+from ..backups.restoring import TIMEOUT, Ready, RestoreFailed, is_empty
+from ..backups.taking import BackupFailed
+from ..exceptions import Error
+from .arguments import add_timeout
+from .context import Context
+
+
+def add_storage(parser: ArgumentParser) -> None:
+    """Add ``--storage``."""
+    parser.add_argument("--storage", metavar="ALIAS", help="one of STORAGES, such as S3 through django-storages")
+
+
+def add_replacing(parser: ArgumentParser) -> None:
+    """Add the arguments that :func:`replace_content` reads."""
+    parser.add_argument("--yes", action="store_true", help="do not ask")
+    add_timeout(parser, TIMEOUT, "of any one step")
+
+
+@contextmanager
+def backup_errors() -> Iterator[None]:
+    """Turn a failed or interrupted backup or restore into a CommandError."""
+    try:
+        yield
+    except (BackupFailed, RestoreFailed, NoBackup, PlaceError, Error) as error:
+        raise CommandError(str(error)) from error
+    except KeyboardInterrupt:
+        raise CommandError("interrupted; raft backups and raft status show what was done", returncode=130) from None
+
+
+def progress_for(context: Context) -> Progress:
+    """Return a display of progress, which is silent if ``--verbosity`` is 0."""
+    return Progress(context.write if context.options.get("verbosity", 1) else None)
+
+
+def owner_for(context: Context) -> Owner:
+    """Return what tells this database's backups from those of others."""
+    try:
+        return owner_of(context.config, context.alias)
+    except apsw.Error as error:
+        raise CommandError(f"{context.config.name} cannot be read: {error}") from error
+
+
+def destination(context: Context, *, reading: bool = False) -> tuple[Place, str | None]:
+    """Return the place that DEST or ``--storage`` names, and the file's name if one was given."""
+    dest, storage = context.options["dest"], context.options["storage"]
+    if storage is not None:
+        if dest is not None:
+            raise CommandError("write a DEST or --storage, not both")
+        return storage_place(storage, context.alias), None
+    if dest is None:
+        raise CommandError("write where to: a DEST, or --storage with one of STORAGES")
+    path = Path(dest).absolute()
+    if path.is_dir():
+        return Folder(path, context.config.mode), None
+    if reading or not path.parent.is_dir() or dest.endswith("/"):
+        raise CommandError(f"there is no folder {path if reading or dest.endswith('/') else path.parent}")
+    return Folder(path.parent, context.config.mode), path.name
+
+
+def replace_content(context: Context, ready: Ready, what: str) -> None:
+    """Replace the group's content by ``ready``, which ``what`` describes. Ask first if anything would be lost."""
+    if not context.options["yes"] and not is_empty(context.config):
+        _ask(context, what)
+    lineage = ready.restore(context.options["timeout"])
+    context.inform(f"{context.alias} holds the content of {what}, on all members (lineage {lineage[:8]}).")
+
+
+def _ask(context: Context, what: str) -> None:
+    name = context.config.name.name
+    if not sys.stdin.isatty():
+        raise CommandError(f"all content of {name} would be replaced: say --yes, or run this in a terminal")
+    try:
+        answer = input(
+            f"Everything in {context.alias} ({name}), on all members, will be "
+            f"replaced by {what}.\nType the database's file name, {name}, to continue: "
+        )
+    except (KeyboardInterrupt, EOFError):
+        raise CommandError("nothing was changed") from None
+    if answer.strip() != name:
+        raise CommandError("nothing was changed")

@@ -1,0 +1,101 @@
+"""What a verb of ``manage.py raft`` works with: its options, its database, and the command's output."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any
+
+from django.core.management.base import BaseCommand, CommandError
+from django.db import connections
+
+from ..configuration import Configuration, configure
+from ..exceptions import OperationalError
+from ..node.api import NodeConfig
+from ..node.attach.client import AttachedNode
+from ..node.registry import attach_node
+from ..node.status_types import NodeStatus
+from ..status import aliases
+from .service import notify
+
+
+@dataclass(frozen=True)
+class Context:
+    """One run of a verb on the database ``alias``. The database's settings are read when they are first needed."""
+
+    command: BaseCommand
+    alias: str
+    options: Mapping[str, Any]
+
+    @cached_property
+    def config(self) -> NodeConfig:
+        """The configuration of the database's node. Raises CommandError or ImproperlyConfigured."""
+        return configuration_of(self.alias).node
+
+    @contextmanager
+    def attach(self) -> Iterator[AttachedNode]:
+        """Attach to the process that hosts the node, without ever hosting it.
+
+        Raises CommandError if no process hosts it, and in place of any OperationalError within the block.
+        """
+        with command_errors():
+            node = attach_node(self.config)
+            if node is None:
+                raise CommandError(
+                    f"no process hosts the node of {self.config.name}. Start one: manage.py raft node, or a web server."
+                )
+            try:
+                yield node
+            finally:
+                node.close()
+
+    def status(self) -> NodeStatus:
+        """Ask the process that hosts the node for its status. Raises CommandError."""
+        with self.attach() as node:
+            return node.status()
+
+    def write(self, text: str) -> None:
+        """Print a line at once, even if the output is a pipe."""
+        self.command.stdout.write(text)
+        self.command.stdout.flush()
+
+    def inform(self, text: str) -> None:
+        """Print a line, unless ``--verbosity`` is 0."""
+        if self.options.get("verbosity", 1):
+            self.write(text)
+
+    def ready(self, text: str) -> None:
+        """Print a line, and tell systemd that the services which depend on this one can start."""
+        self.write(text)
+        self.notify(f"READY=1\nSTATUS={text}")
+
+    def notify(self, state: str) -> None:
+        """Send a state to systemd if it asked for that. A failure is only reported."""
+        try:
+            notify(state)
+        except OSError as error:
+            self.command.stderr.write(f"systemd was not told {state.splitlines()[0]} (NOTIFY_SOCKET): {error}")
+
+
+@contextmanager
+def command_errors() -> Iterator[None]:
+    """Turn a node's OperationalError into a CommandError with exit status 1."""
+    try:
+        yield
+    except OperationalError as error:
+        raise CommandError(str(error)) from error
+
+
+def configuration_of(alias: str) -> Configuration:
+    """Return the settings of an alias that uses this backend. Raises CommandError or ImproperlyConfigured."""
+    settings = connections.settings
+    if alias not in settings:
+        raise CommandError(f"there is no database {alias!r}; DATABASES has {', '.join(map(repr, settings))}")
+    if alias not in aliases():
+        raise CommandError(
+            f'DATABASES["{alias}"]["ENGINE"] is {settings[alias]["ENGINE"]!r}, not "django_raftsqlite": '
+            "it has no node"
+        )
+    return configure(alias, settings[alias])

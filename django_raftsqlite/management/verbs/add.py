@@ -1,0 +1,24 @@
+"""``manage.py raft add`` adds a member to the group."""
+
+from __future__ import annotations
+
+from ..arguments import Verbs, add_database, add_timeout
+from ..context import Context
+from ..members import CHANGE_TIMEOUT, change_members
+
+
+def add(verbs: Verbs) -> None:
+    """Add the verb and its arguments."""
+    parser = verbs.add_parser(
+        "add",
+        help="add a member; it becomes a voter when it has caught up",
+    )
+    parser.add_argument("address", metavar="HOST:PORT", help='its OPTIONS["node"]')
+    parser.add_argument("--learner", action="store_true", help="never let it vote: a read replica")
+    add_timeout(parser, CHANGE_TIMEOUT)
+    add_database(parser)
+
+
+def run(context: Context) -> None:
+    """Ask the leader to add the member."""
+    change_members(context, "add", learner=context.options["learner"])

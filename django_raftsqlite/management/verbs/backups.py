@@ -1,0 +1,73 @@
+"""``manage.py raft backups`` lists the backups of a folder or a storage."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import asdict
+
+from ...backups.keeping import adopt, find_backups
+from ...backups.places import Place
+from ...node.registry import open_node
+from ..arguments import Verbs, add_database, add_format
+from ..backups import add_storage, backup_errors, destination, owner_for
+from ..context import Context
+from ..text import table
+
+
+def add(verbs: Verbs) -> None:
+    """Add the verb and its arguments."""
+    parser = verbs.add_parser("backups", help="list the backups of a folder or a storage")
+    parser.add_argument("dest", nargs="?", metavar="DEST", help="a folder")
+    parser.add_argument(
+        "--adopt",
+        nargs="+",
+        metavar="NAME",
+        help="make --keep count these as this database's from now on; * stands for anything",
+    )
+    add_format(parser)
+    add_storage(parser)
+    add_database(parser)
+
+
+@backup_errors()
+def run(context: Context) -> None:
+    """List the backups, or adopt those that ``--adopt`` names."""
+    place, _ = destination(context, reading=True)
+    if context.options["adopt"] is not None:
+        _adopt(context, place, context.options["adopt"])
+        return
+    found, owner = find_backups(place), owner_for(context)
+    if context.options["format"] == "json":
+        shown = [
+            {
+                "name": each.name,
+                "problem": each.problem,
+                "of": each.manifest and owner.whose(each.manifest).value,
+                "manifest": each.manifest and asdict(each.manifest),
+            }
+            for each in found
+        ]
+        context.write(json.dumps(shown, indent=2))
+        return
+    rows = [["backup", "taken", "log index", "size", "database", "node", "of"]]
+    for each in found:
+        manifest = each.manifest
+        if manifest is not None:
+            sizes = [f"{size / 2**20:.1f} MiB" for size in (manifest.size, manifest.database_size)]
+            rows.append([each.name, manifest.time, str(manifest.index), *sizes, manifest.node])
+            rows[-1].append(owner.whose(manifest).value)
+    if len(rows) > 1:
+        context.write("\n".join(table(rows)))
+    else:
+        context.write(f"There is no backup in {place}.")
+    for each in found:
+        if each.manifest is None:
+            context.write(f"{each.name} is not a backup: {each.problem}")
+
+
+def _adopt(context: Context, place: Place, names: Sequence[str]) -> None:
+    node = open_node(context.config)
+    for manifest in adopt(place, owner_for(context), names):
+        node.claim_backup(bytes.fromhex(manifest.identity), timeout=context.config.timeout)
+        context.inform(f"{manifest.file} is {context.alias}'s")

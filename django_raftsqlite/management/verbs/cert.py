@@ -1,0 +1,52 @@
+"""``manage.py raft cert`` creates an authority, and certificates for the members."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from ..arguments import Verbs
+from ..certificates import AUTHORITY_DAYS, MEMBER_DAYS, CertificateError, init_authority, issue_certificate
+from ..context import Context
+
+
+def add(verbs: Verbs) -> None:
+    """Add the verb and its arguments."""
+    parser = verbs.add_parser("cert", help="create an authority, and certificates for the members")
+    deeds = parser.add_subparsers(dest="deed", required=True, metavar="init|issue")
+    init = deeds.add_parser(
+        "init", help="create an authority: authority.pem goes to all members, authority.key stays private"
+    )
+    init.add_argument(
+        "--name", default="django-raftsqlite", help="what the authority is called; default: %(default)s"
+    )
+    issue = deeds.add_parser("issue", help="create a certificate for a member: HOST.pem and HOST.key")
+    issue.add_argument(
+        "hosts",
+        nargs="+",
+        metavar="HOST",
+        help='the host in the member\'s "node", a name or an IP address; name all of them if it has several',
+    )
+    for deed, days in ((init, AUTHORITY_DAYS), (issue, MEMBER_DAYS)):
+        deed.add_argument("--dir", default=".", metavar="DIR", help="where the authority is; default: this folder")
+        deed.add_argument("--days", type=int, default=days, help="how long it is valid; default: %(default)s")
+    issue.add_argument("--out", metavar="DIR", help="where the member's files go; default: as --dir")
+
+
+def run(context: Context) -> None:
+    """Create the files. This reads no settings, since those may name files that do not exist yet."""
+    options = context.options
+    try:
+        import cryptography  # noqa: F401, PLC0415 - an extra
+    except ImportError:
+        raise CertificateError("this needs cryptography: pip install 'django-raftsqlite[certs]'") from None
+    folder, days = Path(options["dir"]), options["days"]
+    if not 1 <= days <= AUTHORITY_DAYS * 10:
+        raise CertificateError(f"--days {days} is not from 1 to {AUTHORITY_DAYS * 10}")
+    try:
+        if options["deed"] == "init":
+            done = init_authority(folder, options["name"], days)
+        else:
+            done = issue_certificate(folder, options["hosts"], days, Path(options["out"] or folder))
+    except OSError as error:
+        raise CertificateError(str(error)) from error
+    context.write(done)

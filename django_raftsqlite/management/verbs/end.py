@@ -1,0 +1,32 @@
+"""``manage.py raft end`` ends a transaction of any node."""
+
+from __future__ import annotations
+
+import getpass
+import os
+
+from ..arguments import Verbs, add_database, add_timeout
+from ..context import Context
+
+
+def add(verbs: Verbs) -> None:
+    """Add the verb and its arguments."""
+    parser = verbs.add_parser(
+        "end",
+        help="end a transaction of any node: its program gets an error, and nothing of it is committed; exit "
+        "status 1 if it cannot be ended, for example because it is committed",
+    )
+    parser.add_argument("id", metavar="ID", help="as `raft transactions` shows it")
+    add_timeout(parser, 5.0)
+    add_database(parser)
+
+
+def run(context: Context) -> None:
+    """End the transaction, in the name of the user who runs the command."""
+    try:
+        user = getpass.getuser()
+    except (KeyError, OSError):  # a container's user may have no name
+        user = f"user {os.getuid()}"
+    who = f"{user} with `raft end` on {context.config.address}"
+    with context.attach() as node:
+        context.write(node.end_transaction(context.options["id"], who, timeout=context.options["timeout"]))

@@ -1,0 +1,42 @@
+"""``manage.py raft locks`` lists the group's locks."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Sequence
+
+from ...common.wording import UNKNOWN, seconds
+from ...node.status_types import LockStatus
+from ..arguments import Verbs, add_database, add_format
+from ..context import Context
+from ..text import table
+
+
+def add(verbs: Verbs) -> None:
+    """Add the verb and its arguments."""
+    parser = verbs.add_parser("locks", help="list the group's locks, with their holders and waiters")
+    add_format(parser)
+    add_database(parser)
+
+
+def run(context: Context) -> None:
+    """List the locks, with their holders and waiters."""
+    locks = context.status()["locks"]
+    context.write(json.dumps(locks, indent=2) if context.options["format"] == "json" else "\n".join(_lines(locks)))
+
+
+def _lines(locks: Sequence[LockStatus]) -> Iterable[str]:
+    if not locks:
+        return ["nobody has a lock"]
+    rows = [("lock", "held by", "token", "lease left", "waiting")]
+    rows += [
+        (
+            each["name"],
+            each["holder"] or UNKNOWN,
+            str(each["token"] or UNKNOWN),
+            UNKNOWN if each["seconds"] is None else seconds(each["seconds"]),
+            "; ".join(each["waiting"]),
+        )
+        for each in locks
+    ]
+    return table(rows)

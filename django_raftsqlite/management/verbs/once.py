@@ -1,0 +1,19 @@
+"""``manage.py raft once`` runs a command on one machine of the group in each period."""
+
+from __future__ import annotations
+
+import sys
+
+from ...jobs import once
+from ..arguments import Verbs, add_database
+from ..context import Context
+
+
+def add(verbs: Verbs) -> None:
+    """Add the verb and its arguments."""
+    add_database(once.add_verb(verbs))
+
+
+def run(context: Context) -> None:
+    """Run the command, and exit with its exit status."""
+    sys.exit(once.run(context.command, context.config, {**context.options, "database": context.alias}))

@@ -1,0 +1,23 @@
+"""``manage.py raft retry`` makes a stuck node try again at once."""
+
+from __future__ import annotations
+
+from ..arguments import Verbs, add_database, add_timeout
+from ..context import Context
+
+
+def add(verbs: Verbs) -> None:
+    """Add the verb and its arguments."""
+    parser = verbs.add_parser(
+        "retry",
+        help="make a stuck node try now what it could not apply, without waiting for its next attempt; exit "
+        "status 1 if it still cannot",
+    )
+    add_timeout(parser, 60.0)
+    add_database(parser)
+
+
+def run(context: Context) -> None:
+    """Ask the process that hosts the node to try the entry that it could not apply."""
+    with context.attach() as node:
+        context.write(node.retry(timeout=context.options["timeout"]))

@@ -1,0 +1,27 @@
+"""``manage.py raft transactions`` lists the transactions that hold the write lease or wait for it."""
+
+from __future__ import annotations
+
+import json
+
+from ..arguments import Verbs, add_database, add_format
+from ..context import Context
+from ..text import at_work
+
+
+def add(verbs: Verbs) -> None:
+    """Add the verb and its arguments."""
+    parser = verbs.add_parser(
+        "transactions",
+        help="list the transactions of all nodes that hold the write lease or wait for it",
+    )
+    add_format(parser)
+    add_database(parser)
+
+
+def run(context: Context) -> None:
+    """List the transactions of all nodes."""
+    status = context.status()
+    context.write(
+        json.dumps(status["transactions"], indent=2) if context.options["format"] == "json" else at_work(status)
+    )

@@ -1,0 +1,20 @@
+"""``manage.py raft transfer`` makes another voter the leader."""
+
+from __future__ import annotations
+
+from ..arguments import Verbs, add_database, add_timeout
+from ..context import Context
+from ..members import CHANGE_TIMEOUT, change_members
+
+
+def add(verbs: Verbs) -> None:
+    """Add the verb and its arguments."""
+    parser = verbs.add_parser("transfer", help="make another voter the leader")
+    parser.add_argument("address", metavar="HOST:PORT", nargs="?", default="", help="default: the best suited")
+    add_timeout(parser, CHANGE_TIMEOUT)
+    add_database(parser)
+
+
+def run(context: Context) -> None:
+    """Ask the leader to hand over."""
+    change_members(context, "transfer")

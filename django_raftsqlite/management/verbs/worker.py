@@ -1,0 +1,18 @@
+"""``manage.py raft worker`` runs the tasks of django-tasks-db."""
+
+from __future__ import annotations
+
+from ...jobs import worker
+from ..arguments import Verbs, add_database
+from ..context import Context, configuration_of
+
+
+def add(verbs: Verbs) -> None:
+    """Add the verb and its arguments."""
+    add_database(worker.add_verb(verbs))
+
+
+def run(context: Context) -> None:
+    """Run tasks until a signal comes."""
+    configuration_of(context.alias)  # refuses an alias of another backend
+    worker.run({**context.options, "database": context.alias})
