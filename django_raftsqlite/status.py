@@ -38,7 +38,13 @@ def node_figures(using: str = DEFAULT_DB_ALIAS) -> NodeFigures:
     """
     node = node_of(using)
     with connections[using].wrap_database_errors:
-        return node.figures()
+        figures = node.figures()
+    return {
+        "counters": figures["counters"],
+        "writes": figures["writes"],
+        "histograms": figures["histograms"],
+        "recent": figures["recent"],
+    }
 
 
 def node_of(using: str) -> ProcessNode:

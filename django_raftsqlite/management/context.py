@@ -44,7 +44,8 @@ class Context:
             node = attach_node(self.config)
             if node is None:
                 raise CommandError(
-                    f"no process hosts the node of {self.config.name}. Start one: manage.py raft node, or a web server."
+                    f"no process hosts the node of {self.config.name}. "
+                    "Start one: manage.py raft node, or a web server."
                 )
             try:
                 yield node

@@ -85,6 +85,7 @@ class Report:
         state = self._applier.state
         transactions = self._transactions_by_member()
         upkeep = self._upkeep.status(view)
+        measures = self._measures.status(self._core.peers.values())
         # These parts return untyped dicts.
         protocol: Any = self._protocol.status()
         locks: Any = self._applier.locks()
@@ -131,7 +132,11 @@ class Report:
             "archive": archive,
             "log": upkeep["log"],
             "snapshots": upkeep["snapshots"],
-            **self._measures.status(self._core.peers.values()),
+            "ready": measures["ready"],
+            "last_backup": measures["last_backup"],
+            "leader_since": measures["leader_since"],
+            "package": measures["package"],
+            "sqlite": measures["sqlite"],
         }
 
     def _stuck(self) -> str | None:

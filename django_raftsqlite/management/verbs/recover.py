@@ -1,4 +1,4 @@
-"""``manage.py raft recover`` starts a new group from this node's data; see :mod:`~django_raftsqlite.node.recovery`."""
+"""``manage.py raft recover`` starts a new group from this node's data; see ``node/recovery.py``."""
 
 from __future__ import annotations
 

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
+from typing import Any
 
 import apsw
 
@@ -22,7 +23,7 @@ from ...raft.members import Members, Role
 from ..api import NodeConfig
 from ..events import Events, LeaderChanged, MemberChanged, NodeReady
 from ..messages import Message
-from ..status_types import BackupStatus, MemberMeasures, NodeFigures, NodeMeasures, SpaceStatus
+from ..status_types import BackupStatus, MemberMeasures, NodeMeasures, SpaceStatus
 from .clocks import Clocks
 from .figures import Figures, Recent
 
@@ -238,6 +239,6 @@ class Measures:
             "sqlite": told.get("sqlite"),
         }
 
-    def plain(self) -> NodeFigures:
+    def plain(self) -> dict[str, Any]:
         """Return the node's figures. Any thread may call this."""
         return {**self.figures.plain(), "recent": self.recent.plain()}
