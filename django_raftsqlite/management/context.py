@@ -34,6 +34,10 @@ class Context:
         """The configuration of the database's node. Raises CommandError or ImproperlyConfigured."""
         return configuration_of(self.alias).node
 
+    def check_database(self) -> None:
+        """Read the settings now. Raises CommandError or ImproperlyConfigured if ``alias`` has no usable node."""
+        _ = self.config
+
     @contextmanager
     def attach(self) -> Iterator[AttachedNode]:
         """Attach to the process that hosts the node, without ever hosting it.

@@ -262,21 +262,13 @@ def _transaction(address: str, row: Sequence[Any]) -> TransactionStatus:
     }
 
 
-def _verification(verified: Message | None) -> VerificationStatus | None:
+def _verification(verified: Any) -> VerificationStatus | None:
     """Return the verification that a member reported, with its id and digest in hexadecimal."""
     if verified is None:
         return None
-    digest = verified["digest"]
-    status: VerificationStatus = {
-        "id": verified["id"].hex(),
-        "index": verified["index"],
-        "digest": None if digest is None else digest.hex(),
-        "problem": verified["problem"],
-    }
-    if "seconds" in verified:
-        status["seconds"] = verified["seconds"]
-    if "bytes" in verified:
-        status["bytes"] = verified["bytes"]
+    status: VerificationStatus = verified.copy()
+    status["id"] = verified["id"].hex()
+    status["digest"] = None if verified["digest"] is None else verified["digest"].hex()
     return status
 
 

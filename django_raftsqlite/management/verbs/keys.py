@@ -13,7 +13,7 @@ from django.db import Error
 
 from ...keys import LARGEST_VALUE, Entry, Namespace, from_json, to_json
 from ..arguments import Verbs, add_database
-from ..context import Context, configuration_of
+from ..context import Context
 
 
 def add(verbs: Verbs) -> None:
@@ -53,7 +53,7 @@ def add(verbs: Verbs) -> None:
 
 def run(context: Context) -> None:
     """Run the action. Raises CommandError: status 1 for a missing key or another version, 2 for anything else."""
-    configuration_of(context.alias)  # refuses an alias of another backend
+    context.check_database()
     options = context.options
     try:
         namespace = Namespace(options["namespace"], using=context.alias)

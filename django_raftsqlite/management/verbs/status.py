@@ -12,7 +12,7 @@ from django.core.management.base import CommandError
 from ...node.status_types import NodeStatus
 from ...status import Demands, has_leader, obstacles
 from ..arguments import Verbs, add_database, add_format
-from ..context import Context, configuration_of
+from ..context import Context
 from ..text import render
 
 WATCH_POLL = 1.0
@@ -36,7 +36,7 @@ def add(verbs: Verbs) -> None:
 
 def run(context: Context) -> None:
     """Show the status. The exit status is 1 if no leader is reachable."""
-    configuration_of(context.alias)  # waiting does not help against a wrong alias
+    context.check_database()  # waiting does not help against a wrong alias
     if context.options["wait"] is not None:
         _wait(context, context.options["wait"])
     if context.options["watch"]:

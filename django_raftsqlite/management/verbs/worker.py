@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ...jobs import worker
 from ..arguments import Verbs, add_database
-from ..context import Context, configuration_of
+from ..context import Context
 
 
 def add(verbs: Verbs) -> None:
@@ -14,5 +14,5 @@ def add(verbs: Verbs) -> None:
 
 def run(context: Context) -> None:
     """Run tasks until a signal comes."""
-    configuration_of(context.alias)  # refuses an alias of another backend
+    context.check_database()
     worker.run({**context.options, "database": context.alias})
