@@ -14,7 +14,8 @@ from django.db import DEFAULT_DB_ALIAS, Error, connections
 from .configuration import configure
 from .node.process import ProcessNode
 from .node.registry import open_node
-from .node.status_types import MemberStatus, NodeFigures, NodeStatus
+from .node.status_types import MemberStatus, NodeFigures
+from .node.status_types import NodeStatus as NodeStatus  # noqa: PLC0414 - for callers of node_status
 
 Obstacle = Literal["failed", "suspect", "stuck", "no leader", "catching up", "lagging"]
 """A reason why a node may not count as ready."""
