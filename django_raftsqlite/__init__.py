@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from .status import node_status
     from .tokens import session_token
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
 
 __all__ = [
     "CommitOutcomeUnknown",

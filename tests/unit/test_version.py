@@ -1,0 +1,13 @@
+"""The version that pip sees is the one that the code tells."""
+
+from __future__ import annotations
+
+import tomllib
+from pathlib import Path
+
+from django_raftsqlite import __version__
+
+
+def test_the_package_and_its_metadata_have_one_version() -> None:
+    project = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())["project"]
+    assert project["version"] == __version__
