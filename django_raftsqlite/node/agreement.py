@@ -115,7 +115,8 @@ def _of_others(here: Hello, there: Hello) -> Iterator[Difference]:
             fatal = name in _REFUSED
             why = "; both nodes must run the same, or their rows could differ" if fatal else ""
             text = f"{name} differs: {_on(there, there.facts[name])}, {_on(here, here.facts[name])}{why}"
-            yield Difference(text, fatal=fatal)
+            advice = 'set the same OPTIONS["functions"] on both: ' if name == "functions" else ""
+            yield Difference(advice + text, fatal=fatal)
 
 
 def named_group(name: str) -> dict[str, str]:

@@ -15,9 +15,14 @@ from pathlib import Path
 
 import apsw
 
-from ..raft.handshake import LONGEST_FACT
+from ..raft.handshake import FIRST_FUNCTIONS, LONGEST_FACT
 from ..sqlite import computing
 from ..sqlite.functions import Registrar
+
+# What the registrar of Django's functions is called between members, and by the first release. These texts are part
+# of the protocol, not paths to import: they stay as they are wherever the function lives.
+_OUR_REGISTRAR = "django_raftsqlite.configuration.sql.register_django_functions"
+_OUR_FIRST_REGISTRAR = "django_raftsqlite.functions.register_django_functions"
 
 
 def handshake_facts(registrars: Sequence[Registrar]) -> dict[str, str]:
@@ -28,7 +33,6 @@ def handshake_facts(registrars: Sequence[Registrar]) -> dict[str, str]:
     Python, Django (whose functions SQL may call), time zone or time zone data can change what user functions and
     ``'localtime'`` give.
     """
-    names = "\n".join(sorted(f"{r.__module__}.{getattr(r, '__qualname__', r)}" for r in registrars))
     return {
         "sqlite": ".".join(apsw.sqlite_lib_version().split(".")[:2]),
         "sqlite source": apsw.sqlite3_sourceid(),
@@ -42,8 +46,16 @@ def handshake_facts(registrars: Sequence[Registrar]) -> dict[str, str]:
         "tz": os.environ.get("TZ") or "/".join(time.tzname),
         "local time": computing.local_time(),
         "tzdata": _time_zone_data(),
-        "functions": hashlib.sha256(names.encode()).hexdigest()[:16],
+        "functions": _functions(registrars, _OUR_REGISTRAR),
+        FIRST_FUNCTIONS: _functions(registrars, _OUR_FIRST_REGISTRAR),
     }
+
+
+def _functions(registrars: Sequence[Registrar], ours: str) -> str:
+    """Return a digest of the registrars' names, in which the registrar of this package is called ``ours``."""
+    paths = (f"{each.__module__}.{getattr(each, '__qualname__', each)}" for each in registrars)
+    names = sorted(ours if path.startswith("django_raftsqlite.") else path for path in paths)
+    return hashlib.sha256("\n".join(names).encode()).hexdigest()[:16]
 
 
 def _fitting(words: str) -> str:

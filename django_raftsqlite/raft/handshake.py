@@ -19,6 +19,10 @@ acceptor takes either and answers with the same one: two members can connect if 
 A hello names the oldest and the newest protocol version that its node speaks; two nodes can connect if they have one
 in common. Hellos and proofs have the same form in all versions, so that a refused node learns the reason. Anything
 new goes into the facts.
+
+The first release warns of every fact that it does not know, and expects another value of ``functions``. It gets a
+hello with its own facts only. A dialer learns from the answer which release it has reached, and dials again if its
+hello was meant for another one.
 """
 
 from __future__ import annotations
@@ -28,12 +32,12 @@ import ipaddress
 import secrets
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
-from importlib.metadata import PackageNotFoundError, version
+from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 import msgpack
 
+from .. import __version__
 from ..common.addresses import split_address
 from .frames import MAX_HELLO
 from .members import ID_BYTES
@@ -43,6 +47,11 @@ MAGIC = "django-raftsqlite"
 LONGEST_FACT = 512
 """Characters of the longest one that a hello may have."""
 
+FIRST_FUNCTIONS = "functions in the first release"
+"""The name of the fact that the first release is told as ``functions``. No hello has it under this name."""
+
+_FIRST_FACTS = frozenset({"sqlite", "sqlite source", "architecture", "python", "django", "tz", "tzdata", "functions"})
+_FIRST_PROTOCOL = 2
 _NONCE = 32
 _PROOF = 32
 _REFUSAL = 300
@@ -63,6 +72,14 @@ class HandshakeError(Exception):
 
 class OutOfTurn(HandshakeError):
     """A member that this node dials has dialled it, to see whether this node still knows it."""
+
+
+class Redial(HandshakeError):
+    """The dialer's hello was meant for another release. ``first_release`` says which one the next hello is for."""
+
+    def __init__(self, *, first_release: bool) -> None:
+        super().__init__("this is normal during an upgrade: the node dials again, with the right hello", tell=True)
+        self.first_release = first_release
 
 
 class Unfit(HandshakeError):
@@ -179,16 +196,22 @@ class Identity:
         first = (self.secret or "").encode()
         return (first,) if self.second_secret is None else (first, self.second_secret.encode())
 
-    def hello(self, to: str) -> Hello:
-        """A new hello with a nonce of its own."""
+    def hello(self, to: str, *, first_release: bool = False) -> Hello:
+        """Return a new hello with a nonce of its own, and with the facts that the receiver's release is told."""
+        facts = dict(self.facts)
+        first_functions = facts.pop(FIRST_FUNCTIONS, None)
+        if first_release:
+            facts = {name: value for name, value in facts.items() if name in _FIRST_FACTS}
+            if first_functions is not None:
+                facts["functions"] = first_functions
         return Hello(
             cluster=self.cluster,
             source=self.address,
             target=to,
             nonce=secrets.token_bytes(_NONCE),
             protocols=self.protocols,
-            package=_package_version(),
-            facts=dict(self.facts),
+            package=__version__,
+            facts=facts,
             member=self.member,
             fresh=self.fresh,
         )
@@ -207,6 +230,11 @@ class Hello:
     facts: Mapping[str, str]
     member: bytes
     fresh: bool
+
+    @property
+    def of_first_release(self) -> bool:
+        """Whether the sender runs the first release. The version does not tell: the second one has the same."""
+        return self.protocols[1] <= _FIRST_PROTOCOL and self.facts.keys() == _FIRST_FACTS
 
     def wire(self) -> dict[str, Any]:
         """As sent."""
@@ -262,12 +290,18 @@ class Handshake:
     ``dial`` is the member dialled, None on the accepting side. Feed :meth:`receive` what arrives and send what it
     returns, until ``done``; then ``peer`` is the proven identity and ``warnings`` tells harmless differences. After
     HandshakeError the connection is to be closed. Invariant: ``peer`` is None until the other side's proof
-    was right.
+    was right. ``first_release`` says that the member dialled is thought to run the first release.
     """
 
     def __init__(
-        self, identity: Identity, *, dial: str | None = None, certificate: Certificate | None = None
+        self,
+        identity: Identity,
+        *,
+        dial: str | None = None,
+        certificate: Certificate | None = None,
+        first_release: bool = False,
     ) -> None:
+        self._first_release = first_release
         self._identity = identity
         self._dial = dial
         self._certificate = certificate
@@ -305,7 +339,7 @@ class Handshake:
     def start(self) -> dict[str, Any]:
         """The dialer's first message."""
         assert self._dial is not None
-        self._mine = self._identity.hello(self._dial)
+        self._mine = self._identity.hello(self._dial, first_release=self._first_release)
         return self._mine.wire()
 
     def receive(self, message: dict[str, Any]) -> dict[str, Any] | None:
@@ -315,10 +349,13 @@ class Handshake:
         if self._theirs is None:
             self._theirs = Hello.parse(message, self._identity)
             self._check(self._theirs)
+            first_release = self._theirs.of_first_release
             if self._dial is not None:
+                if first_release != self._first_release:
+                    raise Redial(first_release=first_release)
                 first, *others = (self._proof("dialer", key) for key in self._identity.keys)
                 return {"proof": first, "also": others[0]} if others else {"proof": first}
-            self._mine = self._identity.hello(self._theirs.source)
+            self._mine = self._identity.hello(self._theirs.source, first_release=first_release)
             return self._mine.wire()
         key = self._key_of(message)
         if key is None:
@@ -383,8 +420,12 @@ class Handshake:
     def _compare_facts(self, theirs: Hello) -> None:
         # Only after the proof: a stranger's claims are neither believed nor answered in detail.
         assert self._mine is not None
+        here = self._mine
+        if theirs.of_first_release:
+            # What that release was not told, such as the group's name, still counts on this side.
+            here = replace(here, facts={**self._identity.facts, **here.facts})
         differences = []
-        for text, fatal in self._identity.compare(self._mine, theirs):
+        for text, fatal in self._identity.compare(here, theirs):
             if fatal:
                 raise Unfit(text, tell=True)
             differences.append(text)
@@ -423,10 +464,3 @@ def _versions(speaks: tuple[int, int]) -> str:
 def _short(value: object) -> str:
     """Make what a stranger sent fit for a log line: bounded, on one line, and visibly a quotation."""
     return repr(value)[:120]
-
-
-def _package_version() -> str:
-    try:
-        return version(MAGIC)
-    except PackageNotFoundError:
-        return "unknown"

@@ -11,7 +11,7 @@ from typing import Any, Protocol, cast
 
 from ..common.addresses import split_address
 from .frames import KEEPALIVE, MAX_FRAME, FrameDecoder, FrameEncoder, FrameError
-from .handshake import Certificate, Handshake, HandshakeError, Identity, NotYetKnown, OutOfTurn, Unfit
+from .handshake import Certificate, Handshake, HandshakeError, Identity, NotYetKnown, OutOfTurn, Redial, Unfit
 
 logger = logging.getLogger("django_raftsqlite.raft")
 
@@ -61,9 +61,11 @@ class Session(asyncio.Protocol):
     Invariants: nothing is delivered before ``peer`` is set, nor after :meth:`close`; each connection writes
     exactly one log line when it ends, and none for a dialled one that failed (``failure`` tells its dialler, who
     knows whether it is news; ``refused``, whether one side did not want the other). Belongs to the loop's thread.
+
+    ``first_release`` says whether the member dialled is thought to run the first release. Its answer corrects that.
     """
 
-    def __init__(self, hub: Hub, *, dial: str | None = None) -> None:
+    def __init__(self, hub: Hub, *, dial: str | None = None, first_release: bool = False) -> None:
         self._hub = hub
         self._dial = dial
         self._loop = asyncio.get_running_loop()
@@ -79,6 +81,7 @@ class Session(asyncio.Protocol):
         self.peer: str | None = None
         self.failure: str | None = None
         self.refused = False
+        self.first_release = first_release
         self.done: asyncio.Future[None] = self._loop.create_future()
         self.heard = self.sent = self._loop.time()
 
@@ -227,7 +230,9 @@ class Session(asyncio.Protocol):
             self._greet(Certificate.from_ssl(transport.get_extra_info("peercert")))
 
     def _greet(self, certificate: Certificate | None) -> None:
-        self._handshake = Handshake(self._hub.identity, dial=self._dial, certificate=certificate)
+        self._handshake = Handshake(
+            self._hub.identity, dial=self._dial, certificate=certificate, first_release=self.first_release
+        )
         if self._dial is not None:
             self.send(self._handshake.start())
         self._read(self._handshake)
@@ -242,6 +247,9 @@ class Session(asyncio.Protocol):
                     self._hub.deliver(self, message)
                 else:
                     self._shake(handshake, message)
+        except Redial as error:
+            self.first_release = error.first_release
+            self.close(str(error), answer=error.answer)
         except HandshakeError as error:
             self.refused = True
             known = isinstance(error, Unfit) and not self._hub.unfit(handshake.claimed or "", str(error))

@@ -92,6 +92,7 @@ class Transport:
         self._listening = False
         self._told: set[tuple[str, str]] = set()
         self._unfit: dict[str, tuple[str, float]] = {}  # members that were refused: why, and when they last tried
+        self._first_release: dict[str, bool] = {}  # whether a member ran that when it was last dialled
         self._interval = max(0.1, config.election_timeout)
         self._silence = max(1.0, 6 * config.election_timeout)
 
@@ -288,7 +289,8 @@ class Transport:
 
     async def _connect(self, peer: str, *, report: bool) -> tuple[int, str | None]:
         """Dial once and wait for the session to end. Returns a log level, and why no session began (None: it did)."""
-        session = Session(self, dial=peer)
+        first_release = self._first_release.get(peer, False)
+        session = Session(self, dial=peer, first_release=first_release)
         try:
             # Names are resolved in asyncio's executor, never on the loop (audit T3).
             async with asyncio.timeout(HANDSHAKE_SECONDS):
@@ -298,6 +300,9 @@ class Transport:
                 self._receiver.on_refused(peer, None)
             return logging.INFO, str(error) or "no answer"
         await session.done
+        if session.first_release != first_release:
+            self._first_release[peer] = session.first_release
+            return logging.INFO, session.failure
         if session.refused and report:
             self._receiver.on_refused(peer, session.failure)
         return logging.WARNING, session.failure

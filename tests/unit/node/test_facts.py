@@ -8,9 +8,10 @@ from pathlib import Path
 import django
 import pytest
 
+from django_raftsqlite.configuration.sql import register_django_functions
 from django_raftsqlite.node import facts
 from django_raftsqlite.node.facts import handshake_facts
-from django_raftsqlite.raft.handshake import LONGEST_FACT, Identity
+from django_raftsqlite.raft.handshake import FIRST_FUNCTIONS, LONGEST_FACT, Identity
 from django_raftsqlite.sqlite import computing
 
 
@@ -23,7 +24,7 @@ def test_all_that_a_replay_may_depend_on_is_told() -> None:
     told = handshake_facts([])
     assert told.keys() == {
         *("sqlite", "sqlite source", "sqlite build", "sqlite limits", "sqlite settings", "architecture", "functions"),
-        *("python", "django", "tz", "tzdata", "local time", "mathematics"),
+        *("python", "django", "tz", "tzdata", "local time", "mathematics", FIRST_FUNCTIONS),
     }
     assert told["django"] == django.__version__
     assert all(told.values())
@@ -46,6 +47,14 @@ def test_a_build_with_more_options_than_a_hello_can_carry_is_told_too(
 def test_other_functions_are_another_fact() -> None:
     assert handshake_facts([])["functions"] != handshake_facts([registrar])["functions"]
     assert handshake_facts([registrar])["functions"] == handshake_facts([registrar])["functions"]
+
+
+def test_our_registrar_is_told_as_the_releases_know_it_wherever_it_lives(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The digests are those that d77e0b4 and 341efd3 send."""
+    monkeypatch.setattr(register_django_functions, "__module__", "django_raftsqlite.elsewhere")
+    monkeypatch.setattr(register_django_functions, "__qualname__", "renamed")
+    told = handshake_facts([register_django_functions])
+    assert (told["functions"], told[FIRST_FUNCTIONS]) == ("8a4040a366465eb5", "305081a56e87fb33")
 
 
 def test_the_time_zone_data_is_what_zoneinfo_reads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

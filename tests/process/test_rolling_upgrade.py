@@ -1,0 +1,146 @@
+"""A Django project is upgraded from each release as docs/upgrading.md says: with pip, node by node, under writes."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from django_raftsqlite import __version__
+from django_raftsqlite.sqlite.entry import NEWEST
+from tests.support.nodes import eventually
+from tests.support.ports import free_ports
+
+from .upgraded_site import DEADLINE, Machine, pip
+
+ROOT = Path(__file__).parents[2]
+WHEEL = "django_raftsqlite-0.1.0-py3-none-any.whl"
+RELEASES = {"341efd3": ROOT / "tests/fixtures/format1" / WHEEL, "d77e0b4": ROOT / "tests/fixtures/format3" / WHEEL}
+
+NewMachines = Callable[[str, list[str | None]], list[Machine]]
+
+pytestmark = pytest.mark.timeout(600)
+
+
+@pytest.fixture(scope="module")
+def upgrade(tmp_path_factory: pytest.TempPathFactory) -> list[str | Path]:
+    """The words after ``pip install`` that upgrade to the code of this checkout."""
+    folder = tmp_path_factory.mktemp("dist")
+    pip("wheel", "--no-deps", "--wheel-dir", folder, ROOT)
+    return ["--upgrade", "--find-links", folder, "django-raftsqlite"]
+
+
+@pytest.fixture
+def new_machines(tmp_path: Path) -> Iterator[NewMachines]:
+    """Makes three machines with a release and a registrar each. Of two machines, the later one dials."""
+    made: list[Machine] = []
+
+    def make(release: str, registrars: list[str | None]) -> list[Machine]:
+        peers = sorted(f"127.0.0.1:{port}" for port in free_ports(3))
+        for number, (address, registrar) in enumerate(zip(peers, registrars, strict=True)):
+            options = {"node": address, "peers": peers, "secret": "s" * 32, "timeout": 60}
+            functions = {"functions": registrar} if registrar else {}
+            made.append(Machine(tmp_path / str(number), RELEASES[release], options | functions))
+        return made
+
+    yield make
+    for machine in made:
+        machine.kill()
+        print(f"The log of {machine.address}:\n{machine.log()}")
+
+
+@contextmanager
+def customers(machines: list[Machine]) -> Iterator[dict[Machine, list[str]]]:
+    """Send orders to every machine, each order once, and yield those that each machine has acknowledged."""
+    acknowledged: dict[Machine, list[str]] = {machine: [] for machine in machines}
+    enough = threading.Event()
+
+    def order(machine: Machine) -> None:
+        for number in itertools.count():
+            if name := machine.ask("POST", f"/order/{machines.index(machine)}/{number}"):
+                acknowledged[machine].append(name)
+            if enough.wait(0.2):
+                return
+
+    threads = [threading.Thread(target=order, args=(machine,)) for machine in machines]
+    for thread in threads:
+        thread.start()
+    try:
+        yield acknowledged
+    finally:
+        enough.set()
+        for thread in threads:
+            thread.join()
+
+
+def see_writes(acknowledged: dict[Machine, list[str]], machines: list[Machine]) -> None:
+    """Wait until each of these machines has acknowledged more orders."""
+    wanted = {machine: len(acknowledged[machine]) + 3 for machine in machines}
+    eventually(lambda: all(len(acknowledged[each]) >= wanted[each] for each in machines), "they write", DEADLINE)
+
+
+@pytest.mark.parametrize("registrar", [None, "shop.sql.register"])
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_project_is_upgraded_node_by_node_and_keeps_every_acknowledged_write_once(
+    release: str, registrar: str | None, new_machines: NewMachines, upgrade: list[str | Path]
+) -> None:
+    machines = low, middle, high = new_machines(release, [registrar] * 3)
+    for machine in machines:
+        machine.start()
+    low.run("migrate")
+    with customers(machines) as acknowledged:
+        see_writes(acknowledged, machines)
+        # In this order an upgraded node dials an old one, and is dialled by one, whichever node leads.
+        old = [middle, low, high]
+        while old:
+            leader = old[0].status()["leader"]
+            machine = min(old, key=lambda each: each.address == leader)
+            old.remove(machine)
+            machine.stop()
+            machine.install(*upgrade)
+            see_writes(acknowledged, [other for other in machines if other is not machine])
+            machine.start()
+            machine.run("raft", "status", "--wait", "60")
+            assert machine.status()["package"] == __version__
+            eventually(
+                lambda machine=machine: all(member["reachable"] for member in machine.status()["members"]),
+                "the upgraded node has a session with both others",
+                DEADLINE,
+            )
+            see_writes(acknowledged, machines)
+        eventually(lambda: low.status()["protocol"]["used"] == NEWEST, "the newest protocol is used", DEADLINE)
+        see_writes(acknowledged, machines)
+
+    low.run("raft", "verify")
+    eventually(
+        lambda: low.ask("GET", "/orders") == middle.ask("GET", "/orders") == high.ask("GET", "/orders"), "same"
+    )
+    orders = low.ask("GET", "/orders")
+    names = [name for _, name, _ in orders]
+    assert len(names) == len(set(names))
+    assert set(names) >= set(itertools.chain(*acknowledged.values()))
+    assert all(label == name[::-1].upper() for _, name, label in orders)
+    differences = [line for machine in machines for line in machine.log().splitlines() if " differs: " in line]
+    assert differences
+    assert [line for line in differences if "django-raftsqlite differs: " not in line] == []
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_an_upgraded_node_with_another_registrar_is_refused_whichever_side_dials(
+    release: str, new_machines: NewMachines, upgrade: list[str | Path]
+) -> None:
+    registrars: list[str | None] = ["shop.sql.register", "shop.sql.register_others", "shop.sql.register"]
+    machines = low, middle, high = new_machines(release, registrars)
+    middle.install(*upgrade)
+    for machine in machines:
+        machine.start_node()
+    for machine in (low, high):
+        eventually(lambda machine=machine: "functions differs" in machine.log(), "it is refused", DEADLINE)
+    eventually(lambda: 'set the same OPTIONS["functions"]' in middle.log(), "it says what to do", DEADLINE)
+    members = json.loads(middle.run("raft", "status", "--format", "json"))["members"]
+    assert [member["address"] for member in members if member["reachable"]] == [middle.address]

@@ -1,0 +1,182 @@
+"""A small Django project on three machines, each with an environment of its own into which pip installs a release."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import sysconfig
+import venv
+from http.client import HTTPConnection, HTTPException
+from importlib import metadata
+from pathlib import Path
+from typing import Any
+
+from tests.support.nodes import eventually
+from tests.support.ports import free_ports
+
+DEADLINE = 120.0
+DEPENDENCIES = ("Django", "asgiref", "sqlparse", "apsw", "msgpack", "pysyncobj")
+
+PROJECT = {
+    "manage.py": """
+import os, sys
+from django.core.management import execute_from_command_line
+os.environ["DJANGO_SETTINGS_MODULE"] = "settings"
+execute_from_command_line(sys.argv)
+""",
+    "settings.py": """
+import json
+from pathlib import Path
+HERE = Path(__file__).parent
+SECRET_KEY = "x" * 50
+ALLOWED_HOSTS = ["127.0.0.1"]
+ROOT_URLCONF = "shop.urls"
+INSTALLED_APPS = ["django_raftsqlite", "shop"]
+DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
+OPTIONS = json.loads((HERE / "options.json").read_text())
+DATABASES = {"default": {"ENGINE": "django_raftsqlite", "NAME": HERE / "db.sqlite3", "OPTIONS": OPTIONS}}
+""",
+    "shop/__init__.py": "",
+    "shop/sql.py": """
+def register(connection):
+    connection.create_function("shout", 1, str.upper, deterministic=True)
+
+def register_others(connection):
+    connection.create_function("shout", 1, str.lower, deterministic=True)
+""",
+    "shop/models.py": """
+from django.db import models
+
+class Order(models.Model):
+    name = models.TextField()
+    label = models.TextField()
+""",
+    "shop/migrations/__init__.py": "",
+    "shop/migrations/0001_initial.py": """
+from django.db import migrations, models
+
+class Migration(migrations.Migration):
+    operations = [migrations.CreateModel("Order", [
+        ("id", models.BigAutoField(primary_key=True)), ("name", models.TextField()), ("label", models.TextField()),
+    ])]
+""",
+    "shop/urls.py": """
+from contextlib import nullcontext
+from django.conf import settings
+from django.db import transaction
+from django.db.models import Func, Value
+from django.db.models.functions import Reverse
+from django.http import JsonResponse
+from django.urls import path
+from django_raftsqlite import node_status
+from .models import Order
+
+def order(request, machine, number):
+    name = f"order {machine} {number}"
+    # REVERSE() is one of the functions that Django registers.
+    label = Func(Reverse(Value(name)), function="shout" if "functions" in settings.OPTIONS else "upper")
+    with transaction.atomic() if number % 2 else nullcontext():
+        Order.objects.create(name=name, label=label)
+    return JsonResponse(name, safe=False)
+
+def orders(request):
+    return JsonResponse(list(Order.objects.order_by("id").values_list("id", "name", "label")), safe=False)
+
+def status(request):
+    return JsonResponse(node_status())
+
+urlpatterns = [path("order/<int:machine>/<int:number>", order), path("orders", orders), path("status", status)]
+""",
+}
+
+
+def pip(*words: str | Path) -> None:
+    subprocess.run([sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check", *words], check=True)
+
+
+def link_dependencies(folder: Path) -> None:
+    """Give an environment the Django and APSW of these tests, without a download and without this package."""
+    for distribution in map(metadata.distribution, DEPENDENCIES):
+        for name in {file.parts[0] for file in distribution.files or ()} - {"..", "__pycache__"}:
+            (folder / name).symlink_to(str(distribution.locate_file(name)))
+
+
+class Machine:
+    """A copy of the project and its environment. It runs the node as a sidecar, and a web server beside it."""
+
+    def __init__(self, folder: Path, wheel: Path, options: dict[str, Any]) -> None:
+        self.address: str = options["node"]
+        self._folder = folder
+        self._python = folder / "venv" / "bin" / "python"
+        self._environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
+        self._processes: list[subprocess.Popen[bytes]] = []
+        (self._port,) = free_ports(1)
+        for name, text in {**PROJECT, "options.json": json.dumps(options), "log": ""}.items():
+            (folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (folder / name).write_text(text)
+        venv.create(folder / "venv", symlinks=True)
+        link_dependencies(Path(sysconfig.get_path("purelib", "venv", {"base": str(folder / "venv")})))
+        self.install(wheel)
+
+    def install(self, *words: str | Path) -> None:
+        pip("--python", self._python, "install", "--no-index", *words)
+
+    def start_node(self) -> None:
+        hosting = f"hosting {self.address} ("
+        before = self.log().count(hosting)
+        self._start("raft", "node")
+        # A command or a web server that came first would host the node in the place of the sidecar.
+        eventually(lambda: self.log().count(hosting) > before, "the sidecar hosts the node", DEADLINE)
+
+    def start(self) -> None:
+        self.start_node()
+        self._start("runserver", "--noreload", f"127.0.0.1:{self._port}")
+
+    def stop(self) -> None:
+        while self._processes:
+            self._processes[-1].terminate()
+            self._processes[-1].wait(DEADLINE)
+            self._processes.pop()
+
+    def kill(self) -> None:
+        for process in self._processes:
+            process.kill()
+            process.wait()
+
+    def run(self, *words: str) -> str:
+        """Return the output of a command that has to succeed."""
+        command = [str(self._python), "manage.py", *words]
+        done = subprocess.run(
+            command, cwd=self._folder, env=self._environment, capture_output=True, text=True, check=False
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    def status(self) -> dict[str, Any]:
+        found: dict[str, Any] = eventually(lambda: self.ask("GET", "/status"), "it tells its status", DEADLINE)
+        return found
+
+    def ask(self, method: str, path: str) -> Any:
+        """Return the web server's answer, or None if it gave none or failed."""
+        connection = HTTPConnection("127.0.0.1", self._port, timeout=DEADLINE)
+        try:
+            connection.request(method, path)
+            response = connection.getresponse()
+            return json.load(response) if response.status == 200 else None
+        except (OSError, HTTPException, ValueError):
+            return None
+        finally:
+            connection.close()
+
+    def log(self) -> str:
+        """Return what its processes have written, without the requests that succeeded."""
+        return "\n".join(line for line in (self._folder / "log").read_text().splitlines() if '" 200 ' not in line)
+
+    def _start(self, *words: str) -> None:
+        command = [str(self._python), "manage.py", *words]
+        with (self._folder / "log").open("ab") as log:
+            self._processes.append(
+                subprocess.Popen(command, cwd=self._folder, env=self._environment, stdout=log, stderr=log)
+            )
