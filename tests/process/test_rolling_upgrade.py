@@ -13,6 +13,7 @@ import pytest
 
 from django_raftsqlite import __version__
 from django_raftsqlite.sqlite.entry import NEWEST
+from tests.support.deadlines import scaled
 from tests.support.nodes import eventually
 from tests.support.ports import free_ports
 
@@ -105,7 +106,7 @@ def test_a_project_is_upgraded_node_by_node_and_keeps_every_acknowledged_write_o
             machine.install(*upgrade)
             see_writes(acknowledged, [other for other in machines if other is not machine])
             machine.start()
-            machine.run("raft", "status", "--wait", "60")
+            machine.run("raft", "status", "--wait", str(scaled(60)))
             assert machine.status()["package"] == __version__
             eventually(
                 lambda machine=machine: all(member["reachable"] for member in machine.status()["members"]),

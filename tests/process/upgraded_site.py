@@ -13,6 +13,7 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any
 
+from tests.support.deadlines import scaled
 from tests.support.nodes import eventually
 from tests.support.ports import free_ports
 
@@ -137,7 +138,7 @@ class Machine:
     def stop(self) -> None:
         while self._processes:
             self._processes[-1].terminate()
-            self._processes[-1].wait(DEADLINE)
+            self._processes[-1].wait(scaled(DEADLINE))
             self._processes.pop()
 
     def kill(self) -> None:
@@ -160,7 +161,7 @@ class Machine:
 
     def ask(self, method: str, path: str) -> Any:
         """Return the web server's answer, or None if it gave none or failed."""
-        connection = HTTPConnection("127.0.0.1", self._port, timeout=DEADLINE)
+        connection = HTTPConnection("127.0.0.1", self._port, timeout=scaled(DEADLINE))
         try:
             connection.request(method, path)
             response = connection.getresponse()
