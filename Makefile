@@ -64,7 +64,7 @@ pictures: $(INSTALLED)  ## The pictures of the admin page, into docs/images. Nee
 django-slice: $(INSTALLED)  ## A choice of Django's own tests, three ways, on Django 5.2 and 6.1.
 	$(BIN)/python -m pytest tests/django_suite
 
-lint: $(WITH)lint
+lint: $(WITH)lint $(WITH)test-quick  ## mypy reads the optional libraries, too.
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
