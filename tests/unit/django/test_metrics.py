@@ -13,7 +13,8 @@ from django.db import connection, transaction
 from prometheus_client.parser import text_string_to_metric_families
 
 from django_raftsqlite.metrics import FIGURES, PREFIX, UP, exposition
-from django_raftsqlite.status import node_figures
+from django_raftsqlite.node import status_types
+from django_raftsqlite.status import node_figures, node_status
 from tests.support.nodes import eventually
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -140,3 +141,17 @@ def test_a_histogram_is_used_by_its_parts_only() -> None:
         text = (ROOT / "deploy" / name).read_text()
         for histogram in HISTOGRAMS:
             assert not re.search(rf"\b{histogram}\b", text), (name, histogram)
+
+
+def test_the_types_of_the_status_name_exactly_its_keys(database: Any) -> None:
+    status = node_status()
+    for told, kind in (
+        (status, status_types.NodeStatus),
+        (status["members"][0], status_types.MemberStatus),
+        (status["protocol"], status_types.ProtocolStatus),
+        (status["host"], status_types.HostStatus),
+        (status["log"], status_types.LogStatus),
+        (status["snapshots"], status_types.SnapshotsStatus),
+        (node_figures(), status_types.NodeFigures),
+    ):
+        assert kind.__required_keys__ <= told.keys() <= kind.__annotations__.keys()
