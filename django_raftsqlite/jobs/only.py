@@ -59,7 +59,9 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 
 def make_runner(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) -> CommandRunner:
-    """Return the runner for the command. Raises CommandError for bad arguments."""
+    """Return the runner for the command. Raises CommandError for bad arguments, and where this is not Linux."""
+    if sys.platform != "linux":
+        raise CommandError("`raft only` and `raft once` need Linux: on this system, run the command without them")
     if not 1 <= len(options["name"]) <= LONGEST_NAME or not options["name"].isprintable():
         raise CommandError(f"NAME must have 1 to {LONGEST_NAME} characters, all of them printable")
     check_lease(options["lease"])
