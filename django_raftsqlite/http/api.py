@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import logging
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import IO, Any, NamedTuple
 
 import apsw
 from django.core.exceptions import SuspiciousOperation
+from django.core.handlers.asgi import ASGIRequest
 from django.http import FileResponse, HttpRequest, HttpResponse
 from django.http.response import HttpResponseBase
 
@@ -23,14 +25,17 @@ from ..exceptions import CommitOutcomeUnknown, OperationalError, Unavailable
 from ..gateway import Gateway, NodeConfig
 from ..sqlite.copying import NoSpace
 from .answers import OUTAGES, StatementOutcome, encode, explain, logged, results_of
-from .copies import MAGIC, copy_of, load_file, statements_of_dump
+from .bodies import Body, read_body, read_rest
+from .conditions import refuse_conditions
+from .copies import MAGIC, copy_of, load_file
 from .keys import answer_key
-from .limits import MIB, MOST_BODY, Refused
+from .limits import LONGEST_WAIT, MIB, Refused
 from .nodes import VERSION, members_of, readiness, status_of
 from .pages import why_foreign
 from .parsing import BadRequest, Options, parse_options, parse_statements
 from .repeated import AnsweredBefore, OtherRequest, repeatable
 from .running import Numbers, RequestRunner, units_of
+from .scripts import read_script
 from .sessions import StaleRead, catch_up, hand_out, seen_by
 from .statements import Guard
 from .users import TooManyChecks, Users, UsersFault
@@ -39,10 +44,6 @@ logger = logging.getLogger("django_raftsqlite.http")
 
 JSON = "application/json; charset=utf-8"
 PLAIN = "text/plain; charset=utf-8"
-
-
-class TooLarge(Exception):
-    """The body is larger than what this path takes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,16 +57,6 @@ class ApiRequest:
     query: Mapping[str, str]
     options: Options
     began: float = field(default_factory=time.monotonic)
-
-    def body(self) -> bytes:
-        """All of it. Raises TooLarge."""
-        length = self.http.META.get("CONTENT_LENGTH") or "0"
-        if length.isdigit() and int(length) > MOST_BODY:
-            raise TooLarge
-        found = self.http.read(MOST_BODY + 1)
-        if len(found) > MOST_BODY:
-            raise TooLarge
-        return bytes(found)
 
     @property
     def url(self) -> str:
@@ -96,13 +87,13 @@ class Api:
         response: HttpResponseBase
         try:
             response = self._answer(request, path)
-        except (BadRequest, SuspiciousOperation) as error:
+        except BadRequest as error:
+            response = _plain(error.status, f"{error}\n")
+        except SuspiciousOperation as error:
             response = _plain(400, f"{error}\n")
-        except TooLarge:
-            response = _plain(413, f"a request is limited to {MOST_BODY // MIB} MiB: split it up\n")
         except TooManyChecks:
             response = _plain(503, "too many passwords are being checked\n")
-            response["Retry-After"] = "5"
+            response["Retry-After"] = "1"
         except UsersFault:
             response = _plain(503, "the users file cannot be read: see the server's log\n")
             response["Retry-After"] = "1"
@@ -120,7 +111,7 @@ class Api:
         if isinstance(response, HttpResponse):  # else the server closes the connection after it
             response["Content-Length"] = str(len(response.content))
         response["X-RQLITE-VERSION"] = VERSION
-        response["Cache-Control"] = "no-store"
+        response["Cache-Control"] = "private, no-store"  # up to 5.2.14, Django's cache heeds only the first
         if self._users is not None:
             response["WWW-Authenticate"] = 'Basic realm="rqlite"'
         return response
@@ -141,6 +132,8 @@ class Api:
             response = _plain(405, "")
             response["Allow"] = ", ".join(route.methods)
             return response
+        if route.path != KEYS:
+            refuse_conditions(request.headers, has_etag=False)
         query = request.GET.dict()
         options = replace(parse_options(query), seen=seen_by(request, self._alias))
         answer = route.answer(self, ApiRequest(request, Gateway.open(self._config), user, path, query, options))
@@ -165,7 +158,7 @@ class Api:
                 raise BadRequest("query parameter not set")
             body, kind = asking.query["q"].encode(errors="replace"), "text/plain"
         else:
-            body, kind = asking.body(), asking.http.headers.get("Content-Type", "")
+            body, kind = read_body(asking.http), asking.http.headers.get("Content-Type", "")
         units = units_of(parse_statements(body, kind))
         try:
             return _tell(asking, self._runner(asking, body).read(units))
@@ -173,7 +166,7 @@ class Api:
             return _json({"results": [], "error": "stale read"})
 
     def _run(self, asking: ApiRequest, *, tables: bool) -> HttpResponse:
-        body = asking.body()
+        body = read_body(asking.http)
         units = units_of(parse_statements(body, asking.http.headers.get("Content-Type", "")))
         runner, key = self._runner(asking, body), asking.http.headers.get("Idempotency-Key")
         if key is None:
@@ -205,7 +198,7 @@ class Api:
         return _tell(asking, answers) if failed else _indexed(asking, json.loads(told[0]))
 
     def _queue(self, asking: ApiRequest) -> HttpResponse:
-        body = asking.body()
+        body = read_body(asking.http)
         try:
             asked = parse_statements(body, asking.http.headers.get("Content-Type", ""))
         except BadRequest as error:
@@ -238,20 +231,26 @@ class Api:
             asking.node.read_barrier(timeout=self._config.timeout)
         try:
             file = copy_of(asking.node, asking.query)
+        except Refused as error:
+            return _plain(400, f"{error}\n")
         except (OSError, NoSpace, OperationalError, apsw.Error) as error:
             return _plain(500, f"{logged('the backup failed', error)}\n")
         kind = "application/sql" if asking.query.get("fmt", "").lower() == "sql" else "application/octet-stream"
-        return FileResponse(file, content_type=kind)
+        response = FileResponse(file, content_type=kind)
+        if isinstance(asking.http, ASGIRequest):  # there, Django would read a plain file into memory first
+            response.streaming_content = _blocks(file)
+        return response
 
     def load(self, asking: ApiRequest) -> HttpResponse:
         """Replace the whole content by a SQLite file, or run a dump."""
         if self._backups is None:
             return _plain(403, "loading is off: start the server with --allow-load BACKUP_FOLDER\n")
-        begun = asking.http.read(len(MAGIC))
+        body = Body(asking.http).unpacked()
+        begun = body.read(len(MAGIC))
         if begun != MAGIC:
-            return self._load_text(asking, begun + asking.body())
+            return self._load_text(asking, begun + read_rest(body))
         try:
-            load_file(self._alias, asking.node, begun, asking.http, self._backups)
+            load_file(self._alias, asking.node, begun, body, self._backups)
         except Refused as error:
             return _json({"results": [{"error": str(error)}]})
         except (RestoreFailed, BackupFailed, NoSpace, OSError) as error:
@@ -260,14 +259,14 @@ class Api:
 
     def _load_text(self, asking: ApiRequest, body: bytes) -> HttpResponse:
         try:
-            units = units_of(statements_of_dump(body.decode("utf-8-sig")))
-        except UnicodeDecodeError:
-            raise BadRequest("the body is neither a SQLite file nor text in UTF-8") from None
-        if not units:
-            raise BadRequest("no statements")
-        # In a dump, rows may come before those that they refer to.
-        told = self._runner(asking, body).transact(units, _defer)
-        return _tell(asking, told[-1:])
+            script = read_script(asking.node, body)
+        except Refused as error:
+            return _json({"results": [{"error": str(error)}]})
+        if not script.statements:
+            if not body.strip():
+                raise BadRequest("no statements")
+            return _json({"results": [{}]})
+        return _tell(asking, self._runner(asking, body).load(script)[-1:])
 
     # ---- keys
 
@@ -283,7 +282,7 @@ class Api:
         try:
             if method == "GET":
                 catch_up(asking.node, asking.options, self._config.timeout)
-            return answer_key(self._alias, path, asking.http, asking.body(), asking.options.ttl)
+            return answer_key(self._alias, path, asking.http, read_body(asking.http), asking.options.ttl)
         except StaleRead:
             return _plain(503, "stale read\n")
         except CommitOutcomeUnknown as error:  # here, clients go by the status alone
@@ -293,7 +292,8 @@ class Api:
 
     def readyz(self, asking: ApiRequest) -> HttpResponse:
         """Whether the node is ready."""
-        ready, text = readiness(asking.node, asking.query, asking.options.timeout or self._config.timeout)
+        timeout = min(asking.options.timeout or self._config.timeout, LONGEST_WAIT)
+        ready, text = readiness(asking.node, asking.query, timeout)
         return _plain(200 if ready else 503, text)
 
     def nodes(self, asking: ApiRequest) -> HttpResponse:
@@ -340,8 +340,9 @@ def _indexed(asking: ApiRequest, answer: dict[str, Any]) -> HttpResponse:
     return _json(answer, asking.options)
 
 
-def _defer(connection: Any) -> None:
-    connection.execute("PRAGMA defer_foreign_keys = ON")
+async def _blocks(file: IO[bytes]) -> AsyncIterator[bytes]:
+    while block := await asyncio.to_thread(file.read, MIB):
+        yield block
 
 
 def _plain(status: int, text: str) -> HttpResponse:

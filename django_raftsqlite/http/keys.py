@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
 from typing import Any
 
 from django.db import DataError, Error
@@ -11,12 +10,15 @@ from django.http import HttpRequest, HttpResponse, JsonResponse, QueryDict
 
 from ..consistency import reads
 from ..keys import Entry, Namespace, from_json, to_json
+from .conditions import Conditions, refuse_conditions
 from .parsing import BadRequest
 
 JSON = "application/json"
 BYTES = "application/octet-stream"
 MOST_KEYS = 50
 """That one request reads, since each may have a mebibyte."""
+ATTEMPTS = 20
+"""How often a conditional write is tried, if the key changes between the check and the write."""
 
 
 def answer_key(alias: str, path: str, request: HttpRequest, body: bytes, ttl: float | None) -> HttpResponse:
@@ -27,11 +29,12 @@ def answer_key(alias: str, path: str, request: HttpRequest, body: bytes, ttl: fl
     name, _, key = path.partition("/")
     if not name or (not key and request.method not in {"GET", "PUT"}):
         raise BadRequest("the path must be /keys/NAMESPACE/KEY")
+    refuse_conditions(request.headers, has_etag=bool(key) and request.method != "POST")
     try:
         namespace = Namespace(name, using=alias)
         if request.method == "GET":
             with reads("local", using=alias):
-                return _read(namespace, key, request.GET)
+                return _read(namespace, key, request.GET, Conditions.of(request.headers))
         if request.method == "POST":
             return JsonResponse(namespace.incr(key, _step(request), ttl=ttl), safe=False)
         return _write(namespace, key, request, body, ttl)
@@ -41,7 +44,7 @@ def answer_key(alias: str, path: str, request: HttpRequest, body: bytes, ttl: fl
         raise (error.__cause__ or error) from None
 
 
-def _read(namespace: Namespace, key: str, query: QueryDict) -> HttpResponse:
+def _read(namespace: Namespace, key: str, query: QueryDict, conditions: Conditions) -> HttpResponse:
     if not key and (keys := query.getlist("key")):
         if len(keys) > MOST_KEYS:
             raise BadRequest(f"a request may read {MOST_KEYS} keys at most, not {len(keys)}")
@@ -49,47 +52,46 @@ def _read(namespace: Namespace, key: str, query: QueryDict) -> HttpResponse:
     if not key:
         return JsonResponse(namespace.keys(query.get("prefix", ""), after=query.get("after", "")), safe=False)
     entry = namespace.entry(key)
-    return HttpResponse(status=404) if entry is None else _shown(entry)
+    if entry is None:
+        return HttpResponse(status=404)
+    failing = conditions.failing(entry.version)
+    if failing is not None:
+        return HttpResponse(status=412 if failing == "If-Match" else 304, headers={"ETag": f'"{entry.version}"'})
+    return _shown(entry)
 
 
 def _write(namespace: Namespace, key: str, request: HttpRequest, body: bytes, ttl: float | None) -> HttpResponse:
-    version = _version(request.headers)
     if not key:
-        if version is not None:
-            raise BadRequest("If-Match and If-None-Match need a single key: /keys/NAMESPACE/KEY")
         namespace.set_many(from_json(body), ttl=ttl)
         return HttpResponse(status=204)
-    if request.method == "DELETE":
-        done: int | bool | None = namespace.delete(key, version=version)
-    else:
-        done = namespace.set(key, _value(body, request.headers.get("Content-Type", "")), ttl=ttl, version=version)
-    if not done:
-        return HttpResponse(status=404 if version is None else 412)
-    return HttpResponse(status=204, headers={"ETag": f'"{done}"'} if request.method == "PUT" else {})
+    conditions = Conditions.of(request.headers)
+    for _ in range(ATTEMPTS):
+        version = None
+        if conditions != (None, None):
+            with reads("leader", using=namespace.using):
+                entry = namespace.entry(key)
+            if conditions.failing(entry.version if entry else None):
+                return HttpResponse(status=412)
+            version = entry.version if entry else 0
+        if request.method == "PUT":
+            value = _value(body, request.headers.get("Content-Type", ""))
+            if written := namespace.set(key, value, ttl=ttl, version=version):
+                return HttpResponse(status=204, headers={"ETag": f'"{written}"'})
+        elif namespace.delete(key, version=version):
+            return HttpResponse(status=204)
+        elif not version:
+            return HttpResponse(status=404)
+    raise BadRequest("nothing was written, since others keep changing the key: send the request again", status=409)
 
 
 def _step(request: HttpRequest) -> int:
-    """What a counter is to be increased by."""
-    for header in ("Idempotency-Key", "If-Match", "If-None-Match"):
-        if header in request.headers:
-            raise BadRequest(f"{header} does not work with POST on a key: use PUT with If-Match")
+    """Return the number to add to a counter."""
+    if "Idempotency-Key" in request.headers:
+        raise BadRequest("Idempotency-Key does not work with POST on a key: use PUT with If-Match")
     try:
         return int(request.GET.dict()["incr"] or 1)
     except (KeyError, ValueError):
         raise BadRequest("use PUT to set a key, or POST with ?incr or ?incr=INTEGER to add to it") from None
-
-
-def _version(asked: Mapping[str, str]) -> int | None:
-    """The version that the key is to have; 0: there is to be none."""
-    if asked.get("If-None-Match", "").strip() == "*":
-        return 0
-    tag = asked.get("If-Match")
-    if tag is None:
-        return None
-    digits = tag.strip().strip('"')
-    if not (digits.isascii() and digits.isdigit() and 0 < int(digits) < 2**63):
-        raise BadRequest("If-Match must be an ETag of this key")
-    return int(digits)
 
 
 def _value(body: bytes, kind: str) -> Any:

@@ -17,7 +17,11 @@ _HALF = re.compile("[\ud800-\udfff]")
 
 
 class BadRequest(Exception):
-    """The request makes no sense; the text says why."""
+    """The request cannot be taken as it is. The text says why, and ``status`` is that of the response."""
+
+    def __init__(self, text: str, *, status: int = 400) -> None:
+        super().__init__(text)
+        self.status = status
 
 
 class ClientStatement(NamedTuple):
@@ -108,13 +112,15 @@ def parse_statements(body: bytes, content_type: str) -> list[ClientStatement]:
     """
     if content_type.partition(";")[0].strip().lower() == "text/plain":
         try:
-            return [_checked(ClientStatement(body.decode("utf-8-sig")))]
+            return [checked(ClientStatement(body.decode("utf-8-sig")))]
         except UnicodeDecodeError:
             raise BadRequest("the body is not UTF-8") from None
     if body.count(b"[") + body.count(b"{") > MOST_LISTS:
         raise BadRequest(f"there are more than {MOST_LISTS} lists and objects: send them in several requests")
     try:
         found = json.loads(body, parse_constant=_refuse_constant)
+    except json.JSONDecodeError as error:
+        raise BadRequest(f"invalid JSON body: line {error.lineno}, column {error.colno}: {error.msg}") from None
     except (ValueError, RecursionError):
         raise BadRequest("invalid JSON body") from None
     if not isinstance(found, list):
@@ -123,10 +129,11 @@ def parse_statements(body: bytes, content_type: str) -> list[ClientStatement]:
         raise BadRequest("no statements")
     if len(found) > MOST_STATEMENTS:
         raise BadRequest(f"there are more than {MOST_STATEMENTS} statements: send them in several requests")
-    return [_checked(_statement(each)) for each in found]
+    return [checked(_statement(each)) for each in found]
 
 
-def _checked(asked: ClientStatement) -> ClientStatement:
+def checked(asked: ClientStatement) -> ClientStatement:
+    """Return a statement whose text SQLite can take. Raises BadRequest."""
     if "\0" in asked.sql or _HALF.search(asked.sql):
         raise BadRequest("a statement contains a null character or half of a surrogate pair: use parameters for data")
     return asked

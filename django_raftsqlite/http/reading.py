@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -17,9 +18,8 @@ from .limits import MOST_ANSWER, Refused, Room, overdue, time_limit
 from .parsing import ClientStatement
 from .statements import LISTED, OURS, Rules, check_text
 
-STEPS = 10_000
-"""Steps of SQLite's between two looks at the clock."""
-
+AGAIN = 0.05
+"""Seconds between two interruptions: one that comes between two statements has no effect."""
 
 _LISTS = re.compile("sqlite_(master|schema)", re.IGNORECASE)
 _LISTED = dict.fromkeys(("sqlite_master", "sqlite_schema"), quoted(LISTED))
@@ -27,6 +27,26 @@ _VIEW = f"CREATE TEMP VIEW IF NOT EXISTS {quoted(LISTED)} AS SELECT * FROM main.
     f"tbl_name NOT GLOB '{prefix}*'" for prefix in OURS
 )
 """Programs do something with each table that they find, so they do not find the package's own."""
+
+
+@contextmanager
+def interrupted_after(connection: SQLiteConnection, seconds: float) -> Iterator[None]:
+    """Interrupt whatever the connection runs after so many seconds, at the end of its current step."""
+    done = threading.Event()
+
+    def watch() -> None:
+        pause = seconds
+        while not done.wait(pause):
+            connection.interrupt()
+            pause = AGAIN
+
+    thread = threading.Thread(target=watch, name="raftsqlite-time-limit", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join()
 
 
 class Reader:
@@ -43,7 +63,6 @@ class Reader:
         connection.limit(apsw.SQLITE_LIMIT_LENGTH, MOST_ANSWER)
         connection.execute("BEGIN")
         connection.execute("SELECT 1 FROM sqlite_schema").fetchone()
-        connection.set_progress_handler(self._is_late, STEPS)
 
     def run(self, parts: Sequence[str], values: Any) -> Table:
         """Run the statements of one text, and return the rows of the last one.
@@ -53,6 +72,8 @@ class Reader:
         table = Table((), (), ())
         for sql in parts:
             check_text(sql)
+            if self._is_late():
+                raise overdue(self._seconds)
             table = self._select(ClientStatement(sql, values))
         return table
 
@@ -85,6 +106,8 @@ class Reader:
                 raise Refused("attempt to change database via query operation") from error
             if isinstance(error, apsw.InterruptError) and self._is_late():
                 raise overdue(self._seconds) from error
+            if isinstance(error, UnicodeDecodeError):
+                raise Refused("a text in the answer is not valid UTF-8: select CAST(... AS BLOB) instead") from error
             raised = from_reader(error)
             raise raised from (None if raised is error else error)
         finally:
@@ -101,4 +124,6 @@ class Reader:
 def reader_of(node: Gateway, room: Room, longest: float | None, *, qualify: bool = False) -> Iterator[Reader]:
     """A Reader for one request. Raises Unavailable, and apsw.CantOpenError without a file."""
     with node.private_reader("an HTTP request") as connection:
-        yield Reader(connection, room, time_limit(longest), qualify=qualify)
+        reader = Reader(connection, room, time_limit(longest), qualify=qualify)
+        with interrupted_after(connection, time_limit(longest)):
+            yield reader

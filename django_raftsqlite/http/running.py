@@ -21,9 +21,11 @@ from .answers import OUTAGES, StatementOutcome, Table, Written, logged
 from .limits import LONGEST_WAIT, SLOWEST, Refused, Room, overdue, time_limit
 from .parsing import ClientStatement, Options
 from .reading import reader_of
+from .scripts import Script
 from .sessions import catch_up
 from .statements import Checked, Guard, cleaned
 
+_ORPHANS = "PRAGMA foreign_key_check"
 _READS = frozenset({"SELECT", "VALUES", "EXPLAIN", "PRAGMA"})
 
 
@@ -150,6 +152,8 @@ class RequestRunner:
         units: Sequence[Unit],
         before: Callable[[Connection], None] = lambda _: None,
         after: Callable[[Connection, list[StatementOutcome]], None] = lambda *_: None,
+        *,
+        foreign_keys: bool = True,
     ) -> list[StatementOutcome]:
         """Run all in one transaction, in which reads see what was written; at an error, nothing of it is kept.
 
@@ -174,6 +178,8 @@ class RequestRunner:
             after(connection, told)
 
         try:
+            if not foreign_keys:
+                connection.execute("PRAGMA foreign_keys = OFF")
             run_together(connection, work, time.monotonic() + self._timeout)
             self._fresh = True
         except (*OUTAGES, Ended):
@@ -185,6 +191,21 @@ class RequestRunner:
         finally:
             connection.close()
         return told
+
+    def load(self, script: Script) -> list[StatementOutcome]:
+        """Run a script as one transaction, which is not kept if it leaves new rows without their parents."""
+
+        def before(connection: Connection) -> None:
+            if script.deferred:
+                connection.execute("PRAGMA defer_foreign_keys = ON")
+
+        def after(connection: Connection, _told: list[StatementOutcome]) -> None:
+            orphans = set() if script.foreign_keys else set(connection.execute(_ORPHANS).fetchall())
+            if orphans and (orphans := orphans - set(self._node.rows(_ORPHANS))):
+                table, _, parent, _ = min(orphans, key=str)
+                raise Refused(f"FOREIGN KEY constraint failed: a row of {table} refers to a missing row of {parent}")
+
+        return self.transact(units_of(script.statements), before, after, foreign_keys=script.foreign_keys)
 
     def queue(self, units: Sequence[Unit]) -> None:
         """Hand writes over, and wait for them only if the client does. Errors of theirs are not told.

@@ -8,12 +8,13 @@ import hmac
 import importlib.util
 import json
 import logging
+import math
 import re
 import secrets
 import threading
 import time
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -23,15 +24,30 @@ logger = logging.getLogger("django_raftsqlite.http")
 
 EVERYBODY = "*"
 ALL = "all"
-PERMISSIONS = (ALL, "query", "execute", "backup", "load", "status", "ready", "leader-ops", "keys-read", "keys-write")
+CREDENTIALS = "credentials"
+PERMISSIONS = (
+    ALL,
+    CREDENTIALS,
+    "query",
+    "execute",
+    "backup",
+    "load",
+    "status",
+    "ready",
+    "leader-ops",
+    "keys-read",
+    "keys-write",
+)
 _ONLY_IN_RQLITE = ("join", "join-read-only", "join-read-replica", "remove", "snapshot", "ui")
 """Accepted, so that its files work unchanged; they open nothing here."""
 _HASH = re.compile(r"(pbkdf2_sha\d+|argon2|bcrypt(_sha256)?|scrypt|md5)\$")
 
 REMEMBERED = 60.0
-"""Seconds for which a password that was right needs no other check: one takes as long as many requests."""
+"""Seconds for which the result of checking a password is kept: one check takes as long as many requests."""
 AT_ONCE = 2
 """Hashes that are checked at the same time; the processor has other things to do."""
+MOST_CHECKS = 4
+"""Passwords that are checked or wait for it while wrong ones arrive. The server's other threads stay free."""
 LONGEST_TURN = 10.0
 
 
@@ -40,7 +56,7 @@ class UsersFault(Exception):
 
 
 class TooManyChecks(Exception):
-    """So many passwords are being checked that this one has to wait for too long."""
+    """So many passwords are being checked that this one cannot be checked now."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +68,15 @@ class User:
     permissions: frozenset[str]
 
 
+@dataclass(slots=True)
+class _Check:
+    """One check of a password, which all requests with that password share. Its maker alone writes to it."""
+
+    right: bool | None = None
+    until: float = math.inf
+    done: threading.Event = field(default_factory=threading.Event)
+
+
 class Users:
     """The users in a file, which is read again when it has changed. Any thread."""
 
@@ -60,7 +85,7 @@ class Users:
         self._path = path
         self._key = secrets.token_bytes(32)
         self._turns = threading.BoundedSemaphore(AT_ONCE)
-        self._known: dict[bytes, float] = {}
+        self._checks: dict[bytes, _Check] = {}
         self._mutex = threading.Lock()
         self._fault: str | None = None
         self._content = _read(path)
@@ -106,19 +131,32 @@ class Users:
         if not _is_hash(stored):
             return hmac.compare_digest(stored.encode(), password.encode()) and user is not None
         mark = hmac.digest(self._key, json.dumps([name, password, stored]).encode(), "sha256")
-        if self._known.get(mark, 0.0) > time.monotonic():
-            return True
-        if not self._turns.acquire(timeout=LONGEST_TURN):
+        check, mine = self._check_of(mark)
+        if mine:
+            try:
+                if self._turns.acquire(timeout=LONGEST_TURN):
+                    try:
+                        check.right = _fits(password, stored) and user is not None
+                    finally:
+                        self._turns.release()
+            finally:
+                check.until = 0.0 if check.right is None else time.monotonic() + REMEMBERED
+                check.done.set()
+        if not check.done.wait(2 * LONGEST_TURN) or check.right is None:
             raise TooManyChecks
-        try:
-            right = _fits(password, stored) and user is not None
-        finally:
-            self._turns.release()
-        if right:
-            now = time.monotonic()
-            self._known = {each: end for each, end in self._known.copy().items() if end > now}
-            self._known[mark] = now + REMEMBERED
-        return right
+        return check.right
+
+    def _check_of(self, mark: bytes) -> tuple[_Check, bool]:
+        """Return the check of a password, and whether the caller is to make it. Raises TooManyChecks."""
+        with self._mutex:
+            now, known = time.monotonic(), self._checks.get(mark)
+            if known is not None and known.until > now:
+                return known, False
+            checks = self._checks = {each: check for each, check in self._checks.items() if check.until > now}
+            results = [check.right for check in checks.values()]
+            if False in results and results.count(None) >= MOST_CHECKS:
+                raise TooManyChecks
+            return checks.setdefault(mark, _Check()), True
 
     def _renew(self) -> None:
         # By content: an editor may empty and fill the file within one tick of the file system's clock.

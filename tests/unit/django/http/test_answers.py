@@ -127,7 +127,7 @@ def test_what_is_no_duration_is_refused(client: Client, text: str) -> None:
     ("body", "why"),
     [
         (b"[]", "no statements"),
-        (b"[", "invalid JSON body"),
+        (b"[", "invalid JSON body: line 1, column 2: Expecting value"),
         (b"[" * 200_000, "invalid JSON body"),
         (b"[NaN]", "invalid JSON body"),
         (b'{"a": 1}', "invalid request"),

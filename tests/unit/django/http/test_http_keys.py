@@ -66,6 +66,22 @@ def test_a_key_is_changed_only_if_nobody_else_has(api: Api) -> None:
     assert client.ask("DELETE", "/keys/site/plan", If_Match=second).status == 204
 
 
+def test_every_condition_on_a_key_is_obeyed_or_refused(api: Api) -> None:
+    client, path = Client(api), "/keys/site/conditional"
+    assert client.ask("PUT", path, b"0", If_Match="*").status == 412
+    tag = client.ask("PUT", path, b"1").headers["ETag"]
+    assert client.ask("PUT", path, b"2", If_None_Match=tag).status == 412
+    assert client.ask("DELETE", path, If_None_Match=f"W/{tag}").status == 412
+    assert client.ask("PUT", path, b"2", If_Unmodified_Since="Sat, 29 Oct 1994 19:43:31 GMT").status == 400
+    assert client.ask("PUT", path, b"2", Content_Range="bytes 0-0/2").status == 400
+    assert client.ask("PUT", path, b"2", Content_Encoding="gzip").status == 415
+    assert client.ask("GET", path, If_None_Match=tag).status == 304
+    assert client.ask("GET", path, If_Match='"1"').status == 412
+    assert client.ask("GET", path, If_Match=tag).body == b"1"
+    assert client.ask("PUT", path, b"3", If_Match=f'"1", {tag}').status == 204
+    assert client.ask("DELETE", path, If_Match="*").status == 204
+
+
 @pytest.mark.parametrize(
     "path",
     ["/keys/", "/keys/site", "/keys/site/", "/keys/site/a?ttl=soon", "/keys/site/a?ttl=0", "/keys/site/a?ttl=0s"],
@@ -77,7 +93,7 @@ def test_a_path_without_a_key_and_an_end_that_is_none_are_refused(api: Api, path
 def test_values_and_versions_that_make_no_sense_are_refused(api: Api) -> None:
     client = Client(api)
     assert client.ask("PUT", "/keys/site/a", b"{", Content_Type="application/json").status == 400
-    assert client.ask("PUT", "/keys/site/a", b"x", If_Match="*").status == 400
+    assert client.ask("PUT", "/keys/site/a", b"x", If_Match="the last one").status == 400
     large = client.ask("PUT", "/keys/site/a", b"x" * (2**20 + 1))
     assert large.status == 400 and b"the limit is" in large.body
 

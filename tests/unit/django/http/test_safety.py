@@ -17,8 +17,7 @@ from django.test import override_settings
 from django_raftsqlite import tokens
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, LeaseTimeout, Unavailable
 from django_raftsqlite.gateway import Gateway, batches
-from django_raftsqlite.http import api as api_module
-from django_raftsqlite.http import limits, parsing, repeated, running, users
+from django_raftsqlite.http import bodies, limits, parsing, repeated, running, users
 from django_raftsqlite.http.api import Api
 from django_raftsqlite.http.statements import Guard
 from django_raftsqlite.http.users import Users, UsersFault
@@ -246,7 +245,7 @@ def test_a_hash_is_checked_once_a_minute(tmp_path: Path, monkeypatch: pytest.Mon
     assert [known.name_of(basic("max", "hashed")) for _ in range(3)] == ["max"] * 3
     assert checked == ["hashed"]
     assert known.name_of(basic("max", "wrong")) == known.name_of(basic("max", "wrong")) == ""
-    assert checked == ["hashed", "wrong", "wrong"]
+    assert checked == ["hashed", "wrong"]
 
 
 def test_a_user_who_is_taken_out_of_the_file_is_out(tmp_path: Path) -> None:
@@ -384,7 +383,7 @@ def test_answers_are_forgotten_after_a_day(client: Client, monkeypatch: pytest.M
 
 
 def test_a_request_and_an_answer_have_a_largest_size(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(api_module, "MOST_BODY", 1000)
+    monkeypatch.setattr(bodies, "MOST_BODY", 1000)
     assert client.post("/db/execute", "x" * 1000).status == 413
     assert client.post("/db/query", "SELECT " + " " * 900 + "1").status == 200
     monkeypatch.setattr(parsing, "MOST_STATEMENTS", 3)
