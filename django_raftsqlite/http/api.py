@@ -28,17 +28,18 @@ from .answers import OUTAGES, StatementOutcome, encode, explain, logged, results
 from .bodies import Body, read_body, read_rest
 from .conditions import refuse_conditions
 from .copies import MAGIC, copy_of, load_file
+from .credentials import NOTHING, Hidden, hidden_columns
 from .keys import answer_key
 from .limits import LONGEST_WAIT, MIB, Refused
 from .nodes import VERSION, members_of, readiness, status_of
 from .pages import why_foreign
 from .parsing import BadRequest, Options, parse_options, parse_statements
 from .repeated import AnsweredBefore, OtherRequest, repeatable
-from .running import Numbers, RequestRunner, units_of
+from .running import Numbers, RequestRunner
 from .scripts import read_script
 from .sessions import StaleRead, catch_up, hand_out, seen_by
 from .statements import Guard
-from .users import TooManyChecks, Users, UsersFault
+from .users import CREDENTIALS, TooManyChecks, Users, UsersFault
 
 logger = logging.getLogger("django_raftsqlite.http")
 
@@ -76,6 +77,7 @@ class Api:
         self._alias = alias
         self._config = config
         self._users = users
+        self._credentials = hidden_columns()
         self._backups = backups
         self._numbers = Numbers()
         self._mutex = threading.Lock()
@@ -159,16 +161,17 @@ class Api:
             body, kind = asking.query["q"].encode(errors="replace"), "text/plain"
         else:
             body, kind = read_body(asking.http), asking.http.headers.get("Content-Type", "")
-        units = units_of(parse_statements(body, kind))
+        runner = self._runner(asking, body)
+        units = runner.units(parse_statements(body, kind))
         try:
-            return _tell(asking, self._runner(asking, body).read(units))
+            return _tell(asking, runner.read(units))
         except StaleRead:
             return _json({"results": [], "error": "stale read"})
 
     def _run(self, asking: ApiRequest, *, tables: bool) -> HttpResponse:
         body = read_body(asking.http)
-        units = units_of(parse_statements(body, asking.http.headers.get("Content-Type", "")))
         runner, key = self._runner(asking, body), asking.http.headers.get("Idempotency-Key")
+        units = runner.units(parse_statements(body, asking.http.headers.get("Content-Type", "")))
         if key is None:
             try:
                 return _tell(asking, runner.run(units, tables=tables))
@@ -208,7 +211,8 @@ class Api:
         if "Idempotency-Key" in asking.http.headers:
             raise BadRequest("an Idempotency-Key cannot be combined with ?queue")
         try:
-            self._runner(asking, body).queue(units_of(asked))
+            runner = self._runner(asking, body)
+            runner.queue(runner.units(asked))
         except TimeoutError:
             return _plain(408, "queue wait timeout\n")
         except Refused as error:
@@ -218,10 +222,14 @@ class Api:
             return _json({"results": [], "sequence_number": self._sequence})
 
     def _runner(self, asking: ApiRequest, body: bytes) -> RequestRunner:
+        hidden = self._hidden_from(asking.user)
         with self._mutex:
             if self._guard is None or self._guard.node != asking.node:  # another one after a fork
                 self._guard = Guard(asking.node)
-            return RequestRunner(asking.node, self._guard, self._numbers, asking.options, len(body))
+            return RequestRunner(asking.node, self._guard, self._numbers, asking.options, len(body), hidden=hidden)
+
+    def _hidden_from(self, user: str) -> Hidden:
+        return NOTHING if self._users is None or self._users.may(user, [CREDENTIALS]) else self._credentials
 
     # ---- files
 
@@ -230,7 +238,7 @@ class Api:
         if "noleader" not in asking.query:
             asking.node.read_barrier(timeout=self._config.timeout)
         try:
-            file = copy_of(asking.node, asking.query)
+            file = copy_of(asking.node, asking.query, self._hidden_from(asking.user))
         except Refused as error:
             return _plain(400, f"{error}\n")
         except (OSError, NoSpace, OperationalError, apsw.Error) as error:

@@ -16,19 +16,27 @@ from ..gateway import PREFIX, Gateway, SQLiteConnection
 from ..sqlite.copying import need_space
 from ..sqlite.text import quoted
 from .bodies import Stream
+from .credentials import Hidden, needs_permission
 from .dumps import dump
 from .limits import MIB, MOST_LOADED, Refused
 from .statements import ANSWERS
 
 MAGIC = b"SQLite format 3\x00"
+_COLUMN = "SELECT 1 FROM pragma_table_xinfo(?) WHERE lower(name) = ?"
 
 
-def copy_of(node: Gateway, query: Mapping[str, str]) -> IO[bytes]:
+def copy_of(node: Gateway, query: Mapping[str, str], hidden: Hidden) -> IO[bytes]:
     """The database as a file, complete before anybody reads it, and gone when it is closed.
 
     ``query``: `fmt=sql` for text, with `tables=` for some of them only; `compress`, `vacuum`. Raises Refused, and
     what copying raises.
     """
+    as_text = query.get("fmt", "").lower() == "sql"
+    names = {name.strip().lower() for name in query.get("tables", "").split(",") if name.strip() and as_text}
+    for table, column in sorted(hidden):
+        # A dump has no statistics but sqlite_stat1, and those of a file show only what its tables have.
+        if (not names or table in names) and not table.startswith("sqlite_") and node.rows(_COLUMN, (table, column)):
+            raise needs_permission(f"a backup that contains {table}.{column}")
     with scratch_folder(node.config) as folder:
         made = folder / "copy.sqlite3"
         node.copy_to(made)
@@ -36,9 +44,8 @@ def copy_of(node: Gateway, query: Mapping[str, str]) -> IO[bytes]:
             _leave_out_ours(connection)
             if "vacuum" in query:
                 connection.execute("VACUUM")
-            if query.get("fmt", "").lower() == "sql":
+            if as_text:
                 text = folder / "copy.sql"
-                names = {name.strip() for name in query.get("tables", "").split(",") if name.strip()}
                 with text.open("w", encoding="utf-8", newline="") as file:
                     file.writelines(dump(connection, names))
                 made = text

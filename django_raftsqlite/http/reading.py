@@ -14,6 +14,7 @@ import apsw
 from ..gateway import Gateway, Row, SQLiteConnection, from_reader
 from ..sqlite.text import quoted, renamed
 from .answers import Table
+from .credentials import Hidden, refuse_implicit_joins
 from .limits import MOST_ANSWER, Refused, Room, overdue, time_limit
 from .parsing import ClientStatement
 from .statements import LISTED, OURS, Rules, check_text
@@ -52,7 +53,10 @@ def interrupted_after(connection: SQLiteConnection, seconds: float) -> Iterator[
 class Reader:
     """A connection for the SELECTs of one request, which all see one state of the database, until its time is up."""
 
-    def __init__(self, connection: SQLiteConnection, room: Room, seconds: float, *, qualify: bool) -> None:
+    def __init__(
+        self, connection: SQLiteConnection, room: Room, seconds: float, hidden: Hidden, *, qualify: bool
+    ) -> None:
+        self._hidden = hidden
         self._connection = connection
         self._room = room
         self._seconds = seconds
@@ -72,13 +76,14 @@ class Reader:
         table = Table((), (), ())
         for sql in parts:
             check_text(sql)
+            refuse_implicit_joins(sql, self._hidden)
             if self._is_late():
                 raise overdue(self._seconds)
             table = self._select(ClientStatement(sql, values))
         return table
 
     def _select(self, asked: ClientStatement) -> Table:
-        rules = Rules()
+        rules = Rules(self._hidden)
         columns: Sequence[Any] = ()
 
         def describe(cursor: apsw.Cursor, _sql: str, _bindings: object) -> bool:
@@ -121,9 +126,11 @@ class Reader:
 
 
 @contextmanager
-def reader_of(node: Gateway, room: Room, longest: float | None, *, qualify: bool = False) -> Iterator[Reader]:
+def reader_of(
+    node: Gateway, room: Room, longest: float | None, hidden: Hidden, *, qualify: bool = False
+) -> Iterator[Reader]:
     """A Reader for one request. Raises Unavailable, and apsw.CantOpenError without a file."""
     with node.private_reader("an HTTP request") as connection:
-        reader = Reader(connection, room, time_limit(longest), qualify=qualify)
+        reader = Reader(connection, room, time_limit(longest), hidden, qualify=qualify)
         with interrupted_after(connection, time_limit(longest)):
             yield reader

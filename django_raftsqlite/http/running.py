@@ -18,6 +18,7 @@ from ..gateway import Ended as EndedByNode
 from ..gateway.batches import Answer, Limit, ended_after, run, run_together
 from ..sqlite.text import is_blank, statements, tokens, traits, without_comments
 from .answers import OUTAGES, StatementOutcome, Table, Written, logged
+from .credentials import Hidden, needs_permission
 from .limits import LONGEST_WAIT, SLOWEST, Refused, Room, overdue, time_limit
 from .parsing import ClientStatement, Options
 from .reading import reader_of
@@ -39,6 +40,7 @@ class Unit(NamedTuple):
     parts: tuple[str, ...]
     values: Any
     reads: bool
+    refusal: Refused | None = None
 
     @property
     def unbounded(self) -> bool:
@@ -54,7 +56,7 @@ def _is_unbounded(sql: str) -> bool:
 
 
 def units_of(asked: Sequence[ClientStatement]) -> list[Unit]:
-    """What there is to run; empty texts are left out."""
+    """Split the client's texts into statements, and leave out empty texts."""
     found = []
     for sql, values in asked:
         parts = _split(cleaned(sql))
@@ -105,10 +107,13 @@ def _limited(connection: Connection, seconds: float) -> Iterator[None]:
 class RequestRunner:
     """Runs the statements of one request, which has ``size`` bytes.
 
-    ``numbers`` are those of all requests of this process.
+    ``numbers`` are those of all requests of this process. The client must not learn the ``hidden`` columns.
     """
 
-    def __init__(self, node: Gateway, guard: Guard, numbers: Numbers, options: Options, size: int) -> None:
+    def __init__(
+        self, node: Gateway, guard: Guard, numbers: Numbers, options: Options, size: int, *, hidden: Hidden
+    ) -> None:
+        self._hidden = hidden
         self._node = node
         self._guard = guard
         self._numbers = numbers
@@ -117,13 +122,25 @@ class RequestRunner:
         self._fresh = False
         self._timeout = min(options.timeout or node.config.timeout + size / SLOWEST, LONGEST_WAIT)
 
+    def units(self, asked: Sequence[ClientStatement]) -> list[Unit]:
+        """Return the units to run, whose `RETURNING` clauses reveal no hidden column."""
+        return [self._masked(unit) if self._hidden and not unit.reads else unit for unit in units_of(asked)]
+
+    def _masked(self, unit: Unit) -> Unit:
+        try:
+            return unit._replace(parts=tuple(self._guard.mask(part, self._hidden) for part in unit.parts))
+        except Refused as refusal:
+            return unit._replace(refusal=refusal)
+
     def read(self, units: Sequence[Unit]) -> list[StatementOutcome]:
         """Run them on this node's file, all in one state. Raises StaleRead and Unavailable."""
         if not self._fresh:  # after a write, this node has all that came before it
             catch_up(self._node, self._options, self._timeout)
             self._fresh = True
         told = []
-        with reader_of(self._node, self._room, self._options.longest, qualify=self._options.qualify) as reader:
+        with reader_of(
+            self._node, self._room, self._options.longest, self._hidden, qualify=self._options.qualify
+        ) as reader:
             for unit in units:
                 began = time.monotonic()
                 found: Table | Exception
@@ -205,7 +222,7 @@ class RequestRunner:
                 table, _, parent, _ = min(orphans, key=str)
                 raise Refused(f"FOREIGN KEY constraint failed: a row of {table} refers to a missing row of {parent}")
 
-        return self.transact(units_of(script.statements), before, after, foreign_keys=script.foreign_keys)
+        return self.transact(self.units(script.statements), before, after, foreign_keys=script.foreign_keys)
 
     def queue(self, units: Sequence[Unit]) -> None:
         """Hand writes over, and wait for them only if the client does. Errors of theirs are not told.
@@ -237,24 +254,31 @@ class RequestRunner:
         if isinstance(error, Exception):
             count_dropped(self._node, error)
 
-    def _checked(self, units: Sequence[Unit]) -> Iterator[Refused | None]:
-        """Why each of them may not run, if so."""
+    def _checked(self, units: Sequence[Unit], *, together: bool) -> Iterator[Refused | None]:
+        """Yield why each unit may not run, or None. Unless they run ``together``, reads have an authorizer."""
         texts = [part for unit in units for part in unit.parts]
-        checked = self._guard.check(texts)
+        checked = self._guard.check(texts, self._hidden)
         if not all(each.known for each in checked):
             # Another node may have made the table just now. Without a leader, the write itself will say so.
             with suppress(*OUTAGES):
                 self._node.read_barrier(timeout=self._timeout)
-                checked = self._guard.check(texts)
+                checked = self._guard.check(texts, self._hidden)
         answers: Iterator[Checked] = iter(checked)
         for unit in units:
-            found = [next(answers).refusal for _ in unit.parts]
+            each = [next(answers) for _ in unit.parts]
+            found = [unit.refusal, *(one.refusal for one in each)]
+            if together or not unit.reads:
+                found += [
+                    needs_permission(f"using {one.wanted} in a write or its transaction")
+                    for one in each
+                    if one.wanted
+                ]
             if len(unit.parts) > 1 and unit.values:
                 found.insert(0, Refused("a string with several statements cannot have parameters"))
             yield next(filter(None, found), None)
 
     def _refusal(self, units: Sequence[Unit]) -> Refused | None:
-        return next(filter(None, self._checked(units)), None)
+        return next(filter(None, self._checked(units, together=True)), None)
 
     def _run_together(self, units: Sequence[Unit]) -> list[StatementOutcome]:
         if any(unit.unbounded for unit in units):
@@ -267,7 +291,7 @@ class RequestRunner:
     def _run_each(self, units: Sequence[Unit]) -> list[StatementOutcome]:
         """Reads run between the writes before and after them."""
         told: list[StatementOutcome] = []
-        pairs = zip(units, list(self._checked(units)), strict=True)
+        pairs = zip(units, list(self._checked(units, together=False)), strict=True)
 
         def way(pair: tuple[Unit, Refused | None]) -> tuple[bool, bool, int]:
             unit, refusal = pair

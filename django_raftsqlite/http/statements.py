@@ -12,6 +12,7 @@ import apsw
 from ..gateway import PREFIX, Gateway, SQLiteConnection
 from ..sqlite import pragmas
 from ..sqlite.text import CONTROL, DEFINING, tokens, traits, without_comments
+from .credentials import NOTHING, Hidden, masked, named_table, needs_permission, refuse_implicit_joins
 from .limits import Refused
 
 OURS: Final = (PREFIX, PREFIX.lstrip("_"))
@@ -65,10 +66,13 @@ _READ_PRAGMAS: Final = pragmas.STATE.keys() | pragmas.HARMLESS - {"shrink_memory
 class Rules:
     """SQLite's authorizer for one statement (https://sqlite.org/c3ref/set_authorizer.html).
 
-    ``refusal`` says what in it is not allowed; None as long as all is.
+    ``refusal`` says what in it is not allowed; None as long as all is. The ``hidden`` columns read as NULL, and
+    ``wanted`` names one that the statement has asked for.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, hidden: Hidden = NOTHING) -> None:
+        self._hidden = hidden
+        self.wanted: str | None = None
         self.refusal: str | None = None
 
     def __call__(
@@ -76,7 +80,12 @@ class Rules:
     ) -> int:
         if self.refusal is None:
             self.refusal = _fault(action, (first or "").lower(), second, schema)
-        return apsw.SQLITE_OK if self.refusal is None else apsw.SQLITE_DENY
+        if self.refusal is not None:
+            return apsw.SQLITE_DENY
+        if action == apsw.SQLITE_READ and ((first or "").lower(), (second or "").lower()) in self._hidden:
+            self.wanted = f"{first}.{second}"
+            return apsw.SQLITE_IGNORE
+        return apsw.SQLITE_OK
 
 
 def _fault(action: int, first: str, second: str | None, schema: str | None) -> str | None:
@@ -117,10 +126,14 @@ def cleaned(sql: str) -> str:
 
 
 class Checked(NamedTuple):
-    """``refusal``: why a statement may not run. ``known``: SQLite could prepare it with the present schema."""
+    """``refusal``: why a statement may not run. ``known``: SQLite could prepare it with the present schema.
+
+    ``wanted`` names a hidden column, or its table, that the statement may read. It then needs an authorizer.
+    """
 
     refusal: Refused | None
     known: bool = True
+    wanted: str | None = None
 
 
 class Guard:
@@ -138,7 +151,7 @@ class Guard:
         self._model: SQLiteConnection | None = None
         self._schema: tuple[int, object] | None = None
 
-    def check(self, statements: Sequence[str]) -> list[Checked]:
+    def check(self, statements: Sequence[str], hidden: Hidden = NOTHING) -> list[Checked]:
         """One answer for each statement of a request. Raises Unavailable where the node must not be read."""
         known: dict[str, Checked] = {}
         found: list[Checked] = []
@@ -150,12 +163,29 @@ class Guard:
                     defines = traits(sql).verb in DEFINING
                     if sql not in known or defines:
                         known = {} if defines else known
-                        known[sql] = _check(model, sql, defines=defines)
+                        known[sql] = _check(model, sql, hidden, defines=defines)
                     found.append(known[sql])
             finally:
                 if model.in_transaction:
                     model.execute("ROLLBACK")
         return found
+
+    def mask(self, sql: str, hidden: Hidden) -> str:
+        """Return a statement whose `RETURNING` gives NULL for the hidden columns. Raises Refused and Unavailable."""
+
+        def describe(select: str) -> tuple[list[str], bool]:
+            rules = Rules(hidden)
+            with self._mutex:
+                model = self._renewed()
+                _column_names(model, select, rules)
+                names = _column_names(model, select, None)  # hiding a column changes its name
+            if names is None:
+                raise needs_permission(
+                    f"a RETURNING clause that cannot be checked, beside {named_table(sql, hidden)},"
+                )
+            return names, rules.wanted is not None
+
+        return masked(sql, hidden, describe)
 
     def close(self) -> None:
         """Forget the model."""
@@ -178,20 +208,43 @@ class Guard:
 
 def _model_of(reader: SQLiteConnection, node: Gateway) -> SQLiteConnection:
     model = node.open_other(None)
+    # Otherwise SQLite runs INSERT ... SELECT * by copying whole rows, and asks no authorizer about their columns.
+    model.pragma("count_changes", 1)
     for (sql,) in reader.execute("SELECT sql FROM sqlite_schema WHERE sql IS NOT NULL ORDER BY rowid").fetchall():
         with suppress(apsw.Error):  # a virtual table has made its own tables already
             model.execute(str(sql))
     return model
 
 
+def _column_names(model: SQLiteConnection, select: str, rules: Rules | None) -> list[str] | None:
+    """Prepare a SELECT, and return the names of its columns, or None if it has an error."""
+    names: list[str] = []
+
+    def describe(cursor: apsw.Cursor, _sql: str, _bindings: object) -> bool:
+        names.extend(column[0] for column in cursor.get_description())
+        return False
+
+    cursor = model.cursor()
+    cursor.exec_trace = describe
+    model.authorizer = rules
+    try:
+        cursor.execute(select, apsw._null_bindings, can_cache=False)  # type: ignore[attr-defined]
+    except apsw.Error:  # also when describe() has stopped it
+        pass
+    finally:
+        model.authorizer = None
+    return names or None
+
+
 STEPS = 1_000_000
 """Steps of SQLite's that a definition may take on the model, which is empty: only a recursion needs more."""
 
 
-def _check(model: SQLiteConnection, sql: str, *, defines: bool) -> Checked:
-    rules = Rules()
+def _check(model: SQLiteConnection, sql: str, hidden: Hidden, *, defines: bool) -> Checked:
+    rules = Rules(hidden)
     try:
         check_text(sql)
+        refuse_implicit_joins(sql, hidden)
         cursor = model.cursor()
         if not defines:
             cursor.exec_trace = lambda *_: False
@@ -208,9 +261,8 @@ def _check(model: SQLiteConnection, sql: str, *, defines: bool) -> Checked:
         if rules.refusal is None:
             # It fails where it runs, too, and says why; unless the schema is another one there.
             ours = next((token.name for token in tokens(sql) if token.name.lower().startswith(OURS)), None)
-            return Checked(
-                None if ours is None else Refused(f"the table {ours} is not available to clients"), known=False
-            )
+            unavailable = None if ours is None else Refused(f"the table {ours} is not available to clients")
+            return Checked(unavailable, known=False, wanted=named_table(sql, hidden))
     finally:
         model.authorizer = None
         model.set_progress_handler(None)
@@ -220,4 +272,6 @@ def _check(model: SQLiteConnection, sql: str, *, defines: bool) -> Checked:
         if names[1] in {"table", "index", "unique"}:  # these read no other table later on, so it is a column
             names = [name for name in names if name not in _PHYSICAL]
         rules.refusal = next(filter(None, map(_fault_of_table, names)), None)
-    return Checked(None if rules.refusal is None else Refused(rules.refusal))
+        if names[0] == "alter" or names[1] in {"trigger", "virtual"}:  # these could copy or rename a hidden column
+            rules.wanted = named_table(sql, hidden)
+    return Checked(None if rules.refusal is None else Refused(rules.refusal), wanted=rules.wanted)

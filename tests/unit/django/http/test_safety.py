@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import json
 import os
+import threading
 import tracemalloc
 from collections.abc import Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor, as_completed
 from hashlib import sha256
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +22,7 @@ from django_raftsqlite.exceptions import CommitOutcomeUnknown, LeaseTimeout, Una
 from django_raftsqlite.gateway import Gateway, batches
 from django_raftsqlite.http import bodies, limits, parsing, repeated, running, users
 from django_raftsqlite.http.api import Api
+from django_raftsqlite.http.limits import overdue
 from django_raftsqlite.http.statements import Guard
 from django_raftsqlite.http.users import Users, UsersFault
 from django_raftsqlite.node.api import NodeConfig
@@ -246,6 +250,34 @@ def test_a_hash_is_checked_once_a_minute(tmp_path: Path, monkeypatch: pytest.Mon
     assert checked == ["hashed"]
     assert known.name_of(basic("max", "wrong")) == known.name_of(basic("max", "wrong")) == ""
     assert checked == ["hashed", "wrong"]
+
+
+def test_wrong_passwords_occupy_few_threads_and_delay_no_known_user(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    known, ended = Users(users_file(tmp_path, *PEOPLE)), threading.Event()
+    assert (known.name_of(basic("max", "hashed")), known.name_of(basic("max", "wrong"))) == ("max", "")
+    monkeypatch.setattr(users, "_fits", lambda *_: not ended.wait(60))
+    with ThreadPoolExecutor(12) as pool:
+        guesses = [pool.submit(known.name_of, basic("max", f"guess {number}")) for number in range(12)]
+        try:
+            refused = list(islice(as_completed(guesses, timeout=30), 12 - users.MOST_CHECKS))
+            assert all(isinstance(guess.exception(), users.TooManyChecks) for guess in refused)
+            assert known.name_of(basic("max", "hashed")) == "max"
+        finally:
+            ended.set()
+
+
+def test_a_select_of_few_slow_steps_ends_at_its_time_limit(client: Client) -> None:
+    rows = "WITH RECURSIVE n(i) AS (VALUES(1) UNION ALL SELECT i + 1 FROM n WHERE i < 300)"
+    select = f"{rows} SELECT sum(length(hex(printf('%.*c', 5000000 + i, 'x')))) FROM n"
+    assert client.post("/db/query?db_timeout=10ms", select).results == [{"error": str(overdue(0.01))}]
+
+
+def test_odd_input_is_no_internal_error(client: Client) -> None:
+    assert client.ask("GET", "/readyz?sync&timeout=9999999999999h").status == 200
+    assert client.post("/db/query?pretty", "SELECT 1", Content_Type="application/json; charset=hex").status == 200
+    assert "not valid UTF-8" in client.post("/db/query", "SELECT CAST(x'ff' AS TEXT)").results[0]["error"]
 
 
 def test_a_user_who_is_taken_out_of_the_file_is_out(tmp_path: Path) -> None:

@@ -1,0 +1,131 @@
+"""Columns that would let their reader act as somebody else. Without the permission `credentials`, they read as NULL.
+
+SQLite's authorizer hides them (:class:`~.statements.Rules`). This module says which they are, and covers the two
+places where SQLite does not ask an authorizer: implicit join conditions, and `RETURNING`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from itertools import pairwise, takewhile
+
+from django.apps import apps
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+
+from ..sqlite.text import Token, quoted, tokens, traits, without_comments
+from .limits import Refused
+
+Hidden = frozenset[tuple[str, str]]
+"""Tables and columns, in lower case."""
+
+NOTHING: Hidden = frozenset()
+SETTING = "RAFTSQLITE_HTTP_CREDENTIALS"
+_WELL_KNOWN = (
+    "auth_user.password",
+    "authtoken_token.key",
+    "django_session.session_data",
+    "django_session.session_key",
+    "oauth2_provider_accesstoken.token",
+    "oauth2_provider_application.client_secret",
+    "oauth2_provider_grant.code",
+    "oauth2_provider_refreshtoken.token",
+    "otp_static_statictoken.token",
+    "otp_totp_totpdevice.key",
+    "socialaccount_socialapp.secret",
+    "socialaccount_socialtoken.token",
+    "socialaccount_socialtoken.token_secret",
+    "sqlite_stat4.sample",  # ANALYZE copies keys of indexes into it
+    "token_blacklist_outstandingtoken.token",
+)
+_FIELDS = {"AbstractBaseUser": ("password",), "AbstractBaseSession": ("session_key", "session_data")}
+
+
+def hidden_columns() -> Hidden:
+    """Return the credentials of this project, and the columns that its settings add. Raises ImproperlyConfigured."""
+    more = getattr(settings, SETTING, ())
+    if not isinstance(more, list | tuple | set | frozenset) or not all(
+        isinstance(each, str) and all(each.rpartition(".")) for each in more
+    ):
+        raise ImproperlyConfigured(f'{SETTING} is {more!r}: write a list such as ["shop_customer.api_key"]')
+    found = {tuple(each.rsplit(".", 1)) for each in (*_WELL_KNOWN, *more)}
+    for model in apps.get_models():
+        names = [name for base in model.__mro__ for name in _FIELDS.get(base.__name__, ())]
+        found |= {(each.model._meta.db_table, str(each.column)) for each in model._meta.fields if each.name in names}
+    for cache in settings.CACHES.values():  # sessions may be kept there
+        if str(cache.get("BACKEND")).endswith(".DatabaseCache"):
+            found |= {(str(cache["LOCATION"]), column) for column in ("cache_key", "value")}
+    return frozenset((table.lower(), column.lower()) for table, column in found)
+
+
+def needs_permission(what: str) -> Refused:
+    """Return the error for something that cannot be done with a column that reads as NULL."""
+    return Refused(f'{what} needs the permission "credentials"')
+
+
+def named_table(sql: str, hidden: Hidden) -> str | None:
+    """Return a table with hidden columns whose name occurs in a statement, if there is one."""
+    lower = sql.lower()
+    tables = {table for table, _ in hidden if table in lower}
+    return next((name for token in tokens(sql) if (name := token.name.lower()) in tables), None) if tables else None
+
+
+def refuse_implicit_joins(sql: str, hidden: Hidden) -> None:
+    """Raise Refused for a `NATURAL` or `USING` join that may compare a hidden column."""
+    if (table := named_table(sql, hidden)) is None:
+        return
+    columns, words = {column for _, column in hidden}, tokens(sql)
+    for word in words:
+        listed = takewhile(lambda each: each.text != ")", words) if word.text.upper() == "USING" else ()
+        if word.text.upper() == "NATURAL" or any(each.name.lower() in columns for each in listed):
+            raise Refused(f"a NATURAL or USING join could reveal credentials in {table}: write JOIN ... ON instead")
+
+
+def masked(sql: str, hidden: Hidden, describe: Callable[[str], tuple[list[str], bool]]) -> str:
+    """Return a write with NULL in the place of each `RETURNING` value that reads a hidden column.
+
+    ``describe`` returns the names of a SELECT's columns, and whether it reads a hidden one. Raises Refused.
+    """
+    if not traits(sql).dml or "RETURNING" not in sql.upper() or named_table(sql, hidden) is None:
+        return sql
+    sql = without_comments(sql)
+    outer = list(_outermost(sql))
+    words = [token.text.upper() for token, _ in outer]
+    if "RETURNING" not in words:
+        return sql
+    first = words.index("RETURNING")
+    last = next((n for n in range(first, len(words)) if words[n] in {"ORDER", "LIMIT", ";"}), None)
+    begin, end = outer[first][1] + len("RETURNING"), len(sql) if last is None else outer[last][1]
+    commas = [place for token, place in outer[first:last] if token.text == ","]
+    table = quoted(_target(outer, words, traits(sql).verb))
+
+    def values_of(value: str) -> list[str]:
+        names, reveals = describe(f"SELECT {value} FROM {table}")
+        if not reveals:
+            return [value]
+        if value.strip() == "*":
+            return [each for name in names for each in values_of(quoted(name))]
+        return [f"NULL AS {quoted(name)}" for name in names]
+
+    values = [each for a, b in pairwise([begin - 1, *commas, end]) for each in values_of(sql[a + 1 : b])]
+    return f"{sql[:begin]} {','.join(values)} {sql[end:]}"
+
+
+def _outermost(sql: str) -> Iterator[tuple[Token, int]]:
+    """Yield the tokens outside of parentheses, with their offsets in a text that has no comments."""
+    depth = end = 0
+    for token in tokens(sql):
+        start = sql.index(token.text, end)
+        end = start + len(token.text)
+        depth += (token.text == "(") - (token.text == ")")
+        if depth == 0:
+            yield token, start
+
+
+def _target(outer: list[tuple[Token, int]], words: list[str], verb: str) -> str:
+    """Return the name of the table that a write changes, or an empty text if the statement is malformed."""
+    keyword = {"UPDATE": "UPDATE", "DELETE": "FROM"}.get(verb, "INTO")
+    place = words.index(keyword) + 1 if keyword in words else len(words)
+    place += 2 * (words[place : place + 1] == ["OR"])
+    place += 2 * (words[place + 1 : place + 2] == ["."])
+    return outer[place][0].name if place < len(outer) else ""
