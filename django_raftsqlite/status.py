@@ -14,8 +14,7 @@ from django.db import DEFAULT_DB_ALIAS, Error, connections
 from .configuration import configure
 from .node.process import ProcessNode
 from .node.registry import open_node
-from .node.status_types import MemberStatus, NodeFigures
-from .node.status_types import NodeStatus as NodeStatus  # noqa: PLC0414 - for callers of node_status
+from .node.status_types import MemberStatus, NodeFigures, NodeStatus
 
 Obstacle = Literal["failed", "suspect", "stuck", "no leader", "catching up", "lagging"]
 """A reason why a node may not count as ready."""

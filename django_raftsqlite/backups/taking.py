@@ -149,7 +149,7 @@ class _Taking:
     def _wait_for_archive(self) -> None:
         """A new archive begins a moment after its leader has started, and continues no backup from before."""
         node, deadline = open_node(self.config), time.monotonic() + self.config.timeout
-        while not ((status := node.status()).get("archive") or {}).get("name"):
+        while not ((archive := (status := node.status())["archive"]) and archive["name"]):
             if (left := deadline - time.monotonic()) <= 0:
                 self.progress.say(
                     "the archive has not begun, so `raft restore --to` cannot start from this backup: restart all "

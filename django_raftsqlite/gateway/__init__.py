@@ -13,6 +13,7 @@ from ..dbapi.connection import Connection
 from ..dbapi.errors import from_reader
 from ..dbapi.freshness import LOCAL, Freshness, SeenState
 from ..node.api import Ended, NodeConfig
+from ..node.status_types import NodeStatus
 from ..node.telemetry.clocks import LogTime
 from ..sqlite.connections import Connection as SQLiteConnection
 from ..sqlite.entry import Result, Row, SQLiteValue
@@ -34,6 +35,7 @@ __all__ = [
     "Gateway",
     "LogTime",
     "NodeConfig",
+    "NodeStatus",
     "OwnTable",
     "Result",
     "Row",

@@ -22,6 +22,7 @@ from ..node import fences
 from ..node.api import NodeConfig
 from ..node.process import ProcessNode
 from ..node.registry import open_node
+from ..node.status_types import NodeStatus
 from ..sqlite import forking
 from ..sqlite.connections import Connection as SQLiteConnection
 from ..sqlite.connections import Snapshot
@@ -198,7 +199,7 @@ class Gateway:
 
     # ---- monitoring
 
-    def status(self) -> Mapping[str, Any]:
+    def status(self) -> NodeStatus:
         """Return what `manage.py raft status` shows."""
         return self._node.status()
 

@@ -20,7 +20,6 @@ Hidden = frozenset[tuple[str, str]]
 """Tables and columns, in lower case."""
 
 NOTHING: Hidden = frozenset()
-SETTING = "RAFTSQLITE_HTTP_CREDENTIALS"
 _WELL_KNOWN = (
     "auth_user.password",
     "authtoken_token.key",
@@ -43,11 +42,13 @@ _FIELDS = {"AbstractBaseUser": ("password",), "AbstractBaseSession": ("session_k
 
 def hidden_columns() -> Hidden:
     """Return the credentials of this project, and the columns that its settings add. Raises ImproperlyConfigured."""
-    more = getattr(settings, SETTING, ())
+    more = getattr(settings, "RAFTSQLITE_HTTP_CREDENTIALS", ())
     if not isinstance(more, list | tuple | set | frozenset) or not all(
         isinstance(each, str) and all(each.rpartition(".")) for each in more
     ):
-        raise ImproperlyConfigured(f'{SETTING} is {more!r}: write a list such as ["shop_customer.api_key"]')
+        raise ImproperlyConfigured(
+            f'RAFTSQLITE_HTTP_CREDENTIALS is {more!r}: write a list such as ["shop_customer.api_key"]'
+        )
     found = {tuple(each.rsplit(".", 1)) for each in (*_WELL_KNOWN, *more)}
     for model in apps.get_models():
         names = [name for base in model.__mro__ for name in _FIELDS.get(base.__name__, ())]

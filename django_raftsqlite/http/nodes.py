@@ -12,8 +12,8 @@ import apsw
 
 from .. import __version__
 from ..exceptions import Error
-from ..gateway import Gateway
-from ..status import Demands, NodeStatus, obstacles, votes
+from ..gateway import Gateway, NodeStatus
+from ..status import Demands, obstacles, votes
 
 VERSION = f"v10.0.0+django-raftsqlite.{__version__}"
 """The version that is reported in place of rqlite's. Clients look at its first number."""
@@ -22,13 +22,12 @@ VERSION = f"v10.0.0+django-raftsqlite.{__version__}"
 STARTED = time.monotonic()
 
 
-def members_of(told: Any, url: str) -> list[dict[str, Any]]:
+def members_of(status: NodeStatus, url: str) -> list[dict[str, Any]]:
     """Return the members as `/nodes` lists them.
 
     ``url`` is where the client reached this node. Each member is said to be there: this node serves all requests, and
     knows no address at which a client could reach the others.
     """
-    status: NodeStatus = told
     found = []
     for member in status["members"]:
         trip = member.get("round_trip") or 0.0
@@ -48,9 +47,8 @@ def members_of(told: Any, url: str) -> list[dict[str, Any]]:
     return sorted(found, key=lambda member: str(member["id"]))
 
 
-def status_of(told: Any, url: str, *, users: bool, sequence: int) -> dict[str, Any]:
+def status_of(status: NodeStatus, url: str, *, users: bool, sequence: int) -> dict[str, Any]:
     """Return the answer to `/status`, with those parts of rqlite's answer that clients read."""
-    status: NodeStatus = told
     applied, leader = status["applied_index"], status["leader"] or ""
     state = {"leader": "Leader", "candidate": "Candidate"}.get(status["role"], "Follower")
     return {
@@ -93,8 +91,7 @@ def readiness(node: Gateway, query: Mapping[str, str], timeout: float) -> tuple[
     lines = ["[+]node ok"]
     if "noleader" in query:
         return True, lines[0]
-    told: Any = node.status()
-    status: NodeStatus = told
+    status = node.status()
     found = obstacles(status, Demands(leader=True))
     if not status["leader"]:
         return False, "\n".join([*lines, "[+]leader does not exist"])

@@ -18,6 +18,7 @@ from ...sqlite.wellformed import check_item
 from ..api import Allowance, Author, Moved
 from ..group.lease import Turn
 from ..requests import Request
+from ..status_types import NodeStatus
 from . import wire
 
 if TYPE_CHECKING:
@@ -81,7 +82,7 @@ class AttachServer:
         for thread in threads:
             thread.join(max(deadline - time.monotonic(), 0.0))
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> NodeStatus:
         """The host's, with the ids of the processes that are attached."""
         status = self._host.status()
         with self._mutex:

@@ -160,7 +160,7 @@ def test_a_command_ends_when_its_machine_wakes_up_after_the_lease() -> None:
     """The clock jumps by a day during the first wait, which itself does not notice."""
     program = f"""
 import os, select
-from django_raftsqlite.management import leased
+from django_raftsqlite.jobs import leased
 clock, wait = leased.clock, select.select
 def suspended(*arguments):
     leased.clock = lambda: clock() + 86400
