@@ -87,7 +87,7 @@ def adopt(config: NodeConfig, note: FileNote, machine: StateMachine) -> None:
         if note.left is None or (index, machine.digest) != note.left[1:]:
             index, term = log.last_index, log.term_at(log.last_index) or 0
             foreign = machine.database is not None and machine.database.hex() != last_backed_up(config.folder)
-        machine.adopt(index, term, foreign=foreign)
+        machine.replacer.adopt(index, term, foreign=foreign)
         note_unlogged(log, index)
     logger.warning("node %s: %s. %s", config.address, note.changed, ADOPTED)
 

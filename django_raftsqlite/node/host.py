@@ -205,7 +205,7 @@ class HostedNode(Calls):
         if suspect is not None:
             self._trust.distrust(suspect)
         self._note.begin()
-        machine.tell_written_back(self._note.written_back)
+        machine.file.tell_written_back(self._note.written_back)
 
     def start(self) -> None:
         """Open the port, join the group. Raises OperationalError when that cannot be done."""

@@ -215,7 +215,7 @@ def _decide(config: NodeConfig, log: RaftLog, fails: StuckRequest) -> None:
             note_decision(log, fails.index)
             machine.apply(fails.index, fails.term, fails.payload, failed=fails.position)
             machine.sync()
-            whole = machine.fold()
+            whole = machine.file.fold()
         finally:
             machine.close()
     except (NodeFault, apsw.Error, OSError) as error:

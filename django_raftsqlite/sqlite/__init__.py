@@ -13,10 +13,12 @@
   ``inserts`` is a shorter way to the digest of one new row.
   ``patterns`` searches by regular expressions that may take forever, in the process of ``matcher``.
 - Where a transaction runs before it is replicated: ``scratch``.
-- The database file: ``connections`` opens it, ``readers`` lends read-only connections, ``watch`` notices other
-  programs, ``wal`` looks at its write-ahead log, ``whole`` is how a stopped node leaves it, and ``forking`` keeps
-  forked children away from it. ``room`` finds room for its temporary files.
+- The database file: ``connections`` opens it, ``database_file`` keeps it open for the machine and tends its WAL,
+  ``readers`` lends read-only connections, ``watch`` notices other programs, ``wal`` looks at its write-ahead log,
+  ``whole`` is how a stopped node leaves it, and ``forking`` keeps forked children away from it. ``room`` finds room
+  for its temporary files.
 - For people who decide about an entry that cannot be applied: ``summary`` says what it asks for.
-- Another file in its place: ``copying`` makes and reads copies, for members that lag. ``restoring`` is for a
-  restore, which replaces all tables of the group but our own, and ``recognition`` for what is not a database.
+- Another file in its place: ``replacing`` puts it there. ``copying`` makes and reads copies, for members that lag.
+  ``restoring`` is for a restore, which replaces all tables of the group but our own, and ``recognition`` for what is
+  not a database.
 """

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
@@ -13,24 +12,12 @@ import apsw
 
 from . import room
 from .computing import borrowed
-from .connections import Connection, TimeLimit, open_writer
+from .connections import Connection, TimeLimit
 from .content import pin
-from .copying import (
-    PAGES_AT_ONCE,
-    SYNC_BYTES,
-    Layout,
-    inspect_copy,
-    layout_of,
-    need_space,
-    open_copy,
-    pace,
-    put_in_place,
-)
+from .database_file import DatabaseFile
 from .draft import Draft, numbers_in
 from .entry import (
     CLOCK_SINCE,
-    DEFINITIONS_SINCE,
-    LOCKS_SINCE,
     NEWEST,
     SINCE,
     Base,
@@ -52,15 +39,11 @@ from .functions import Registrar
 from .ledger import Ledger
 from .locks import Locks, LockState, LoggedLockRequest, decode_asked, load_known
 from .parts import Incomplete, Part, Parted, PartTable, decode_part, decode_parted
-from .restoring import Restore, decode_restore, give_state, left_tokens, put_together, unfit
+from .replacing import Replacer
+from .restoring import Restore, decode_restore
 from .tables import (
-    NO_LINEAGE,
-    NO_REQUEST,
     Archive,
     State,
-    create,
-    forget_archive,
-    forget_backups,
     has_backup,
     holds_tables,
     load_archive,
@@ -76,12 +59,8 @@ from .tables import (
     save_left,
     save_protocol,
     save_state,
-    save_unlogged,
 )
 from .transactions import Decision, TransactionLost, TransactionRunner, fault, verbs
-from .wal import WriteAheadLog
-from .watch import Watch
-from .whole import Whole, fold, known_by
 
 LARGEST_KEPT = 64 * 1024
 """Bytes of an encoded outcome that are kept with its rows; a larger one is kept without them."""
@@ -94,18 +73,18 @@ BRIEF_SECONDS = 0.025
 
 
 class StateMachine:
-    """The apply connection: the only one that ever commits to the file.
+    """Applies log entries on the apply connection, the only one that ever commits to the file.
 
     Invariants: the effects of an entry, its outcomes and ``applied_index`` are committed together or not at all, so
     an entry is applied exactly once whatever happens in between. File, digest and outcomes after an entry follow from
     the entries alone: not from how they were batched, nor from restarts, nor from anything else this process did.
 
-    ``watch`` finds out whether another program wrote to the file, and is asked before each entry. ``verifications``
-    are those that the last entry ordered, of the state after it. ``begins`` gets the position in its entry of each
-    further item that is about to be applied.
+    Two parts do the rest: ``file`` tends the WAL, and ``replacer`` replaces the content as a whole. ``file.watch`` is
+    asked before each entry whether another program wrote to the file. ``verifications`` are those that the last entry
+    ordered, of the state after it. ``begins`` is called before each item but the first, with its position.
 
-    One thread at a time. Readers and scratch have connections of their own; scratch must be rolled back before
-    :meth:`apply`.
+    The machine and both parts belong to one thread at a time. Readers and scratch have connections of their own.
+    Scratch must be rolled back before :meth:`apply`.
     """
 
     def __init__(
@@ -123,38 +102,29 @@ class StateMachine:
 
         Raises apsw.Error when the file cannot be used.
         """
-        self._path = path
-        self._registrars = tuple(registrars)
-        self._mode = mode
-        self._durable = durable
+        self.file = DatabaseFile(path, registrars, mode=mode, durable=durable)
+        self.replacer = Replacer(self)
         self._speaks = NEWEST if speaks is None else speaks
         self._grouping = self._brief = False
         self._group: Draft | None = None
         self.verifications: list[bytes] = []
         self.begins: Callable[[int], object] = lambda _position: None
-        self._written_back: Callable[[Whole], object] = lambda _whole: None
-        self._open()
+        self.open()
 
-    def _open(self) -> None:
-        self._connection = open_writer(self._path, self._registrars, self._mode, self._durable, applies=True)
+    def open(self) -> None:
+        """Open the file and load its state. Call it again only after :meth:`close`."""
+        self.file.open()
+        self._connection = self.file.connection
         try:
-            room.make_use_of(self._path)
-            create(self._connection)
             self._runner = TransactionRunner(self._connection)
-            self._wal = WriteAheadLog(
-                self._connection,
-                durable=self._durable,
-                written=self._on_written_back,
-            )
-            self.watch = Watch(self._path, self._connection)
-            self._layout = layout_of(self._connection)
-            self._load()
-            self._on_written_back()
+            self.load()
+            self.file.note_written_back()
         except BaseException:
             self._connection.close(True)
             raise
 
-    def _load(self) -> None:
+    def load(self) -> None:
+        """Read the committed state from the file."""
         self._state = load_state(self._connection)
         self._origins = load_origins(self._connection)
         self._parted = load_parted(self._connection)
@@ -162,26 +132,20 @@ class StateMachine:
         self._locks = load_known(self._connection)
         self._borrowed = borrowed(self._connection)
 
-    def tell_written_back(self, tell: Callable[[Whole], object]) -> None:
-        """``tell`` what the file is known by without its -wal, now and whenever all of that is written back."""
-        self._written_back = tell
-        self._on_written_back()
-
-    def _on_written_back(self) -> None:
-        self.watch.note()
-        with suppress(apsw.Error):
-            frames, written = self._wal.frames()
-            if frames == written >= 0:
-                self._written_back(known_by(self._connection))
+    def reset(self) -> None:
+        """Read the state from a file whose content was replaced, and forget all that was cached about the old one."""
+        self.load()
+        self._runner.forget_all()
+        self.file.watch.reset()
 
     def pin(self) -> Connection:
-        """A reader of the present state, whatever is applied later; for :func:`~.content.hash_content`."""
-        return pin(self._path, self._registrars)
+        """Open a reader that keeps the present state despite later entries, for :func:`~.content.hash_content`."""
+        return pin(self.file.path, self.file.registrars)
 
     @property
     def path(self) -> Path:
         """The database file."""
-        return self._path
+        return self.file.path
 
     @property
     def applied_index(self) -> int:
@@ -214,6 +178,11 @@ class StateMachine:
         return self._state.digest
 
     @property
+    def state(self) -> State:
+        """The committed state."""
+        return self._state
+
+    @property
     def latest(self) -> State:
         """The state after the latest entry, which within :meth:`group` is not committed yet."""
         return self._state if self._group is None else self._group.state
@@ -228,6 +197,11 @@ class StateMachine:
         """The locks as of ``applied_index``, which are not to be changed; any thread."""
         time = self._state.time
         return Locks(self._locks, time, time)
+
+    @property
+    def last_token(self) -> int:
+        """The newest token that was given to the holder of a lock."""
+        return self._locks.last
 
     @property
     def protocol(self) -> int:
@@ -246,7 +220,7 @@ class StateMachine:
 
     @property
     def parted(self) -> int:
-        """Of how many transactions parts are kept."""
+        """The number of transactions whose parts are kept."""
         return len(self._parted)
 
     @property
@@ -254,8 +228,12 @@ class StateMachine:
         """The text of the statement that is being applied, or was last; any thread."""
         return self._runner.statement
 
+    @statement.setter
+    def statement(self, text: str) -> None:
+        self._runner.statement = text
+
     def counts(self) -> dict[str, int]:
-        """How many origins are open, how many outcomes are kept for them, and of how many transactions parts."""
+        """Count the open origins, the outcomes that are kept for them, and the transactions whose parts are kept."""
         outcomes: Any = self._connection.execute("SELECT count(*) FROM _raftsqlite_outcome").fetchall()[0][0]
         return {"origins": len(self._origins), "outcomes": outcomes, "parted": self.parted}
 
@@ -273,7 +251,7 @@ class StateMachine:
         return load_database(self._connection)
 
     def has_backup(self, name: bytes) -> bool:
-        """Whether the backup that 16 bytes name is one of this database."""
+        """Return whether the backup with this name (16 bytes) belongs to this database."""
         return has_backup(self._connection, name)
 
     def outcome(self, request: RequestId) -> Outcome | None:
@@ -284,194 +262,27 @@ class StateMachine:
         return load_outcome(self._connection, request)
 
     @property
-    def wal_bytes(self) -> int:
-        """Size of the -wal file; any thread. Raises OSError."""
-        return self._wal.size
-
-    @property
-    def wal_seen(self) -> int:
-        """Size of the -wal file as far as the latest entry tells, without another look at it."""
-        return max(self.watch.wal_bytes, self._wal.committed_bytes)
-
-    def will_shrink(self) -> bool:
-        """Whether the file gets shorter when all of the WAL is written back, as after VACUUM. Raises OSError and
-        apsw.Error.
-        """
-        pages: Any = self._connection.execute("PRAGMA page_count").fetchall()[0][0]
-        return self._path.stat().st_size > pages * self._layout.page_size and self.wal_bytes > 0
-
-    def mend(self) -> None:
-        """See :meth:`WriteAheadLog.mend`."""
-        self._wal.mend()
-
-    def frames(self) -> tuple[int, int]:
-        """See :meth:`WriteAheadLog.frames`."""
-        return self._wal.frames()
-
-    def write_back(self) -> tuple[int, int]:
-        """See :meth:`WriteAheadLog.write_back`."""
-        return self._wal.write_back()
-
-    def empty_wal(self, keep_waiting: Callable[[], bool]) -> bool:
-        """Write all of the WAL back and truncate it to nothing; False where its readers did not end in time.
-
-        Nobody can write meanwhile; ``keep_waiting`` is asked again and again while a reader is in the way, and
-        sleeps as long as it wants. Raises apsw.Error, and then nothing is lost: what was not written back stays.
-        Raises LostWrite, and ForeignWrite; scratch must be rolled back.
-        """
-        self.watch.check_before()
-        return self._wal.empty(keep_waiting)
-
-    def fold(self) -> Whole | None:
-        """Leave one whole file, which can be looked at, copied and moved; nothing may be applied afterwards.
-
-        None where somebody else has it open: then the -wal belongs to it, and as much as possible was written back.
-        Scratch must be closed. Raises LostWrite, Damaged and apsw.Error.
-        """
-        self.mend()
-        with self._wal.noticing():
-            whole = fold(self._connection)
-        if whole is None:
-            self.write_back()
-        return whole
-
-    @property
-    def layout(self) -> Layout:
-        """The layout of the file, which it keeps for life."""
-        return self._layout
-
-    def install(self, copy: Path, go_on: Callable[[], object]) -> None:
-        """Replace the content by another node's copy, in one SQLite transaction, and sync it.
-
-        Open readers see the old state until their transaction ends, and the new one then. ``go_on`` is called again
-        and again, and may raise to end it. After an exception ``applied_index`` tells whether the file is the old or
-        the new one; after OSError it may be the old one again if the machine loses power. Raises ForeignWrite,
-        LostWrite, NoSpace, apsw.Error, and NodeFault for a copy that is not newer, or has another layout.
-        """
-        self.watch.check()
-        self.mend()
-        self._runner.statement = "a copy of another node's database"
-        try:
-            self._take_over(copy, go_on)
-        finally:
-            self._load()
-        self._taken_over()
-        self.sync()
-
-    def adopt(self, index: int, term: int, *, foreign: bool = False) -> None:
-        """Take what another program made of the file for the state after the log entry ``index`` of ``term``.
-
-        For a group of one, where nobody has another content. A new lineage begins, since no transaction has seen this
-        state; it is on the disk when this returns. ``foreign``: the file may be another database's, so the backups
-        that it knows are not claimed. Scratch must be rolled back. Raises OSError and apsw.Error.
-        """
-        connection = self._connection
-        create(connection)  # in another site's file they are missing
-        connection.execute("BEGIN IMMEDIATE")
-        try:
-            found, former = load_state(connection), self._state
-            state = replace(
-                found,
-                applied_index=index,
-                applied_term=term,
-                lineage=os.urandom(len(NO_LINEAGE)),
-                version=max(found.version, former.version) + 1,
-                last=NO_REQUEST,
-                time=max(found.time, former.time),
-                protocol=max(found.protocol, former.protocol),
-                definitions=max(found.definitions, former.definitions),
-            )
-            save_state(connection, state)
-            save_protocol(connection, state.protocol)
-            if state.protocol >= DEFINITIONS_SINCE:
-                save_definitions(connection, state.definitions + 1)
-            forget_archive(connection)
-            if state.protocol >= LOCKS_SINCE:
-                locks = Locks(load_known(connection), state.time, state.time)
-                locks.begin_lineage(self._locks.last)
-                locks.save(connection)
-            if foreign:
-                forget_backups(connection)
-            save_unlogged(connection, index)
-            connection.execute("COMMIT")
-        except BaseException:
-            connection.execute("ROLLBACK")
-            raise
-        self._taken_over()
-        self.sync()
-
-    @property
     def unlogged(self) -> int:
-        """Up to which index the log does not lead to this content; 0 where it does."""
+        """The index up to which replaying the log would not give this content, or 0 if it would."""
         return load_unlogged(self._connection) or int(self.applied_index == 0 and self.holds_tables())
-
-    def _taken_over(self) -> None:
-        self._load()
-        self._runner.forget_all()
-        self.watch.reset()
-
-    def leave_wal(self) -> None:
-        """Write nothing of the WAL to the file when this is closed: it belongs to another one, or is not whole."""
-        self._connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
-
-    def replace(self, copy: Path, go_on: Callable[[], object]) -> None:
-        """Put another node's copy in the place of the file, whatever has become of that, and sync it.
-
-        Programs that have the old file open still see that one, so readers must be notified. Scratch must be closed.
-        ``go_on`` is as for :meth:`install`. Raises NoSpace, OSError and apsw.Error, and NodeFault if it is not a
-        copy.
-        """
-        self._runner.statement = "a copy of another node's database"
-        inspect_copy(copy)
-        put = put_in_place(copy, self._path, self._mode, go_on)
-        self.leave_wal()
-        self.close()
-        try:
-            put()
-        finally:
-            self._open()
-        self.sync()
-
-    def _take_over(self, copy: Path, go_on: Callable[[], object]) -> None:
-        found = inspect_copy(copy)
-        if found.index <= self.applied_index or found.layout != self._layout:
-            raise NodeFault(f"a copy at {found.index} with {found.layout} cannot replace {self.applied_index}")
-        # All of it goes through the WAL, and then into the file.
-        need_space(self._path.parent, 2 * found.size - self._path.stat().st_size)
-        source = open_copy(copy)
-        try:
-            with self._connection.backup("main", source, "main") as backup:
-                done = 0
-                while not backup.done:
-                    go_on()
-                    backup.step(PAGES_AT_ONCE)
-                    done += PAGES_AT_ONCE * found.layout.page_size
-                    if done >= SYNC_BYTES:
-                        done = 0
-                        pace(self.sync)
-        finally:
-            source.close(True)
 
     def interrupt(self) -> None:
         """End the statement that is being applied, if there is one: :meth:`apply` raises NodeFault. Any thread."""
-        self._connection.interrupt()
+        self.file.connection.interrupt()
 
     def sync(self) -> int:
-        """Have the file on the disk up to an index, which is returned: it never goes back behind it. Any thread.
+        """Sync the file, and return the index up to which it is now safe on the disk. Any thread.
 
-        It holds nobody up but the disk. Raises OSError, after which nothing is known.
+        It blocks no other thread. Raises OSError, after which it is unknown what the disk holds.
         """
         index = self._state.applied_index
-        self._wal.sync()
+        self.file.wal.sync()
         return index
 
     def close(self) -> None:
         """Close the file; -wal stays beside it. Idempotent."""
         self._runner.close()
-        if self._wal.lost is not None:
-            with suppress(apsw.ConnectionClosedError):
-                self.leave_wal()
-        self._connection.close(True)
+        self.file.close()
 
     @contextmanager
     def group(self, *, brief: bool = False) -> Iterator[None]:
@@ -495,7 +306,7 @@ class StateMachine:
         finally:
             self._grouping, self._brief, self._group = False, False, None
         if not brief:
-            self._wal.committed()
+            self.file.wal.committed()
 
     def apply(
         self, index: int, term: int, data: bytes, *, failed: int | None = None
@@ -516,7 +327,7 @@ class StateMachine:
         if self._grouping:
             return self._join(index, term, decode_entry(data))
         try:
-            self.mend()
+            self.file.wal.mend()
             answers = self._apply(index, term, decode_entry(data), {} if failed is None else {failed: _decided()})
         except NodeFault:
             self._recover()
@@ -524,21 +335,21 @@ class StateMachine:
         except Exception as error:
             self._recover()
             trouble = fault(error)
-            trouble.retry = trouble.retry or (room.of_disks(error) and room.make_use_of(self._path))
+            trouble.retry = trouble.retry or (room.of_disks(error) and room.make_use_of(self.file.path))
             raise trouble from error
         except BaseException:
             self._recover()
             raise
-        self._wal.committed()
+        self.file.wal.committed()
         return answers
 
     def _recover(self) -> None:
-        """Back to the last commit, in the file and in memory."""
+        """Return to the last commit, in the file and in memory."""
         with suppress(apsw.Error):
             self._runner.abandon()
         # The file decides what was committed: a COMMIT that failed may yet have been written.
         with suppress(apsw.Error):
-            self._load()
+            self.load()
 
     def _apply(
         self, index: int, term: int, entry: Entry, forced: dict[int, Decision | None]
@@ -558,7 +369,7 @@ class StateMachine:
         if entry.solo and len(entry.items) != 1:
             raise MalformedEntry("a solo entry holds one item")
         items = self._decode(entry)
-        self.watch.check_files()
+        self.file.watch.check_files()
         first = items[0][2] if entry.solo else None
         alone = self._solo(index, term, entry, first, forced) if entry.solo else None
         if isinstance(alone, Outcome):
@@ -566,7 +377,7 @@ class StateMachine:
             return [(first.request, alone)]
         draft = self._draft(index, term, entry)
         self._runner.begin({} if alone is None else alone.pragmas)
-        self.watch.check_data_version()
+        self.file.watch.check_data_version()
         answers = self._run(draft, items, forced)
         self._commit(draft)
         return answers
@@ -579,15 +390,15 @@ class StateMachine:
                 raise NotInGroup
             if self._brief and not self._runner.is_brief(asked):
                 raise NotInGroup
-        if entry.solo or (self._brief and self._wal.needs_disk):
+        if entry.solo or (self._brief and self.file.wal.needs_disk):
             raise NotInGroup
         if draft is None:
             if not self._brief:
-                self.mend()
-            self.watch.check_files()
+                self.file.wal.mend()
+            self.file.watch.check_files()
             draft = self._group = self._draft(index, term, entry)
             self._runner.begin({})
-            self.watch.check_data_version(thorough=not self._brief)
+            self.file.watch.check_data_version(thorough=not self._brief)
         else:
             before, draft.state = draft.state, draft.state.at(index, term, entry.time)
             draft.locks.step(before.time, draft.state.time)
@@ -635,19 +446,20 @@ class StateMachine:
         """
         draft = self._draft(index, term, entry)
         if isinstance(asked, Restore) and not forced and self._settled(draft, asked.request) is None:
-            refused = self._restore(draft, asked)
+            refused = self.replacer.restore(draft, asked)
             if refused is None:
+                self.verifications = []
                 return Outcome(Status.DONE)
             forced[0] = refused
         alone = self._alone(draft, asked)
         vacuums = alone is not None and not forced and "VACUUM" in verbs(alone.statements)
         # It may run twice, when this process dies before the entry is committed, which changes nothing.
         if alone is not None and vacuums and self._settled(draft, alone.request) is None:
-            self.watch.check_before()
+            self.file.watch.check_before()
             try:
                 forced[0] = self._runner.vacuum(alone)
             finally:
-                self.watch.note()
+                self.file.watch.note()
         return alone
 
     def _save(self, draft: Draft) -> LockState:
@@ -665,47 +477,6 @@ class StateMachine:
         if draft.state.definitions != self._state.definitions:
             save_definitions(self._connection, draft.state.definitions)
         return draft.locks.save(self._connection)
-
-    def _restore(self, draft: Draft, restore: Restore) -> Decision | None:
-        """Take over the content of the file that was sent in parts, in one SQLite transaction; or why not, which is
-        the same on all nodes.
-        """
-        self._runner.statement = "a restore"
-        staged = self._path.with_name(f"{self._path.name}-restore")
-        state, ledger, locks, request = draft.state, draft.ledger, draft.locks, restore.request
-        try:
-            put_together(draft.parts.content(restore.parted), staged, self._mode)
-            problem = unfit(staged, self._layout)
-            if problem is not None:
-                return Decision(Outcome(Status.ERROR, code=apsw.SQLITE_NOTADB, message=problem))
-            state.lineage, state.last = restore.lineage, request.to_bytes()
-            state.version += 1
-            draft.defined()
-            if state.protocol >= LOCKS_SINCE:
-                locks.begin_lineage(left_tokens(staged))
-            decision = Decision(Outcome(Status.DONE), changed=True, changes=restore.parted.sha256 + restore.lineage)
-            draft.record(decision, request)
-
-            def save(connection: apsw.Connection) -> None:
-                ledger.connection = connection
-                ledger.heard_of(request, restore.low_water, state.version, state.time)
-                ledger.keep(request, encode_outcome(decision.outcome), state.version)
-                ledger.save()
-                save_state(connection, state)
-                if state.definitions:  # older versions, which do not count, take a row more for another content
-                    save_definitions(connection, state.definitions)
-                locks.save(connection)
-
-            give_state(staged, self._connection, save)
-            self.watch.check_before()
-            self._take_over(staged, lambda: None)
-        except Incomplete as incomplete:
-            return Decision(Outcome(Status.INCOMPLETE, message=str(incomplete)))
-        finally:
-            staged.unlink(missing_ok=True)
-        self._taken_over()
-        self.verifications = []
-        return None
 
     def _decode(self, entry: Entry) -> list[_Decoded]:
         """Decode the items; stop before what a newer version of this program has put into the log."""
@@ -799,7 +570,7 @@ _Decoded = tuple[Item, SeenChanges | None, _Request | None]
 
 
 def _wanted(item: Item) -> _Request | None:
-    """The request in an item, None for those that are nobody's."""
+    """Return the request in an item, or None if the item is upkeep that no origin asked for."""
     if item.kind is ItemKind.TRANSACTION:
         return decode_transaction(item.payload)
     if item.kind is ItemKind.PARTED_TRANSACTION:

@@ -80,7 +80,7 @@ def test_other_writes_are_the_apply_threads(connection, commits, before, sql, va
 
 def test_checkpoints_still_happen_and_never_on_the_loop(nodes, connection, commits, monkeypatch):
     monkeypatch.setattr(wal, "CHECKPOINT_PAGES", 30)
-    checkpoints = callers(monkeypatch, nodes.host(0)._applier._machine._wal, "write_back")
+    checkpoints = callers(monkeypatch, nodes.host(0)._applier._machine.file.wal, "write_back")
     for number in range(100):
         connection.execute(CREATE, (number,))
     assert "loop" in commits

@@ -380,7 +380,7 @@ def stopped_and_damaged(made: Group) -> int:
     victim = made.follower()
     machine: Any = made.host(victim)._applier._machine
     with made.host(victim)._applier._lane.apply():
-        assert machine.empty_wal(lambda: True)
+        assert machine.file.empty_wal(lambda: True)
     made.nodes[victim].close()
     flip(made.configs[victim].name, b"a row that will be damaged")
     node = made.restart(victim)

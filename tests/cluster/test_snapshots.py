@@ -15,7 +15,7 @@ from django_raftsqlite.exceptions import OperationalError, Unavailable
 from django_raftsqlite.node.apply import applier
 from django_raftsqlite.node.log.snapshot_source import SnapshotSource
 from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.sqlite import machine
+from django_raftsqlite.sqlite import machine, replacing
 from django_raftsqlite.sqlite.copying import NoSpace
 from tests.support.nodes import Group, eventually, group, read, write
 
@@ -220,7 +220,7 @@ def test_a_node_that_cannot_take_a_copy_over_says_why_and_goes_on_serving_what_i
         def refuse(*_: object) -> None:
             raise NoSpace("7 MiB are needed")
 
-        monkeypatch.setattr(machine, "need_space", refuse)
+        monkeypatch.setattr(replacing, "need_space", refuse)
         node = nodes.restart(away)
         eventually(lambda: "7 MiB" in (node.status()["snapshots"]["problem"] or ""), "it says why")
         assert read(node, "SELECT count(*) FROM t") == [(0,)]
@@ -280,7 +280,7 @@ def test_a_node_that_cannot_know_what_is_on_its_disk_is_failed_and_not_ended(
         def install(*_: object) -> None:
             raise OSError(5, "Input/output error")
 
-        monkeypatch.setattr(machine.StateMachine, "install", install)
+        monkeypatch.setattr(replacing.Replacer, "install", install)
         node = nodes.restart(away)
         eventually(lambda: node.status()["role"] == "failed", "it is failed")
         assert "Input/output error" in node.status()["reason"]

@@ -12,6 +12,7 @@ from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
 from django_raftsqlite.node.host import HostedNode
 from django_raftsqlite.sqlite.errors import NodeFault
 from django_raftsqlite.sqlite.machine import StateMachine
+from django_raftsqlite.sqlite.replacing import Replacer
 
 from .disk import Disk
 from .history import NOTHING, Counter
@@ -47,6 +48,10 @@ class Applying(StateMachine):
 
     machine: Machine
 
+    def __init__(self, *arguments: Any, **keywords: Any) -> None:
+        super().__init__(*arguments, **keywords)
+        self.replacer = Replacing(self)
+
     def apply(self, index: int, term: int, data: bytes, **options: Any) -> Any:
         seconds = 0 if self._brief else self.machine.apply_seconds()
         if seconds and not self._connection.in_transaction:  # no simulated program can wait for SQLite's lock
@@ -59,13 +64,23 @@ class Applying(StateMachine):
             self.machine.simulation.checks.applied(self.machine, self, index, outcomes)
         return outcomes
 
+
+class Replacing(Replacer):
+    """The real replacer; what it installs is compared."""
+
+    _machine: Applying
+
     def install(self, copy: Any, go_on: Any) -> None:
         super().install(copy, go_on)
-        self.machine.simulation.checks.installed(self.machine, self)
+        self._check()
 
     def replace(self, copy: Any, go_on: Any) -> None:
         super().replace(copy, go_on)
-        self.machine.simulation.checks.installed(self.machine, self)
+        self._check()
+
+    def _check(self) -> None:
+        machine = self._machine.machine
+        machine.simulation.checks.installed(machine, self._machine)
 
 
 class Machine:

@@ -7,6 +7,7 @@ from typing import Any
 from unittest import mock
 
 from django_raftsqlite.node.apply.applier import Applier
+from django_raftsqlite.node.apply.file_guard import FileGuard
 from django_raftsqlite.node.integrity import divergence
 from django_raftsqlite.node.integrity.read_gate import ReadGate
 from django_raftsqlite.node.integrity.suspect import SuspectMarker
@@ -454,7 +455,7 @@ def whole_log_in_memory() -> list[Patch]:
 
 
 def copies_unconfirmed() -> list[Patch]:
-    return [(Applier, "confirm", lambda _self, _go_on, *, resyncs: None)]
+    return [(FileGuard, "confirm", lambda _self, _go_on, *, resyncs: None)]
 
 
 def disks_unknown() -> list[Patch]:
@@ -520,7 +521,7 @@ def failed_where_stuck() -> list[Patch]:
     """As the first release did."""
 
     def fail(self: Any, index: int, error: Exception, *_: Any, **__: Any) -> None:
-        self._stopped = True
+        self.guard.halted = True
         self._host.fail(f"log entry {index} could not be applied: {error}")
 
     return [(Applier, "_get_stuck", fail)]
@@ -531,9 +532,9 @@ def stuck_entries_passed_over() -> list[Patch]:
 
     def applied(self: Any, *arguments: Any) -> bool:
         done = original(self, *arguments)
-        if not done and not self._stopped:
+        if not done and not self.guard.halted:
             self._go_on()
-        return done or not self._stopped
+        return done or not self.guard.halted
 
     return [(Applier, "_applied_it", applied)]
 

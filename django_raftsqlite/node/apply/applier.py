@@ -7,11 +7,10 @@ import queue
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from itertools import islice
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import apsw
@@ -19,7 +18,7 @@ import apsw
 from ...common.priority import PRIORITY
 from ...sqlite.copying import Layout
 from ...sqlite.entry import Base
-from ...sqlite.errors import Distrust, ForeignWrite, NodeFault, NotInGroup
+from ...sqlite.errors import Distrust, NodeFault, NotInGroup
 from ...sqlite.machine import StateMachine
 from ...sqlite.room import explain
 from ...sqlite.summary import requests_in
@@ -28,9 +27,11 @@ from ...sqlite.whole import Whole
 from ..integrity.divergence import Digests
 from ..messages import Host, Outcomes
 from ..telemetry.figures import Figures
-from ..threads import Applied, Latch, Stopped
+from ..threads import Applied
 from .attempts import Attempts
 from .checkpoints import Checkpoints
+from .file_guard import FileGuard
+from .installer import Installer
 from .speculation import ScratchLane
 from .stuck import Backoff, Stuck
 
@@ -39,16 +40,16 @@ logger = logging.getLogger("django_raftsqlite.node")
 COUNT_EVERY = 0.5
 RETRY_FOR = 5.0
 CHECK_EVERY = 1.0
-"""Seconds without an entry after which it is looked whether another program changed the file."""
-ASK_EVERY = 0.1
+"""Seconds without an entry after which the file is checked for writes of other programs."""
+INTERRUPT_EVERY = 0.1
 LAST_ENTRY = 20.0
-"""Seconds that a node which is stopped gives to what it is applying: those who stop it wait for 30 or more."""
+"""Seconds that a closing node waits for the current entry. Process managers wait for 30 or more."""
 LONG = 0.25
-"""Seconds after which the application of an entry is something that others are told of."""
+"""Seconds after which the other members are told that an entry is still being applied."""
 SHOWN = 80
 """Characters of a statement that status shows."""
 REASON_SHOWN = 600
-"""Characters of what is in its way, which the other members are told twice a second."""
+"""Characters of the reason why it is stuck, which the other members are told twice a second."""
 QUEUE_BYTES = 64 * 1024 * 1024
 QUEUE_ENTRIES = 8192
 GROUP_ENTRIES = 64
@@ -85,21 +86,6 @@ class Applying:
         return f"{self.statement or 'a transaction'}, for {self.seconds:.1f} s"
 
 
-@dataclass(frozen=True, slots=True)
-class Installation:
-    """Another node's copy that is to replace the file's content, at ``index``; ``done`` gets None, or why not.
-
-    ``resync``: this node's own file is not to be relied on."""
-
-    copy: Path
-    index: int
-    done: Callable[[Exception | None], object]
-    resync: bool
-
-
-Question = Latch[Exception | bool]
-"""Whether the file is still this node's alone, which the apply thread answers: True, or why not."""
-
 Committed = tuple[int, int, bytes]
 """A log entry: its index, its term and its payload."""
 
@@ -118,11 +104,11 @@ class RetryApply:
     """It is time to try the entry again that could not be applied."""
 
 
-Task = deque[Committed] | Installation | Question | RetryApply | None
+Task = deque[Committed] | Callable[[], object] | RetryApply | None
 
 
 class Applier:
-    """Owns the state machine and the apply thread.
+    """Applies committed entries in order. It owns the state machine and the apply thread.
 
     Whoever holds ``_working`` may use the machine. That is the apply thread, except while it waits for a task.
     The loop may then apply brief entries itself, which saves waking it. The loop never waits for the lock.
@@ -131,9 +117,11 @@ class Applier:
     tried again and again. Those behind it wait, since this node would otherwise differ from the others; ``stuck`` has
     the reason meanwhile.
 
-    ``whole`` is how the file can be recognised after this was closed, if one whole file was left. ``resyncs`` counts
-    how often the file was replaced as a whole. Any thread may read these, ``state``, ``digests``, ``applied`` and
-    ``stuck``, and call :meth:`applying`.
+    Two parts share the apply thread through :meth:`call`: ``installer`` installs other nodes' copies, and ``guard``
+    handles writes of other programs. While the guard is halted, entries are dropped.
+
+    ``whole`` identifies the file after :meth:`close`, if one whole file was left. Any thread may read it, ``state``,
+    ``digests``, ``applied``, ``stuck`` and ``closing``, and call :meth:`applying`.
     """
 
     def __init__(
@@ -159,21 +147,21 @@ class Applier:
         self._working = threading.Lock()
         self._brief_from = 0
         self._put_off: deque[Committed] = deque()
-        self._checkpoints = Checkpoints(machine, lane, wal_limit, name=name, host=host, applier=self)
+        self.guard = FileGuard(host, machine, lane, applier=self, halted=halted)
+        self.installer = Installer(host, machine, lane, self.guard, applier=self)
+        self._checkpoints = Checkpoints(machine.file, lane, wal_limit, name=name, host=host, applier=self)
         self._collected: deque[Committed] = deque()
         self._singly_until = attempts.index  # an entry that ended a process is tried alone
         # In, by the loop thread; out, under _working: one writer each, so no update is lost.
         self._bytes_in = self._entries_in = 0
         self._bytes_out = self._entries_out = 0
-        self._stopping = False
-        self._stopped = halted
+        self.closing = False
         self._tending = True
         self._counted = time.monotonic()
         self._present: tuple[int, float] | None = None
         self._pauses = Backoff()
         self.stuck: Stuck | None = None
         self.whole: Whole | None = None
-        self.resyncs = 0
         self.applied = Applied(machine.applied_index)
         self.digests = Digests()
         self.state = self._look()
@@ -206,7 +194,7 @@ class Applier:
                 self._apply_briefly()
             finally:
                 self._working.release()
-        self._hand_over()
+        self.hand_over()
 
     def _apply_briefly(self) -> None:
         entries = self._collected
@@ -214,62 +202,35 @@ class Applier:
             self._entries_in - self._entries_out == len(entries)  # no earlier entry waits
             and self._bytes_in - self._bytes_out <= BRIEF_BYTES
             and entries[0][0] > self._singly_until
-            and not (self._stopped or self._checkpoints.above_limit)
+            and not (self.guard.halted or self._checkpoints.above_limit)
             and self._lane.reserve()
         ):
             self._applied_group(entries, brief=True)
             if entries:
                 self._brief_from = entries[0][0] + BRIEF_PAUSE
 
-    def _hand_over(self) -> None:
+    def hand_over(self) -> None:
+        """Pass the entries that were put to the apply thread. Loop thread."""
         if self._collected:
             collected, self._collected = self._collected, deque()
             self._queue.put(collected)
 
     def halt(self) -> None:
         """Apply nothing more, after the present entry: the file is not to be relied on. Any thread."""
-        self._stopped = True
+        self.guard.halted = True
         self.try_again()
 
     def try_again(self) -> None:
         """Try at once what could not be applied; any thread."""
         self._queue.put(RetryApply())
 
-    def install(
-        self, copy: Path, index: int, done: Callable[[Exception | None], object], *, resync: bool = False
-    ) -> None:
-        """Replace the file's content when what was put before is applied, or dropped after :meth:`halt`. Loop thread.
-
-        Nothing may be put after it until ``done`` is called, on the apply thread: with None, or with why the old
-        content is still there. When that cannot be said, the node fails instead. ``resync``: the file itself is
-        replaced, whatever has become of it.
-        """
-        self._hand_over()
-        self._queue.put(Installation(copy, index, done, resync))
-
-    def confirm(self, go_on: Callable[[], object], *, resyncs: int) -> None:
-        """Return when it is sure that what was read of the file since ``resyncs`` was its value is the group's alone.
-
-        Another program's write may be found up to a second later than a copy is made of it. ``go_on`` is called
-        again and again, and may raise to end the wait. Raises Distrust, and Stopped when nothing is applied any more
-        or the file is another one. For a thread that may wait.
-        """
-
-        def left() -> float:
-            go_on()
-            return ASK_EVERY
-
-        question = Question()
-        self._queue.put(question)
-        answer = question.wait(left)
-        if isinstance(answer, Exception):
-            raise answer
-        if self.resyncs != resyncs:
-            raise Stopped
+    def call(self, job: Callable[[], object]) -> None:
+        """Have the apply thread run ``job`` after it has tried the entries that were handed over. Any thread."""
+        self._queue.put(job)
 
     def room(self) -> bool:
         """Whether more should be handed over: what waits is bounded in memory."""
-        if self._stopped or self.stuck is not None:
+        if self.guard.halted or self.stuck is not None:
             return False
         return self._bytes_in - self._bytes_out < QUEUE_BYTES and self._entries_in - self._entries_out < QUEUE_ENTRIES
 
@@ -281,19 +242,19 @@ class Applier:
         return Applying(present[0], seconds, self._statement())
 
     def _statement(self) -> str:
-        """The beginning of the one that is being applied, or was last."""
+        """Return the beginning of the statement that is being applied, or was applied last."""
         return " ".join(self._machine.statement[: 4 * SHOWN].split())[:SHOWN]
 
     @property
     def wal_bytes(self) -> int | None:
         """Size of the -wal file, if it can be had."""
         try:
-            return self._machine.wal_bytes
+            return self._machine.file.wal.size
         except OSError:
             return None
 
     def sync(self) -> int:
-        """Have the file on the disk, up to an index that is returned; any thread. Raises OSError.
+        """Sync the file, and return the index up to which it is safe on the disk. Any thread. Raises OSError.
 
         What the disk has lost is written again, if that is possible.
         """
@@ -306,7 +267,7 @@ class Applier:
     @property
     def layout(self) -> Layout:
         """The layout of the file."""
-        return self._machine.layout
+        return self._machine.file.layout
 
     @property
     def archive(self) -> Archive | None:
@@ -330,22 +291,22 @@ class Applier:
 
         An entry that takes long is given LAST_ENTRY seconds. Then it is undone, and applied after the next start.
         """
-        self._stopping = True
-        self._hand_over()
+        self.closing = True
+        self.hand_over()
         self._queue.put(None)
         if self._thread.is_alive():
             self._thread.join(LAST_ENTRY)
         while self._thread.is_alive():
             self._machine.interrupt()
-            self._thread.join(ASK_EVERY)
+            self._thread.join(INTERRUPT_EVERY)
         try:
-            if not self._stopped:
+            if not self.guard.halted:
                 try:
-                    self._machine.watch.check()
+                    self._machine.file.watch.check()
                 except Distrust as error:
-                    self._wrong(error)
-            if not self._stopped:
-                self.whole = self._machine.fold()
+                    self.guard.distrust(error)
+            if not self.guard.halted:
+                self.whole = self._machine.file.fold()
         except (apsw.Error, NodeFault):
             logger.exception("the last look at the file failed")
         finally:
@@ -371,22 +332,19 @@ class Applier:
                     continue
             elif isinstance(task, RetryApply):
                 self._pauses.end()
-                if not self._put_off and not self._stopped:
-                    self._mend()
+                if not self._put_off and not self.guard.halted:
+                    self.guard.mend()
             else:
                 self._catch_up()
-                if isinstance(task, Installation):
-                    self._install(task)
-                else:
-                    task.set(self._answer())
+                task()
             self._catch_up()
         self._catch_up()
 
     def _catch_up(self) -> None:
         """Apply the entries that wait, as far as that is possible now."""
         entries = self._put_off
-        while entries and (self._stopped or not self._pauses.left()):
-            if self._stopped:
+        while entries and (self.guard.halted or not self._pauses.left()):
+            if self.guard.halted:
                 self._drop_first(entries)
                 continue
             together = len(entries) > 1 and self.stuck is None and entries[0][0] > self._singly_until
@@ -394,7 +352,7 @@ class Applier:
                 self._drop_first(entries)
             if entries and self.stuck is None:
                 self._tend(self._checkpoints.tend)
-        if self._stopped:
+        if self.guard.halted:
             self._go_on()
 
     def _applied_group(self, entries: deque[Committed], *, brief: bool = False) -> bool:
@@ -407,7 +365,7 @@ class Applier:
                 with machine.group(brief=brief), suppress(NotInGroup):
                     for index, term, payload in islice(entries, GROUP_ENTRIES):
                         began = time.monotonic()
-                        if not payload or began - first > GROUP_SECONDS or self._stopped:
+                        if not payload or began - first > GROUP_SECONDS or self.guard.halted:
                             break
                         self._present = index, began
                         self._attempts.begin(index)
@@ -424,7 +382,7 @@ class Applier:
                 self._publish(steps[-1][0], outcomes)
         except Distrust as error:
             if not brief:  # otherwise the apply thread finds it again
-                self._wrong(error)
+                self.guard.distrust(error)
             return True
         except Exception:  # alone, the entry that caused it is decided, or reported
             self._singly_until = max(index, self._singly_until)
@@ -433,16 +391,7 @@ class Applier:
             self._present = None
         for _ in steps:
             self._drop_first(entries)
-        return bool(steps) or self._stopped
-
-    def _mend(self) -> None:
-        try:
-            with self._lane.apply():
-                self._machine.mend()
-        except Distrust as error:
-            self._wrong(error)
-        except (apsw.Error, NodeFault) as error:  # the next entry finds it in its way
-            logger.warning("%s", error)
+        return bool(steps) or self.guard.halted
 
     def _drop_first(self, entries: deque[Committed]) -> None:
         self._entries_out += 1
@@ -459,12 +408,12 @@ class Applier:
         try:
             self._apply(index, term, payload)
         except Distrust as error:
-            self._wrong(error)
+            self.guard.distrust(error)
             return False
         except Exception as error:  # whatever it was
             self._attempts.failed()
             self._pauses.failed(time.monotonic() - began)
-            if not self._stopping:
+            if not self.closing:
                 self._get_stuck(index, error, began)
             return False
         return True
@@ -487,92 +436,32 @@ class Applier:
             self._tending = True
             self._pauses.reset()
 
-    def _wrong(self, error: Distrust) -> None:
-        """Apply nothing more, unless what is wrong with the file can be taken for right."""
-        if isinstance(error, ForeignWrite):
-            if error.edited and self._host.alone() and self._adopt(str(error)):
-                return
-            if error.replaced:
-                self._machine.leave_wal()
-        self._stopped = True
-        self._host.on_wrong_file(error)
-
-    def _adopt(self, reason: str) -> bool:
-        machine = self._machine
+    @contextmanager
+    def working_on(self, index: int) -> Iterator[None]:
+        """Let :meth:`applying` report this index while the block runs. Apply thread."""
+        self._present = index, time.monotonic()
         try:
-            with self._lane.apply():
-                machine.mend()
-                machine.adopt(machine.applied_index, machine.applied_term)
-                self._lane.replaced()
-        except (apsw.Error, OSError, NodeFault):
-            logger.exception("what another program wrote to %s cannot be taken over", machine.path)
-            return False
-        self.state = self._look()
-        self._host.on_adopted(reason, machine.applied_index)
-        return True
-
-    def _answer(self) -> Exception | bool:
-        if self._stopped:
-            return Stopped()
-        try:
-            self._check()
-        except Distrust as error:
-            self._wrong(error)
-            return error
-        except Exception as error:
-            return error
-        return True
-
-    def _install(self, wanted: Installation) -> None:
-        def go_on() -> None:
-            if self._stopping:
-                raise Stopped
-
-        if self._stopped != wanted.resync or (not wanted.resync and wanted.index <= self._machine.applied_index):
-            wanted.done(Stopped())
-            return
-        machine, problem = self._machine, None
-        self._present = wanted.index, time.monotonic()
-        try:
-            with self._lane.apply():
-                if wanted.resync:
-                    with self._lane.without_scratch():
-                        machine.replace(wanted.copy, go_on)
-                else:
-                    machine.install(wanted.copy, go_on)
-                    self._lane.replaced()
-        except Distrust as error:
-            wanted.done(error)
-            self._wrong(error)
-            return
-        except Exception as error:
-            problem = error
-            if not wanted.resync and (isinstance(error, OSError) or machine.applied_index >= wanted.index):
-                self._stopped = True
-                logger.exception("the copy %s cannot be taken over", wanted.copy)
-                self._host.fail(f"a copy of another node's database could not be taken over: {error}")
-                return
+            yield
         finally:
             self._present = None
-        if problem is None:
-            self._host.on_protocol(machine.protocol)
-            self.digests.clear()
-            self.state = self._look()
-            while self._put_off and self._put_off[0][0] <= machine.applied_index:
-                self._drop_first(self._put_off)
-            self._go_on()
-            self.applied.jump(machine.applied_index)
-            if wanted.resync:
-                self.resyncs += 1
-                self._stopped, self._tending = False, True
-        wanted.done(problem)
-        self._host.settle([])
 
-    def _check(self) -> None:
-        """Find what another program did to the file, without waiting for the next entry."""
-        if self._machine.watch.looks_changed():
-            with self._lane.apply():
-                self._machine.watch.check()
+    def continue_after_copy(self, *, resync: bool) -> None:
+        """Publish the state of a copy that was installed, and drop the entries that it contains. Apply thread."""
+        machine = self._machine
+        self._host.on_protocol(machine.protocol)
+        self.digests.clear()
+        self.refresh_state()
+        while self._put_off and self._put_off[0][0] <= machine.applied_index:
+            self._drop_first(self._put_off)
+        self._go_on()
+        self.applied.jump(machine.applied_index)
+        if resync:
+            self.guard.replaced()
+            self._tending = True
+
+    def refresh_state(self) -> None:
+        """Publish the machine's state after something other than an entry has changed it. Apply thread."""
+        self.state = self._look()
 
     def _look(self) -> AppliedState:
         machine = self._machine
@@ -580,8 +469,8 @@ class Applier:
         return AppliedState(machine.applied_index, machine.base, machine.digest, machine.counts(), machine.protocol)
 
     def _next(self) -> Task:
-        """The next task, which is waited for; meanwhile the WAL is kept small, unless the node is stuck."""
-        while not self._stopped and (self._tending or self._put_off):
+        """Wait for the next task. Meanwhile keep the WAL small, unless the node is stuck."""
+        while not self.guard.halted and (self._tending or self._put_off):
             if not self._put_off:
                 self._tend(self._checkpoints.tend)
             try:
@@ -589,7 +478,7 @@ class Applier:
             except queue.Empty:
                 if self._put_off and not self._pauses.left():
                     return RetryApply()
-            self._tend(self._check)
+            self._tend(self.guard.check)
             self._tend(self._checkpoints.look)
         return self._wait(None)
 
@@ -604,19 +493,19 @@ class Applier:
 
     def _tend(self, chore: Callable[[], None]) -> None:
         """Look after the file or its WAL, between entries."""
-        if self._stopped or not (self._tending or self.stuck):
+        if self.guard.halted or not (self._tending or self.stuck):
             return
         try:
             chore()
         except Distrust as error:
-            self._wrong(error)
+            self.guard.distrust(error)
         except Exception:
             if self.stuck is None:  # else it is in the way of the entry as well, which is tried again
                 self._tending = False
                 logger.exception("the WAL is not kept below its limit any more")
 
     def _rest(self) -> float:
-        """Seconds for which there is nothing to be done but for what comes."""
+        """Return for how many seconds the thread may wait for a task before other work is due."""
         left = self._pauses.left() if self._put_off else self._checkpoints.left()
         return CHECK_EVERY if left is None else min(left, CHECK_EVERY)
 
@@ -665,7 +554,7 @@ class Applier:
                     settled(outcomes)
                     return outcomes
             except NodeFault as fault:
-                if not fault.retry or time.monotonic() > give_up or self._stopping:
+                if not fault.retry or time.monotonic() > give_up or self.closing:
                     raise
                 time.sleep(0.01)
 

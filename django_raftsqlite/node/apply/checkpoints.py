@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 import apsw
 
+from ...sqlite.database_file import DatabaseFile
 from ...sqlite.errors import ForeignWrite, LostWrite
 from ..group.lease import Turn
 from ..messages import Host
@@ -37,21 +37,6 @@ QUIET = 3.0
 """Seconds without a commit after which all of the WAL is written back, so that a plain copy of the file has it."""
 
 
-class WAL(Protocol):
-    """The apply connection's checkpoints: see :class:`~django_raftsqlite.sqlite.machine.StateMachine`."""
-
-    @property
-    def wal_seen(self) -> int: ...
-
-    def will_shrink(self) -> bool: ...
-
-    def frames(self) -> tuple[int, int]: ...
-
-    def write_back(self) -> tuple[int, int]: ...
-
-    def empty_wal(self, keep_waiting: Callable[[], bool]) -> bool: ...
-
-
 class Checkpoints:
     """Keeps the WAL below ``limit`` (bytes) as far as its readers allow, and frees the disk space that VACUUM leaves.
 
@@ -64,10 +49,12 @@ class Checkpoints:
     again by then, its own changes exceed the limit.
     """
 
-    def __init__(self, wal: WAL, lane: ScratchLane, limit: int, *, name: str, host: Host, applier: Applier) -> None:
+    def __init__(
+        self, file: DatabaseFile, lane: ScratchLane, limit: int, *, name: str, host: Host, applier: Applier
+    ) -> None:
         self._host = host
         self._applier = applier
-        self._wal = wal
+        self._file = file
         self._lane = lane
         self._limit = limit
         self._name = name
@@ -87,7 +74,7 @@ class Checkpoints:
     @property
     def above_limit(self) -> bool:
         """Whether the WAL is too large. For whichever thread has the state machine."""
-        return self._wal.wal_seen > self._limit
+        return self._file.wal_seen > self._limit
 
     def left(self) -> float | None:
         """Seconds until :meth:`tend` is to be called; None when the WAL need not be emptied."""
@@ -98,21 +85,21 @@ class Checkpoints:
 
         Raises OSError and apsw.Error.
         """
-        self._shrinks = self._wal.will_shrink()
-        frames, written = self._wal.frames()
+        self._shrinks = self._file.will_shrink()
+        frames, written = self._file.wal.frames()
         now = time.monotonic()
         if frames != self._frames:
             self._frames, self._quiet_since = frames, now
         elif written < frames and now - self._quiet_since >= QUIET:
             with suppress(apsw.Error, LostWrite):  # the next entry will find out
-                self._wal.write_back()
+                self._file.wal.write_back()
 
     def tend(self) -> None:
         """Empty the WAL if it is above its limit, or the file is to shrink, and it is time to try.
 
         Never raises for a fault of the disk.
         """
-        size, now = self._wal.wal_seen, time.monotonic()
+        size, now = self._file.wal_seen, time.monotonic()
         if size <= self._limit and not self._shrinks:
             if self._since is not None:
                 self._below(size)
@@ -138,7 +125,7 @@ class Checkpoints:
         self._shrinks = False
 
     def _try(self, size: int) -> bool:
-        frames, written = self._wal.write_back()
+        frames, written = self._file.wal.write_back()
         held = None if written >= frames else (frames - written, written)
         stuck = held is not None and self._held is not None and held[1] == self._held[1]
         self._held = held
@@ -158,7 +145,7 @@ class Checkpoints:
                 waited = time.monotonic() - began
                 return waited < (patience if self._applier.busy else max(patience, IDLE_PATIENCE))
 
-            return self._wal.empty_wal(keep_waiting)
+            return self._file.empty_wal(keep_waiting)
 
     def _fills(self) -> bool:
         """Whether a transaction is at work that has been interrupted for this before."""

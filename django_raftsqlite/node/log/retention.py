@@ -171,9 +171,9 @@ class Upkeep:
 
     def make_copy(self, path: Path, go_on: Callable[[], object]) -> Copied:
         """Copy the database for other members; ``go_on`` may raise to end that. The worker's thread."""
-        resyncs = self._applier.resyncs
+        resyncs = self._applier.guard.resyncs
         copied = copy_database(self._config.name, path, self._config.mode, go_on)
-        self._applier.confirm(go_on, resyncs=resyncs)
+        self._applier.guard.confirm(go_on, resyncs=resyncs)
         return copied
 
     @property
@@ -207,4 +207,4 @@ class Upkeep:
                 self._driver.install_failed()
             done(error)
 
-        self._applier.install(copy, index, lambda error: self._driver.call(finished, error), resync=resync)
+        self._applier.installer.install(copy, index, lambda error: self._driver.call(finished, error), resync=resync)

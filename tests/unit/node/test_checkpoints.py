@@ -42,7 +42,7 @@ class Rig:
         self.busy = True
         set_time(Checkpoints, monotonic=self.clock)
         self.checkpoints = Checkpoints(
-            self.replica.machine,
+            self.replica.machine.file,
             self.lane,
             LIMIT,
             name="db.sqlite3",
@@ -61,12 +61,12 @@ class Rig:
 
     def tend(self) -> None:
         """As after a second without an entry."""
-        self.replica.machine.watch.check_files()
+        self.replica.machine.file.watch.check_files()
         self.checkpoints.tend()
 
     @property
     def size(self) -> int:
-        return self.replica.machine.wal_bytes
+        return self.replica.machine.file.wal.size
 
     def settle(self) -> None:
         """Try, and go on in time, until the WAL is below its limit."""
@@ -115,7 +115,7 @@ def test_what_vacuum_leaves_over_is_given_back_although_the_wal_is_below_its_lim
     rig.write(4)
     rig.settle()
     rig.replica.done("DELETE FROM t")
-    rig.replica.machine.write_back()
+    rig.replica.machine.file.wal.write_back()
     rig.checkpoints.look()
     rig.tend()
     assert rig.checkpoints.left() is None and rig.replica.path.stat().st_size > 4 * LIMIT
@@ -231,13 +231,13 @@ def test_a_reader_of_another_process_is_suspected_where_there_is_none_here(
 def test_nothing_waits_for_an_old_reader_again_and_again(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each attempt to empty the WAL takes the transaction at work off scratch and makes writes wait."""
     attempts = []
-    empty = rig.replica.machine.empty_wal
+    empty = rig.replica.machine.file.empty_wal
 
     def counted(keep_waiting: Callable[[], bool]) -> bool:
         attempts.append(rig.size)
         return empty(keep_waiting)
 
-    monkeypatch.setattr(rig.replica.machine, "empty_wal", counted)
+    monkeypatch.setattr(rig.replica.machine.file, "empty_wal", counted)
     with rig.reader() as old:
         look(old)
         for _ in range(4):
@@ -258,7 +258,7 @@ def test_a_disk_that_is_full_is_reported_and_tried_again(
         raise apsw.FullError("database or disk is full")
 
     with monkeypatch.context() as patch:
-        patch.setattr(rig.replica.machine, "write_back", full)
+        patch.setattr(rig.replica.machine.file.wal, "write_back", full)
         rig.write(2)
     assert "disk is full" in caplog.text
     rig.settle()
@@ -279,7 +279,7 @@ def test_a_plain_copy_of_a_quiet_site_has_everything(rig: Rig) -> None:
         rig.offset += QUIET / 2
         rig.replica.done("UPDATE t SET a = 2")
         rig.checkpoints.look()
-        assert rig.replica.machine.frames()[1] == 0, "the site is not quiet yet"
+        assert rig.replica.machine.file.wal.frames()[1] == 0, "the site is not quiet yet"
         rig.offset += QUIET
         rig.checkpoints.look()
         assert copied() == rows

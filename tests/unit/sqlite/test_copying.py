@@ -141,7 +141,7 @@ def test_a_node_takes_over_all_that_a_copy_holds_and_goes_on_from_there(nodes: l
     a.write("ANALYZE")
     a.write("CREATE INDEX i ON t(a)")
     a.copy(tmp_path / "copy")
-    b.machine.install(tmp_path / "copy", nothing)
+    b.machine.replacer.install(tmp_path / "copy", nothing)
     b.sequence = a.sequence
     for node in nodes:
         node.write("INSERT INTO t(a) VALUES (7)")
@@ -163,7 +163,7 @@ def test_who_reads_while_a_copy_is_taken_over_sees_the_old_state_and_then_the_ne
     nodes: list[Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Never an error, nor a mixture: a transaction keeps its snapshot, the next one has the new state."""
-    monkeypatch.setattr("django_raftsqlite.sqlite.machine.PAGES_AT_ONCE", 20)
+    monkeypatch.setattr("django_raftsqlite.sqlite.replacing.PAGES_AT_ONCE", 20)
     a, b = nodes
     b.write("CREATE TABLE t(id INTEGER PRIMARY KEY, a)")
     b.write("INSERT INTO t(a) VALUES (5)")
@@ -185,7 +185,7 @@ def test_who_reads_while_a_copy_is_taken_over_sees_the_old_state_and_then_the_ne
 
     thread = threading.Thread(target=poll)
     thread.start()
-    b.machine.install(tmp_path / "copy", nothing)
+    b.machine.replacer.install(tmp_path / "copy", nothing)
     ended.set()
     thread.join()
     assert seen[-1] == (2001, 2_000_001)
@@ -199,7 +199,7 @@ def test_a_take_over_that_is_ended_leaves_the_old_state(
     nodes: list[Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The write lock is free again, and the node goes on."""
-    monkeypatch.setattr("django_raftsqlite.sqlite.machine.PAGES_AT_ONCE", 20)
+    monkeypatch.setattr("django_raftsqlite.sqlite.replacing.PAGES_AT_ONCE", 20)
     a, b = nodes
     b.write("CREATE TABLE mine(x)")
     index = b.machine.applied_index
@@ -212,7 +212,7 @@ def test_a_take_over_that_is_ended_leaves_the_old_state(
             raise KeyboardInterrupt
 
     with pytest.raises(KeyboardInterrupt):
-        b.machine.install(tmp_path / "copy", end)
+        b.machine.replacer.install(tmp_path / "copy", end)
     assert b.machine.applied_index == index
     b.write("INSERT INTO mine VALUES (1)")
     assert b.read("SELECT * FROM mine") == [(1,)]
@@ -225,7 +225,7 @@ def test_a_copy_that_is_not_newer_or_of_another_layout_is_not_taken(nodes: list[
     b.copy(tmp_path / "old")
     b.write("INSERT INTO mine VALUES (1)")
     with pytest.raises(NodeFault, match="cannot replace"):
-        b.machine.install(tmp_path / "old", nothing)
+        b.machine.replacer.install(tmp_path / "old", nothing)
     other = tmp_path / "other.sqlite3"
     connection = apsw.Connection(str(other))
     for sql in ("PRAGMA page_size = 8192", "VACUUM"):
@@ -237,7 +237,7 @@ def test_a_copy_that_is_not_newer_or_of_another_layout_is_not_taken(nodes: list[
     assert c.copy(tmp_path / "large").layout.page_size == 8192
     c.close()
     with pytest.raises(NodeFault, match="8192"):
-        b.machine.install(tmp_path / "large", nothing)
+        b.machine.replacer.install(tmp_path / "large", nothing)
     b.write("INSERT INTO mine VALUES (2)")
 
 
@@ -248,7 +248,7 @@ def test_a_copy_is_not_taken_into_a_file_that_something_else_wrote_to(nodes: lis
     foreign.execute("CREATE TABLE foreign_table(x)")
     foreign.close()
     with pytest.raises(ForeignWrite):
-        b.machine.install(tmp_path / "copy", nothing)
+        b.machine.replacer.install(tmp_path / "copy", nothing)
 
 
 def test_a_node_plans_by_the_statistics_of_the_copy_it_took(nodes: list[Node], tmp_path: Path) -> None:
@@ -273,7 +273,7 @@ def test_a_node_plans_by_the_statistics_of_the_copy_it_took(nodes: list[Node], t
     while a.machine.applied_index <= b.machine.applied_index:
         a.write("INSERT INTO t(a) VALUES (1)")
     a.copy(tmp_path / "copy")
-    b.machine.install(tmp_path / "copy", nothing)
+    b.machine.replacer.install(tmp_path / "copy", nothing)
     assert plan(b) == plan(a)
 
 
@@ -289,7 +289,7 @@ def test_a_disk_that_does_not_take_the_copy_is_told(
 
     monkeypatch.setattr("django_raftsqlite.sqlite.wal.sync", fail)
     with pytest.raises(OSError, match="Input/output"):
-        b.machine.install(tmp_path / "copy", nothing)
+        b.machine.replacer.install(tmp_path / "copy", nothing)
 
 
 def test_after_an_fsync_that_failed_a_copy_waits_until_the_disk_has_the_rest(
@@ -308,6 +308,6 @@ def test_after_an_fsync_that_failed_a_copy_waits_until_the_disk_has_the_rest(
         with pytest.raises(OSError, match="Input/output"):
             b.machine.sync()
         with pytest.raises(LostWrite, match="Input/output"):
-            b.machine.install(tmp_path / "copy", nothing)
-    b.machine.install(tmp_path / "copy", nothing)
+            b.machine.replacer.install(tmp_path / "copy", nothing)
+    b.machine.replacer.install(tmp_path / "copy", nothing)
     assert b.machine.sync() == a.machine.applied_index

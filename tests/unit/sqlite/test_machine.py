@@ -868,7 +868,7 @@ class TestForeignWrites:
             scratch.rollback()
             replica.done(f"INSERT INTO t(a) VALUES ({i})")
             replica.done("VACUUM", solo=True)
-            assert replica.machine.empty_wal(lambda: False)
+            assert replica.machine.file.empty_wal(lambda: False)
         scratch.close()
         replica.done("INSERT INTO t(a) VALUES (9)")
 

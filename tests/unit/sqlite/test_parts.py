@@ -117,7 +117,7 @@ class TestApply:
         sent = Sent(10, *INSERTS)
         author.apply(*sent.parts[:-1])
         copy_database(author.path, tmp_path / "copy", 0o600, lambda: None)
-        other.machine.install(tmp_path / "copy", lambda: None)
+        other.machine.replacer.install(tmp_path / "copy", lambda: None)
         for replica in (author, other):
             assert kept_parts(replica) == len(sent.parts) - 1
             replica.apply(sent.parts[-1])

@@ -31,7 +31,7 @@ def is_plain(
     registrar: Callable[[FunctionRegistry], None] = django_functions,
     parameters: object = (),
 ) -> bool:
-    reader = open_reader(Path(replica.machine._path), (registrar,))
+    reader = open_reader(Path(replica.machine.path), (registrar,))
     try:
         return KnownSchema().get(lambda: reader).is_plain(sql, classify(reader, sql), parameters)
     finally:
@@ -140,7 +140,7 @@ def test_functions_of_the_projects_own_are_not_plain_whatever_their_name(make_re
 def test_the_schema_is_read_again_when_somebody_says_so_or_nobody_would(make_replica: Make) -> None:
     """From protocol 3 on apply tells its author that it is another one; before, SQLite is asked."""
     replica = make_replica("CREATE TABLE t(a)")
-    reader = open_reader(Path(replica.machine._path), ())
+    reader = open_reader(Path(replica.machine.path), ())
     known = KnownSchema()
     assert known.get(lambda: reader).definitions is None
     replica.done("CREATE TRIGGER r AFTER INSERT ON t BEGIN DELETE FROM t; END")

@@ -55,7 +55,7 @@ def test_a_large_transaction_on_scratch_after_a_checkpoint_is_no_foreign_write(
     replica: Replica, scratch: Scratch
 ) -> None:
     """It begins the WAL anew, which other connections cannot tell from a commit."""
-    replica.machine.write_back()
+    replica.machine.file.wal.write_back()
     outgrow_cache(scratch)
     replica.done("INSERT INTO t(a) VALUES (2)")
     outgrow_cache(scratch)
@@ -65,11 +65,11 @@ def test_a_large_transaction_on_scratch_after_a_checkpoint_is_no_foreign_write(
 
 def test_nor_is_it_before_the_next_checkpoint_or_vacuum(replica: Replica, scratch: Scratch) -> None:
     """Both change the WAL, in which the cause is found, before the next entry's transaction."""
-    replica.machine.write_back()
+    replica.machine.file.wal.write_back()
     outgrow_cache(scratch)
-    assert replica.machine.empty_wal(lambda: False)
+    assert replica.machine.file.empty_wal(lambda: False)
     replica.done("INSERT INTO t(a) VALUES (2)")
-    replica.machine.write_back()
+    replica.machine.file.wal.write_back()
     outgrow_cache(scratch)
     replica.done("VACUUM", solo=True)
     assert replica.rows("SELECT a FROM t") == [(1,), (2,)]
@@ -77,7 +77,7 @@ def test_nor_is_it_before_the_next_checkpoint_or_vacuum(replica: Replica, scratc
 
 def test_a_foreign_write_behind_such_a_transaction_is_noticed(replica: Replica, scratch: Scratch) -> None:
     """The WAL holds a commit then, and it is not ours."""
-    replica.machine.write_back()
+    replica.machine.file.wal.write_back()
     outgrow_cache(scratch)
     with closing(apsw.Connection(str(replica.path))) as foreign:
         foreign.execute("INSERT INTO t(a) VALUES (2)")
@@ -93,9 +93,9 @@ def test_a_foreign_write_just_before_an_own_checkpoint_is_noticed(replica: Repli
         foreign.execute("INSERT INTO t(a) VALUES (2)")
         if emptied:
             with pytest.raises(ForeignWrite):
-                replica.machine.empty_wal(lambda: False)
+                replica.machine.file.empty_wal(lambda: False)
         else:
-            replica.machine.write_back()
+            replica.machine.file.wal.write_back()
     with pytest.raises(ForeignWrite, match="something else wrote"):
         replica.done("INSERT INTO t(a) VALUES (3)")
 
@@ -128,14 +128,14 @@ def test_checkpoints_in_any_order_with_other_work_are_no_foreign_write(
 
         def empty() -> None:
             scratch.rollback()
-            replica.machine.empty_wal(lambda: False)
+            replica.machine.file.empty_wal(lambda: False)
 
         def vacuum() -> None:
             scratch.rollback()
             replica.done("VACUUM", solo=True)
 
         for _ in range(60):
-            chance.choice([read, speculate, write, write, replica.machine.write_back, empty, vacuum])()
+            chance.choice([read, speculate, write, write, replica.machine.file.wal.write_back, empty, vacuum])()
         written = replica.rows("SELECT count(*) FROM t")
         write()
         assert replica.rows("SELECT count(*) - 1 FROM t") == written
@@ -157,13 +157,13 @@ def test_a_crash_after_a_checkpoint_leaves_an_earlier_state_that_is_replayed(
     for number in range(20):
         write(number)
     if emptied:
-        assert replica.machine.empty_wal(lambda: False)
+        assert replica.machine.file.empty_wal(lambda: False)
     else:
-        replica.machine.write_back()
-    certain, synced = replica.machine.applied_index, replica.machine.wal_bytes
+        replica.machine.file.wal.write_back()
+    certain, synced = replica.machine.applied_index, replica.machine.file.wal.size
     for number in range(20, 30):
         write(number)
-    begun = replica.machine.wal_bytes
+    begun = replica.machine.file.wal.size
     for crash in range(25):
         path = tmp_path / f"crash{crash}.sqlite3"
         shutil.copyfile(replica.path, path)
@@ -241,9 +241,9 @@ def test_after_an_fsync_that_failed_nothing_is_written_back_before_the_wal_is_wr
         assert codes == [apsw.SQLITE_IOERR_FSYNC]
         disk.broken = True
         for use in (
-            machine.write_back,
-            machine.fold,
-            lambda: machine.empty_wal(lambda: False),
+            machine.file.wal.write_back,
+            machine.file.fold,
+            lambda: machine.file.empty_wal(lambda: False),
             lambda: on_disk.done("INSERT INTO t(a) VALUES (2)"),
         ):
             with pytest.raises(LostWrite, match=r"n0\.sqlite3, since an fsync .* failed: "):
@@ -252,10 +252,10 @@ def test_after_an_fsync_that_failed_nothing_is_written_back_before_the_wal_is_wr
         with pytest.raises(OSError, match="since an fsync"):
             machine.sync()
         assert len(codes) == 1 and not disk.holds(wal)
-        machine.mend()
+        machine.file.wal.mend()
         assert disk.holds(wal)
         assert machine.sync() == machine.applied_index
-        assert machine.write_back()[0] == machine.write_back()[1] > CHECKPOINT_PAGES
+        assert machine.file.wal.write_back()[0] == machine.file.wal.write_back()[1] > CHECKPOINT_PAGES
 
 
 def test_nor_is_anything_after_one_that_the_log_waited_for(on_disk: Replica, disk: Disk) -> None:
@@ -266,7 +266,7 @@ def test_nor_is_anything_after_one_that_the_log_waited_for(on_disk: Replica, dis
     with pytest.raises(OSError, match="Input/output error"):
         on_disk.machine.sync()
     with pytest.raises(LostWrite, match="Input/output error"):
-        on_disk.machine.write_back()
+        on_disk.machine.file.wal.write_back()
     on_disk.done("INSERT INTO t(a) VALUES (2)")
     assert on_disk.machine.sync() == on_disk.machine.applied_index
 
@@ -280,7 +280,7 @@ def test_what_the_system_has_forgotten_is_not_taken_for_what_was_written(on_disk
         file.seek(2_000_000)
         file.write(b"x")
     with pytest.raises(Damaged, match="is not what was written to it"):
-        on_disk.machine.mend()
+        on_disk.machine.file.wal.mend()
     on_disk.restart()  # SQLite finds where the WAL ends
     assert on_disk.rows("SELECT a FROM t") == [(1,)]
     fill_wal(on_disk)

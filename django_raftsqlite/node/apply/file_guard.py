@@ -1,0 +1,122 @@
+"""What the apply thread does when another program has written to the database file, or the file is damaged."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+import apsw
+
+from ...sqlite.errors import Distrust, ForeignWrite, NodeFault
+from ...sqlite.machine import StateMachine
+from ..messages import Host
+from ..threads import Latch, Stopped
+from .speculation import ScratchLane
+
+if TYPE_CHECKING:
+    from .applier import Applier
+
+logger = logging.getLogger("django_raftsqlite.node")
+
+ASK_EVERY = 0.1
+
+
+class FileGuard:
+    """Looks for writes of other programs, and decides whether entries may still be applied to the file.
+
+    ``halted`` means that nothing is applied until the file is replaced. Any thread may read it and set it, and only
+    :meth:`replaced` clears it. ``resyncs`` counts these replacements, and any thread may read it.
+
+    :meth:`confirm` is for any thread that may wait. The other methods belong to the apply thread, or to the thread
+    that closes the applier after the apply thread has ended.
+    """
+
+    def __init__(
+        self, host: Host, machine: StateMachine, lane: ScratchLane, *, applier: Applier, halted: bool
+    ) -> None:
+        self._host = host
+        self._machine = machine
+        self._file = machine.file
+        self._lane = lane
+        self._applier = applier
+        self.halted = halted
+        self.resyncs = 0
+
+    def check(self) -> None:
+        """Raise ForeignWrite if another program has changed the file, without waiting for the next entry."""
+        if self._file.watch.looks_changed():
+            with self._lane.apply():
+                self._file.watch.check()
+
+    def confirm(self, go_on: Callable[[], object], *, resyncs: int) -> None:
+        """Wait until it is certain that no other program's write is in what the caller has read of the file.
+
+        Such a write may be noticed up to a second after a copy was made of it. ``resyncs`` is the value of that
+        attribute before the caller began to read. ``go_on`` is called repeatedly, and may raise to end the wait.
+        Raises Distrust, and Stopped if the applier is halted or the file was replaced meanwhile.
+        """
+
+        def left() -> float:
+            go_on()
+            return ASK_EVERY
+
+        question: Latch[Exception | bool] = Latch()
+        self._applier.call(lambda: question.set(self._answer()))
+        answer = question.wait(left)
+        if isinstance(answer, Exception):
+            raise answer
+        if self.resyncs != resyncs:
+            raise Stopped
+
+    def _answer(self) -> Exception | bool:
+        """Return True if only this node has written to the file, otherwise the exception for :meth:`confirm`."""
+        if self.halted:
+            return Stopped()
+        try:
+            self.check()
+        except Distrust as error:
+            self.distrust(error)
+            return error
+        except Exception as error:
+            return error
+        return True
+
+    def mend(self) -> None:
+        """Write the WAL again if an fsync of it has failed, without waiting for the next entry."""
+        try:
+            with self._lane.apply():
+                self._file.wal.mend()
+        except Distrust as error:
+            self.distrust(error)
+        except (apsw.Error, NodeFault) as error:  # the next entry finds it in its way
+            logger.warning("%s", error)
+
+    def distrust(self, error: Distrust) -> None:
+        """Halt and tell the host, unless this node is alone and can accept another program's changes."""
+        if isinstance(error, ForeignWrite):
+            if error.edited and self._host.alone() and self._adopt(str(error)):
+                return
+            if error.replaced:
+                self._file.leave_wal()
+        self.halted = True
+        self._host.on_wrong_file(error)
+
+    def _adopt(self, reason: str) -> bool:
+        machine = self._machine
+        try:
+            with self._lane.apply():
+                self._file.wal.mend()
+                machine.replacer.adopt(machine.applied_index, machine.applied_term)
+                self._lane.replaced()
+        except (apsw.Error, OSError, NodeFault):
+            logger.exception("what another program wrote to %s cannot be taken over", machine.path)
+            return False
+        self._applier.refresh_state()
+        self._host.on_adopted(reason, machine.applied_index)
+        return True
+
+    def replaced(self) -> None:
+        """Allow entries again, because another node's copy has taken the place of the file."""
+        self.resyncs += 1
+        self.halted = False

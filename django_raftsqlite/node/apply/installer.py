@@ -1,0 +1,85 @@
+"""How another node's copy of the database is installed between two entries."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from ...sqlite.errors import Distrust
+from ...sqlite.machine import StateMachine
+from ..messages import Host
+from ..threads import Stopped
+from .file_guard import FileGuard
+from .speculation import ScratchLane
+
+if TYPE_CHECKING:
+    from .applier import Applier
+
+logger = logging.getLogger("django_raftsqlite.node")
+
+Done = Callable[[Exception | None], object]
+
+
+class Installer:
+    """Installs copies of the database, and decides what a failure means: another attempt, or a failed node.
+
+    :meth:`install` is called on the loop thread. The work is done on the apply thread. It has no state of its own.
+    """
+
+    def __init__(
+        self, host: Host, machine: StateMachine, lane: ScratchLane, guard: FileGuard, *, applier: Applier
+    ) -> None:
+        self._host = host
+        self._machine = machine
+        self._lane = lane
+        self._guard = guard
+        self._applier = applier
+
+    def install(self, copy: Path, index: int, done: Done, *, resync: bool = False) -> None:
+        """Replace the file's content by a copy at ``index``, after the entries that the applier already has.
+
+        A halted applier drops these entries instead. It must be given no others until ``done`` is called on the apply
+        thread, with None or with the reason why the old content is still there. If it is unknown which content the
+        disk holds, the node fails instead. ``resync`` means that the file cannot be trusted, and is itself replaced.
+        """
+        self._applier.hand_over()
+        self._applier.call(lambda: self._install(copy, index, done, resync=resync))
+
+    def _install(self, copy: Path, index: int, done: Done, *, resync: bool) -> None:
+        machine, guard, problem = self._machine, self._guard, None
+        if guard.halted != resync or (not resync and index <= machine.applied_index):
+            done(Stopped())
+            return
+        with self._applier.working_on(index):
+            try:
+                self._write(copy, resync=resync)
+            except Distrust as error:
+                done(error)
+                guard.distrust(error)
+                return
+            except Exception as error:
+                problem = error
+                if not resync and (isinstance(error, OSError) or machine.applied_index >= index):
+                    guard.halted = True
+                    logger.exception("the copy %s cannot be taken over", copy)
+                    self._host.fail(f"a copy of another node's database could not be taken over: {error}")
+                    return
+        if problem is None:
+            self._applier.continue_after_copy(resync=resync)
+        done(problem)
+        self._host.settle([])
+
+    def _write(self, copy: Path, *, resync: bool) -> None:
+        with self._lane.apply():
+            if resync:
+                with self._lane.without_scratch():
+                    self._machine.replacer.replace(copy, self._stop_if_closing)
+            else:
+                self._machine.replacer.install(copy, self._stop_if_closing)
+                self._lane.replaced()
+
+    def _stop_if_closing(self) -> None:
+        if self._applier.closing:
+            raise Stopped
