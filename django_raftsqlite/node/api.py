@@ -176,8 +176,10 @@ UNLIMITED = Allowance()
 
 
 class Author(NamedTuple):
-    """Whose a session is. ``transaction`` is the same in all the sessions that one transaction needs; ``age`` is for
-    how many seconds it has been open."""
+    """The owner of a session.
+
+    ``transaction`` is the same in all sessions of one transaction. ``age`` is the seconds since that began.
+    """
 
     transaction: str = ""
     process: int = 0
@@ -219,7 +221,7 @@ class _Session(Protocol):
         """
 
     def repeat(self, statements: Sequence[Statement]) -> list[Result | StatementError]:
-        """Run statements that were run before, and give what each of them gave. Raises Moved, LeaseLost, HostLost."""
+        """Run statements again, and return the result or error of each. Raises Moved, LeaseLost, HostLost."""
 
     def resume(self) -> None:
         """After Moved: begin again on the newest state; ``base`` names it. Raises LeaseLost, HostLost."""
@@ -285,7 +287,7 @@ class Node(Protocol):
     def submit_groups(
         self, statements: Sequence[Statement], groups: Sequence[int], *, timeout: float, definitions: int | None
     ) -> list[list[Answer]]:
-        """Replicate several writes in one request; what each of them gave, up to its group's error.
+        """Replicate several writes in one request. Return their answers, up to the first error in each group.
 
         ``groups`` are the numbers of statements that belong together: all are kept, or none. All statements were
         found plain for the schema that has the number ``definitions``. Raises as :meth:`submit` does; StatementError
@@ -299,7 +301,7 @@ class Node(Protocol):
         """
 
     def ask_lock(self, wish: LockRequest, *, timeout: float, claim: bytes | None = None) -> tuple[int, str]:
-        """Have the group decide on a wish; the token (0: the lock is not held by the caller), and whose turn it is.
+        """Have the group decide a lock request. Return the token (0 if the caller lacks it) and whose turn it is.
 
         It waits for no other write, but for the transaction that has the write lease, unless ``claim`` is that one's:
         then it is run again. Raises as :meth:`submit` does, and NotSupportedError while a member does not speak the
@@ -430,7 +432,7 @@ class Backend(Protocol):
         """See Node."""
 
     def staleness(self, limit: float, *, timeout: float) -> float:
-        """Seconds before the call: all that was committed anywhere until then is applied; at most ``limit``.
+        """Return by how many seconds this node may lag behind the group's commits, which is at most ``limit``.
 
         Waits and raises as :meth:`Node.limit_staleness`.
         """
@@ -449,7 +451,7 @@ class Backend(Protocol):
         """
 
     def claim_backup(self, name: bytes, *, timeout: float) -> None:
-        """Have the database know a backup for its own, which 16 bytes name; harmless where it does.
+        """Record in the database that the backup ``name`` (16 bytes) is its own. May be repeated.
 
         Returns when that is applied here, and with it all that was committed anywhere before the call. Raises
         Unavailable, LeaseTimeout, and NotSupportedError while a member does not speak the protocol for it.
@@ -464,13 +466,13 @@ class Backend(Protocol):
         """
 
     def retry(self, *, timeout: float) -> str:
-        """Have a node that is stuck try at once what it could not apply; what came of it, in words.
+        """Have a stuck node try its next entry again at once, and return the result in words.
 
         Raises Unavailable where it still cannot, or is not done in time.
         """
 
     def end_transaction(self, name: str, by: str, *, timeout: float) -> str:
-        """End a transaction of any node, which the status names; what was done, in words. ``by`` says who wishes it.
+        """End any node's transaction by its name in the status, and return the result in words. ``by`` is who asks.
 
         Its author's next statement, or the one that runs, raises Ended. Raises OperationalError with the reason where
         it cannot be ended, as when it is committed.

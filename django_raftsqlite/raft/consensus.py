@@ -1,4 +1,4 @@
-"""pysyncobj's election and commit rules behind seams of ours.
+"""pysyncobj's rules for elections and commits, with our own log, sending and applying.
 
 Only this module touches its private names.
 """

@@ -44,9 +44,9 @@ class Replica:
     back what is committed.
 
     Parts of it are for others to use: ``admission``, ``founding`` and ``membership`` (who belongs to the group),
-    ``handover`` (who takes over from it as the leader), ``installation`` (snapshots) and ``standing`` (its looks from
-    outside). Its own are sessions, the way out, elections, reads and pings. Nothing that promises durability leaves
-    before the log is synced, by :meth:`flush` or :meth:`tick`.
+    ``handover`` (who takes over from it as the leader), ``installation`` (snapshots) and ``standing`` (its state as
+    others see it). Sessions, the outbox, elections, reads and pings are private. Nothing that promises durability
+    leaves before the log is synced, by :meth:`flush` or :meth:`tick`.
 
     ``eventful`` becomes true after a message, a tick or a change of the sessions, since each of these may change the
     member's place in the group. A proposal or a read leaves it as it is. The driver resets it.
@@ -260,7 +260,7 @@ class Replica:
             self._peers.refusals[peer] = why
 
     def review(self) -> None:
-        """Look again who of those with a session is believed to be the member whose address it has."""
+        """Check again which connected peers are the members that their addresses stand for."""
         self._seen = members = self.log.members
         gone, come = self._peers.review(members, waiting=self.admission.waiting)
         for peer in gone:
@@ -578,7 +578,7 @@ class Standing:
 
     @property
     def view(self) -> RaftView:
-        """All of it."""
+        """The member's place in the group, with the positions of its log and its peers."""
         raft = self._raft
         log = raft.log
         role, term, leader, connected, established, members, waiting, problem = self.place

@@ -216,7 +216,10 @@ def borrowed(connection: apsw.Connection) -> frozenset[str]:
 
 
 def borrowed_by(sql: str, parameters: Parameters) -> frozenset[str]:
-    """The same of one statement. Of a very long one, which has many rows of one kind, it looks at both ends."""
+    """Return the C library functions that a statement depends on.
+
+    A very long statement has many rows of one kind, so only its two ends are searched.
+    """
     found = _calls(sql if len(sql) <= LONGEST_KEPT else sql[: LONGEST_KEPT // 2] + sql[-LONGEST_KEPT // 2 :])
     if _DATE not in found:
         return found

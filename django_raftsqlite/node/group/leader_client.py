@@ -42,10 +42,10 @@ class RequestRefused(Exception):
 
 
 class PendingItem(Latch[bool | RequestRefused]):
-    """A thread's wish to have ``origin`` (16 bytes) opened: True once it is, or the leader's refusal.
+    """A pending OPEN_ORIGIN, VERIFY or CLAIM_BACKUP item. Its value is True when it is done, or the leader's refusal.
 
-    ``deadline`` is monotonic seconds. With another ``kind``, another thing that is named by 16 bytes and may be asked
-    for twice.
+    ``origin`` (16 bytes) names the origin, the verification or the backup. Sending the item twice is harmless.
+    ``deadline`` is in monotonic seconds.
     """
 
     __slots__ = ("deadline", "kind", "origin")
@@ -74,7 +74,7 @@ class LeasePort(Protocol):
         ``run`` is infinite where only locks wait: then nobody is disturbed, but the lease is not kept for nothing."""
 
     def held(self, who: str) -> None:
-        """Return who holds the lease that this node waits for."""
+        """Record who holds the lease that this node is waiting for."""
 
     def who(self) -> str | None:
         """The transaction at work on this node, for messages; None if there is none."""
@@ -418,7 +418,10 @@ class LeaderClient:
         return told.get(key) if told is not None and time.monotonic() - told["heard"] < 3 * GOSSIP_INTERVAL else None
 
     def lacking(self) -> Collection[str]:
-        """Without whose copy of the database nothing can be committed, as of the leader's latest word. Any thread."""
+        """Return the members that need a copy of the database before anything can be committed.
+
+        The answer is as old as the leader's latest report. Any thread.
+        """
         told = self._lacking if self._view.leader == self._address else self.told_by_leader("lacking")
         return [str(member) for member in told or ()]
 
