@@ -143,5 +143,5 @@ def test_an_upgraded_node_with_another_registrar_is_refused_whichever_side_dials
     for machine in (low, high):
         eventually(lambda machine=machine: "functions differs" in machine.log(), "it is refused", DEADLINE)
     eventually(lambda: 'set the same OPTIONS["functions"]' in middle.log(), "it says what to do", DEADLINE)
-    members = json.loads(middle.run("raft", "status", "--format", "json"))["members"]
+    members = json.loads(middle.run("raft", "status", "--format", "json", exit_status=1))["members"]
     assert [member["address"] for member in members if member["reachable"]] == [middle.address]

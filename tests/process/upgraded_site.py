@@ -146,13 +146,13 @@ class Machine:
             process.kill()
             process.wait()
 
-    def run(self, *words: str) -> str:
-        """Return the output of a command that has to succeed."""
+    def run(self, *words: str, exit_status: int = 0) -> str:
+        """Return the output of a command that has to end with that status."""
         command = [str(self._python), "manage.py", *words]
         done = subprocess.run(
             command, cwd=self._folder, env=self._environment, capture_output=True, text=True, check=False
         )
-        assert done.returncode == 0, done.stdout + done.stderr
+        assert done.returncode == exit_status, done.stdout + done.stderr
         return done.stdout
 
     def status(self) -> dict[str, Any]:
