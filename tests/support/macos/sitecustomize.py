@@ -19,8 +19,7 @@ import stat
 import sys
 import sysconfig
 import time
-import urllib.request  # noqa: F401 - on macOS it imports a module that Linux has not
-import uuid  # noqa: F401 - it chooses by sys.platform, too
+import types
 
 LONGEST_SOCKET_PATH = 103
 F_FULLFSYNC = 51
@@ -160,5 +159,6 @@ socket.socket.connect = with_short_path(_socket.socket.connect)
 socket.socket.shutdown = shutdown
 ctypes.CDLL.__getitem__ = symbol
 multiprocessing.set_start_method("spawn")
+sys.modules["_scproxy"] = types.SimpleNamespace(_get_proxies=dict, _get_proxy_settings=dict)  # for urllib
 sysconfig.get_config_vars()  # it finds them by sys.platform
 sys.platform = "darwin"
