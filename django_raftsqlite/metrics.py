@@ -268,8 +268,8 @@ FIGURES: tuple[Figure, ...] = (
         lambda s: None if s["archive"] is None else s["archive"]["problem"] is not None,
     ),
     # The cache
-    _counter("cache_hits", "Values that GroupCache found in this database, in hundreds."),
-    _counter("cache_misses", "Values that it did not find, in hundreds."),
+    _counter("cache_hits", "Values that GroupCache found in this database; a process reports every 100 hits."),
+    _counter("cache_misses", "Values that it did not find; a process reports every 100 misses."),
     # Processes
     _gauge(
         "attached_processes",
