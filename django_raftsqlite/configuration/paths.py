@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import stat
 from pathlib import Path
 
 from ..common.wording import kind
@@ -42,7 +43,7 @@ def _read_name(given: Given) -> Path:
         )
     elif str(name).startswith("file:"):
         given.problem("E002", '["NAME"]', f"is {str(name)!r}: URIs are not supported.", advice)
-    elif Path(name).is_dir():
+    elif _is_folder(Path(name)):
         given.problem("E002", '["NAME"]', f"is {str(name)!r}, which is a folder.", advice)
     elif not Path(name).absolute().parent.is_dir():
         given.problem(
@@ -54,6 +55,16 @@ def _read_name(given: Given) -> Path:
     else:
         return _linked(Path(name).absolute())
     return UNNAMED
+
+
+def _is_folder(path: Path) -> bool:
+    """Tell whether it is a folder. Raises PermissionError, which ``is_dir()`` hides from Python 3.14 on."""
+    try:
+        return stat.S_ISDIR(path.stat().st_mode)
+    except PermissionError:
+        raise
+    except (OSError, ValueError):
+        return False
 
 
 def _linked(name: Path) -> Path:
