@@ -44,6 +44,8 @@ def run(page: str, names: dict[str, Any]) -> int:
     Entries of a dictionary (``"OPTIONS": {...}``) are collected in ``names["entries"]``.
     """
     promised = 0
+    for name in ("INSTALLED_APPS", "urlpatterns"):  # every project has them
+        names.setdefault(name, [])
     for block in blocks(page, "python"):
         if block.startswith('"'):
             for entry in re.split(r'\n(?=")', block):
@@ -228,7 +230,6 @@ def test_the_page_of_reads() -> None:
 def test_the_page_of_monitoring() -> None:
     urls: Any = ModuleType("urls")
     run("metrics.md", vars(urls))
-    urls.urlpatterns.remove(...)
     (job,) = yaml.safe_load(blocks("metrics.md", "yaml")[0])["scrape_configs"]
     token = "a token that is long enough"
     eventually(lambda: node_status()["ready"], "the node is ready")
