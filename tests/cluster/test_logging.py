@@ -84,7 +84,7 @@ def test_the_keys_are_stable_and_each_event_is_documented() -> None:
 
 def test_every_logger_is_below_the_packages_own() -> None:
     named = set()
-    for path in set(ROOT.rglob("*.py")) - {ROOT / "logs.py"}:
+    for path in set(ROOT.rglob("*.py")) - {ROOT / "common" / "logs.py"}:
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr == "getLogger":
                 (name,) = node.args
