@@ -213,7 +213,7 @@ class ItemKind(enum.IntEnum):
 
 _kind = cache(ItemKind)
 
-OLDEST, NEWEST = 1, 3
+OLDEST, NEWEST = 1, 4
 """The versions of the protocol that this program speaks. What came with a version is named below, in
 :mod:`django_raftsqlite.node.protocol` and in :data:`django_raftsqlite.raft.roundtrips.SINCE`."""
 
