@@ -21,6 +21,7 @@ from ..sqlite.forking import keep_for_ever
 from ..sqlite.locks import LONGEST_LEASE, LONGEST_NAME
 from ..sqlite.tables import PREFIX
 from .access import Gateway, gateway
+from .files import DatabaseFile
 from .tables import ENTRY_TIME, OwnTable, memory_database
 
 __all__ = [
@@ -30,6 +31,7 @@ __all__ = [
     "LONGEST_NAME",
     "PREFIX",
     "Connection",
+    "DatabaseFile",
     "Ended",
     "Freshness",
     "Gateway",

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
@@ -23,15 +22,13 @@ from ..node.api import NodeConfig
 from ..node.process import ProcessNode
 from ..node.registry import open_node
 from ..node.status_types import NodeStatus
-from ..sqlite import forking
 from ..sqlite.connections import Connection as SQLiteConnection
-from ..sqlite.connections import Snapshot
 from ..sqlite.copying import copy_database
 from ..sqlite.entry import GROUPS_SINCE
-from ..sqlite.functions import register
 from ..sqlite.tables import load_state, read_base, read_protocol
 from . import batches, locks
 from .connections import has_node
+from .files import DatabaseFile
 
 
 def gateway(alias: str) -> Gateway:
@@ -99,35 +96,20 @@ class Gateway:
             reader.execute("BEGIN")
             yield reader
 
-    @contextmanager
-    def private_reader(self, purpose: str) -> Iterator[SQLiteConnection]:
-        """Lend a new read-only connection, which the caller may reconfigure, since it is closed afterwards.
+    @property
+    def file(self) -> DatabaseFile:
+        """The node's file and the project's SQL functions."""
+        return DatabaseFile(self.config.name, self.config.registrars)
 
-        The log names ``purpose`` if the connection stays open for too long. Errors are APSW's own.
-        """
-        pool = self._node.readers
-        reader = pool.fresh()
-        reader.snapshot = Snapshot(time.monotonic(), purpose)
-        try:
-            yield reader
-        finally:
-            pool.release(reader, reuse=False)
+    def readable_file(self) -> DatabaseFile:
+        """Return :attr:`file` for another process to read. Raises Unavailable if the node must not be read now."""
+        self._node.readers.permit()
+        return self.file
 
     def copy_to(self, path: Path) -> None:
         """Write a copy of the database into a new file. Raises what :func:`~..sqlite.copying.copy_database` does."""
         self._node.readers.permit()
         copy_database(self.config.name, path, self.config.mode, lambda: None)
-
-    def open_other(self, path: Path | None, *, writable: bool = True) -> SQLiteConnection:
-        """Open an existing file that is not replicated, or with None an empty database in memory.
-
-        The connection has the project's SQL functions. The caller closes it.
-        """
-        flags = apsw.SQLITE_OPEN_READWRITE if writable else apsw.SQLITE_OPEN_READONLY
-        with forking.opening:
-            connection = SQLiteConnection(":memory:" if path is None else str(path), flags=flags)
-        register(connection, self.config.registrars)
-        return connection
 
     # ---- how far this node is
 

@@ -7,7 +7,7 @@ import json
 import logging
 import math
 import secrets
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
 
@@ -23,7 +23,7 @@ from ..exceptions import (
     Unavailable,
 )
 from ..gateway import Row
-from .limits import Refused
+from .limits import MIB, Refused, Room, size_of
 from .parsing import Options
 
 logger = logging.getLogger("django_raftsqlite.http")
@@ -45,14 +45,25 @@ _TIMES = frozenset({"date", "datetime", "timestamp"})
 _TEXTS = ("varchar", "varying character", "nchar", "native character", "nvarchar", "clob")
 _UNREADABLE = "0001-01-01T00:00:00Z"
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_AT_ONCE = 64 * 1024
+"""Bytes of rows that are encoded together."""
+_NEW_LINE = b"\n" + 12 * b" "
+"""Begins a line in a result, with `?pretty`."""
 
 
 class Table(NamedTuple):
-    """The rows of a statement, with the names of their columns and the declared types, in lower case."""
+    """The names and types of a statement's columns, and its rows as the pieces that :func:`encode_rows` yields."""
 
     names: Sequence[str]
     types: Sequence[str]
-    rows: Sequence[Row]
+    rows: Sequence[bytes]
+
+
+class _Encoded:
+    """A list that is JSON already, in pieces and without its brackets."""
+
+    def __init__(self, pieces: Sequence[bytes]) -> None:
+        self.pieces = pieces
 
 
 class Written(NamedTuple):
@@ -70,10 +81,15 @@ class StatementOutcome(NamedTuple):
     reads: bool
 
 
+def is_of_the_statement(error: Exception) -> bool:
+    """Return whether an error is about the client's own statement, so that the client may read its text."""
+    known = isinstance(error, _OF_THE_STATEMENT) or hasattr(error, "sqlite_errorcode")
+    return known and not isinstance(error, OUTAGES)
+
+
 def explain(error: Exception) -> str:
     """The text for the client: SQLite's own for its own statement; all else is in the log, under a number."""
-    known = isinstance(error, _OF_THE_STATEMENT) or hasattr(error, "sqlite_errorcode")
-    if known and not isinstance(error, OUTAGES):
+    if is_of_the_statement(error):
         return str(error)
     return logged(next((text for kind, text in _SAID.items() if isinstance(error, kind)), _INTERNAL), error)
 
@@ -116,16 +132,53 @@ def _result(told: StatementOutcome, options: Options) -> dict[str, Any]:
 
 
 def _table(table: Table, options: Options) -> dict[str, Any]:
-    names, declared, rows = table
-    values = [[_value(value, kind, options) for value, kind in zip(row, declared, strict=True)] for row in rows]
-    types = list(declared)
-    if values:  # the type of an expression is that of its first value
-        types = [kind or _type_of(value) for kind, value in zip(declared, values[0], strict=True)]
+    names, types, rows = table
     if options.associative:
         told: dict[str, Any] = {"types": _by_name(names, types)} if names else {}
-        return told | {"rows": [_by_name(names, row) for row in values]}
-    result: dict[str, Any] = {"columns": list(names), "types": types} if names else {}
-    return result | ({"values": values} if values else {})
+        return told | {"rows": _Encoded(rows) if rows else []}
+    result: dict[str, Any] = {"columns": list(names), "types": list(types)} if names else {}
+    return result | ({"values": _Encoded(rows)} if rows else {})
+
+
+def types_of(declared: Sequence[str], rows: Sequence[Row]) -> list[str]:
+    """Return the declared types of columns. The type of an expression is that of its value in the first row."""
+    if not rows:
+        return list(declared)
+    return [kind or _type_of(value) for kind, value in zip(declared, rows[0], strict=True)]
+
+
+def encode_rows(
+    names: Sequence[str], declared: Sequence[str], rows: Iterable[Row], options: Options, room: Room | None = None
+) -> Iterator[bytes]:
+    """Yield rows as JSON, in pieces of about 1 MiB at most. Raises OverLimit if there is no ``room`` left."""
+    separator = b""
+    for some in _in_batches(rows, room):
+        values = [[_value(value, kind, options) for value, kind in zip(row, declared, strict=True)] for row in some]
+        text = encode(
+            [_by_name(names, row) for row in values] if options.associative else values, pretty=options.pretty
+        )
+        del values
+        inner = memoryview(text[1:-2].replace(b"\n", _NEW_LINE)) if options.pretty else memoryview(text)[1:-1]
+        if room is not None:
+            room.take_encoded(len(inner))
+        for begin in range(0, len(inner), MIB):
+            yield (b"" if begin else separator) + inner[begin : begin + MIB]
+        separator = b","
+
+
+def _in_batches(rows: Iterable[Row], room: Room | None) -> Iterator[list[Row]]:
+    some: list[Row] = []
+    size = 0
+    for row in rows:
+        if room is not None:
+            room.take(row)
+        some.append(row)
+        size += size_of(row) + len(row)
+        if size >= _AT_ONCE:
+            yield some
+            some, size = [], 0
+    if some:
+        yield some
 
 
 def _by_name(names: Sequence[str], values: Sequence[object]) -> dict[str, object]:
@@ -135,16 +188,12 @@ def _by_name(names: Sequence[str], values: Sequence[object]) -> dict[str, object
 
 def _type_of(value: object) -> str:
     match value:
-        case bool():
-            return "boolean"
         case int():
             return "integer"
         case float():
             return "real"
-        case str():
+        case str() | bytes():
             return "text"
-        case list():
-            return "blob"
     return ""
 
 
@@ -178,15 +227,34 @@ def _time(value: int | str) -> str:
 
 
 def encode(value: object, *, pretty: bool = False) -> bytes:
-    """As JSON. What JSON has no number for, an infinite one, becomes one that every program reads as infinite."""
+    """Return a value as JSON."""
+    return b"".join(encode_in_pieces(value, pretty=pretty))
+
+
+def encode_in_pieces(value: object, *, pretty: bool = False) -> list[bytes]:
+    """Return a value as JSON, without copying its rows.
+
+    JSON has no infinite number, so infinity becomes a number that every program reads as infinite.
+    """
+    mark = secrets.token_hex(8)
+    lists: list[_Encoded] = []
+
+    def placeholder(encoded: _Encoded) -> str:
+        lists.append(encoded)
+        return mark
+
     style: dict[str, Any] = {"indent": 4} if pretty else {"separators": (",", ":")}
     try:
-        text = json.dumps(value, ensure_ascii=False, allow_nan=False, **style)
+        text = json.dumps(value, ensure_ascii=False, allow_nan=False, default=placeholder, **style)
     except ValueError:
-        mark = secrets.token_hex(8)
-        text = json.dumps(_marked(value, mark), ensure_ascii=False, **style)
+        lists.clear()
+        text = json.dumps(_marked(value, mark), ensure_ascii=False, default=placeholder, **style)
         text = text.replace(f'"{mark}+"', "9e999").replace(f'"{mark}-"', "-9e999")
-    return text.encode()
+    first, *others = text.encode().split(f'"{mark}"'.encode())
+    pieces = [first]
+    for encoded, after in zip(lists, others, strict=True):
+        pieces += [b"[", *encoded.pieces, (_NEW_LINE if pretty else b"") + b"]" + after]
+    return pieces
 
 
 def _marked(value: Any, mark: str) -> Any:

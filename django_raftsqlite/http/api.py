@@ -24,7 +24,8 @@ from ..backups.taking import BackupFailed
 from ..exceptions import CommitOutcomeUnknown, OperationalError, Unavailable
 from ..gateway import Gateway, NodeConfig
 from ..sqlite.copying import NoSpace
-from .answers import OUTAGES, StatementOutcome, encode, explain, logged, results_of
+from .addresses import Advertised, urls_of
+from .answers import OUTAGES, StatementOutcome, encode, encode_in_pieces, explain, logged, results_of
 from .bodies import Body, read_body, read_rest
 from .conditions import refuse_conditions
 from .copies import MAGIC, copy_of, load_file
@@ -38,7 +39,6 @@ from .repeated import AnsweredBefore, OtherRequest, repeatable
 from .running import Numbers, RequestRunner
 from .scripts import read_script
 from .sessions import StaleRead, catch_up, hand_out, seen_by
-from .statements import Guard
 from .users import CREDENTIALS, TooManyChecks, Users, UsersFault
 
 logger = logging.getLogger("django_raftsqlite.http")
@@ -69,11 +69,13 @@ class Api:
     """The API of one database. ``users`` None: everybody may do everything. Any thread.
 
     ``backups`` is the folder for the backup that is taken before a file replaces the content; None: none may.
+    ``advertised`` is set by a server that tells the group its address, before it serves.
     """
 
     def __init__(
         self, alias: str, config: NodeConfig, users: Users | None = None, backups: Path | None = None
     ) -> None:
+        self.advertised: Advertised | None = None
         self._alias = alias
         self._config = config
         self._users = users
@@ -81,7 +83,6 @@ class Api:
         self._backups = backups
         self._numbers = Numbers()
         self._mutex = threading.Lock()
-        self._guard: Guard | None = None
         self._sequence = time.time_ns() // 1000
 
     def __call__(self, request: HttpRequest, path: str) -> HttpResponseBase:
@@ -91,7 +92,7 @@ class Api:
             response = self._answer(request, path)
         except BadRequest as error:
             response = _plain(error.status, f"{error}\n")
-        except SuspiciousOperation as error:
+        except (SuspiciousOperation, Refused) as error:
             response = _plain(400, f"{error}\n")
         except TooManyChecks:
             response = _plain(503, "too many passwords are being checked\n")
@@ -111,7 +112,7 @@ class Api:
         except Exception as error:
             response = _plain(500, f"{explain(error)}\n")
         if isinstance(response, HttpResponse):  # else the server closes the connection after it
-            response["Content-Length"] = str(len(response.content))
+            response["Content-Length"] = str(sum(map(len, response)))
         response["X-RQLITE-VERSION"] = VERSION
         response["Cache-Control"] = "private, no-store"  # up to 5.2.14, Django's cache heeds only the first
         if self._users is not None:
@@ -136,6 +137,7 @@ class Api:
             return response
         if route.path != KEYS:
             refuse_conditions(request.headers, has_etag=False)
+        request.encoding = "utf-8"  # Django would decode the query string with the charset of the body
         query = request.GET.dict()
         options = replace(parse_options(query), seen=seen_by(request, self._alias))
         answer = route.answer(self, ApiRequest(request, Gateway.open(self._config), user, path, query, options))
@@ -223,10 +225,7 @@ class Api:
 
     def _runner(self, asking: ApiRequest, body: bytes) -> RequestRunner:
         hidden = self._hidden_from(asking.user)
-        with self._mutex:
-            if self._guard is None or self._guard.node != asking.node:  # another one after a fork
-                self._guard = Guard(asking.node)
-            return RequestRunner(asking.node, self._guard, self._numbers, asking.options, len(body), hidden=hidden)
+        return RequestRunner(asking.node, self._numbers, asking.options, len(body), hidden=hidden)
 
     def _hidden_from(self, user: str) -> Hidden:
         return NOTHING if self._users is None or self._users.may(user, [CREDENTIALS]) else self._credentials
@@ -306,27 +305,34 @@ class Api:
 
     def nodes(self, asking: ApiRequest) -> HttpResponse:
         """The members of the group."""
-        members = members_of(asking.node.status(), asking.url)
+        members = members_of(asking.node.status(), asking.url, self._urls(asking))
         members = [member for member in members if member["voter"] or "nonvoters" in asking.query]
         new = asking.query.get("ver") == "2"
         return _json({"nodes": members} if new else {member["id"]: member for member in members}, asking.options)
 
     def leader(self, asking: ApiRequest) -> HttpResponse:
         """The member that leads."""
-        members = members_of(asking.node.status(), asking.url)
+        members = members_of(asking.node.status(), asking.url, self._urls(asking))
         found = next((member for member in members if member["leader"]), None)
         return _plain(503, "leader not found\n") if found is None else _json(found, asking.options)
 
     def status(self, asking: ApiRequest) -> HttpResponse:
         """The state of the node, or with `key=` a part of it."""
         told: Any = status_of(
-            asking.node.status(), asking.url, users=self._users is not None, sequence=self._sequence
+            asking.node.status(),
+            asking.url,
+            self._urls(asking),
+            users=self._users is not None,
+            sequence=self._sequence,
         )
         for name in filter(None, asking.query.get("key", "").split(".")):
             if not isinstance(told, dict) or name not in told:
                 return _plain(404, "")
             told = told[name]
         return _json(told, asking.options)
+
+    def _urls(self, asking: ApiRequest) -> dict[str, str]:
+        return urls_of(asking.node, self.advertised, asking.url)
 
 
 def _tell(asking: ApiRequest, told: list[StatementOutcome]) -> HttpResponse:
@@ -358,7 +364,12 @@ def _plain(status: int, text: str) -> HttpResponse:
 
 
 def _json(value: Any, options: Options | None = None) -> HttpResponse:
-    return HttpResponse(encode(value, pretty=options is not None and options.pretty), content_type=JSON)
+    pieces = encode_in_pieces(value, pretty=options is not None and options.pretty)
+    if sum(map(len, pieces)) <= MIB:
+        return HttpResponse(b"".join(pieces), content_type=JSON)
+    response = HttpResponse(content_type=JSON)
+    response.writelines(pieces)  # joining them would take as much memory again
+    return response
 
 
 class Route(NamedTuple):

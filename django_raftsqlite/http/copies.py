@@ -40,7 +40,7 @@ def copy_of(node: Gateway, query: Mapping[str, str], hidden: Hidden) -> IO[bytes
     with scratch_folder(node.config) as folder:
         made = folder / "copy.sqlite3"
         node.copy_to(made)
-        with closing(node.open_other(made)) as connection:
+        with closing(node.file.open_other(made)) as connection:
             _leave_out_ours(connection)
             if "vacuum" in query:
                 connection.execute("VACUUM")
@@ -95,5 +95,5 @@ def load_file(alias: str, node: Gateway, begun: bytes, rest: Stream, backups: Pa
 
 
 def _has_migrations(node: Gateway, path: Path) -> bool:
-    with closing(node.open_other(path, writable=False)) as connection:
+    with closing(node.file.open_other(path, writable=False)) as connection:
         return bool(connection.execute("SELECT 1 FROM sqlite_schema WHERE name = 'django_migrations'").fetchall())

@@ -82,10 +82,11 @@ def refuse_implicit_joins(sql: str, hidden: Hidden) -> None:
             raise Refused(f"a NATURAL or USING join could reveal credentials in {table}: write JOIN ... ON instead")
 
 
-def masked(sql: str, hidden: Hidden, describe: Callable[[str], tuple[list[str], bool]]) -> str:
+def masked(sql: str, hidden: Hidden, describe: Callable[[str], tuple[list[str] | None, bool]]) -> str:
     """Return a write with NULL in the place of each `RETURNING` value that reads a hidden column.
 
-    ``describe`` returns the names of a SELECT's columns, and whether it reads a hidden one. Raises Refused.
+    ``describe`` returns the names of a SELECT's columns (None if it has an error), and whether it reads a hidden one.
+    Raises Refused.
     """
     if not traits(sql).dml or "RETURNING" not in sql.upper() or named_table(sql, hidden) is None:
         return sql
@@ -102,6 +103,8 @@ def masked(sql: str, hidden: Hidden, describe: Callable[[str], tuple[list[str], 
 
     def values_of(value: str) -> list[str]:
         names, reveals = describe(f"SELECT {value} FROM {table}")
+        if names is None:
+            raise needs_permission(f"a RETURNING clause that cannot be checked, beside {named_table(sql, hidden)},")
         if not reveals:
             return [value]
         if value.strip() == "*":

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import apsw
+
 MIB = 1024 * 1024
 
 MOST_BODY = 32 * MIB
@@ -16,10 +18,16 @@ MOST_ROWS = 500_000
 """Rows that the statements of one request may return together."""
 MOST_ANSWER = 64 * MIB
 """Bytes of them: of texts and BLOBs as they are, and a few for each other value."""
+MOST_RETURNED = 16 * MIB
+"""Bytes of them that come from writes and their transactions: the node holds those in memory several times."""
+MOST_MEMORY = 256 * MIB
+"""Bytes of memory that the statements of one request may use."""
+MOST_TEMPORARY = 1024 * MIB
+"""Bytes of each temporary file of a request: for sorting, and for the pages that its writes change."""
 MOST_KEPT = MIB
 """Bytes of an answer that is remembered for an Idempotency-Key."""
 LONGEST_READ = 30.0
-"""Seconds that consecutive SELECTs, or a transaction that contains one, may take."""
+"""Seconds that one write, consecutive SELECTs, or a transaction that contains a SELECT may take."""
 LONGEST_WAIT = 60.0
 """Seconds that a client may have a write wait for the group."""
 SLOWEST = MIB // 2
@@ -41,9 +49,32 @@ class Refused(Exception):
     """A statement was not run, or its result not given; the text is for the client."""
 
 
-def overdue(seconds: float) -> Refused:
-    """The error for a statement that has used up its time."""
-    return Refused(f"the statement was interrupted after {seconds:g} s")
+class OverLimit(Refused):
+    """A statement needs more than a limit allows."""
+
+
+def overdue(seconds: float) -> OverLimit:
+    """Return the error for a statement that has used up its time."""
+    return OverLimit(f"the statement was interrupted after {seconds:g} s")
+
+
+def out_of_memory() -> OverLimit:
+    """Return the error for a statement that has used up its memory."""
+    return OverLimit(f"the statement needs more than {MOST_MEMORY // MIB} MiB of memory")
+
+
+def over_limit(error: Exception) -> OverLimit | None:
+    """Return the limit that an error in a worker process stands for, if any."""
+    if isinstance(error, MemoryError | apsw.NoMemError):
+        return out_of_memory()
+    if isinstance(error, apsw.TooBigError):
+        return OverLimit(f"string or blob too big: a value or a row may have {MOST_ANSWER // MIB} MiB")
+    if isinstance(error, apsw.FullError) or getattr(error, "extendedresult", None) == apsw.SQLITE_IOERR_WRITE:
+        return OverLimit(
+            f"the statement needs a temporary file of more than {MOST_TEMPORARY // MIB} MiB, or more than the "
+            "server's temporary directory has free: work on fewer rows at a time"
+        )
+    return error if isinstance(error, OverLimit) else None
 
 
 def time_limit(asked: float | None) -> float:
@@ -52,22 +83,39 @@ def time_limit(asked: float | None) -> float:
 
 
 class Room:
-    """What is left for the rows of one request."""
+    """What is left for the rows of one request. As JSON, they may be half as large again, as BLOBs nearly are."""
 
-    def __init__(self) -> None:
-        self.rows = MOST_ROWS
-        self._bytes = MOST_ANSWER
+    def __init__(self, size: int | None = None) -> None:
+        self._most_rows = self._rows = MOST_ROWS
+        self._most_bytes = self._bytes = MOST_ANSWER if size is None else size
+        self._encoded = self._bytes * 3 // 2
+
+    @classmethod
+    def of_writes(cls) -> Room:
+        """Return the room for the rows of writes, and of SELECTs in their transaction."""
+        return cls(min(MOST_RETURNED, MOST_ANSWER))
 
     def take(self, row: tuple[object, ...]) -> None:
-        """Make room for one more row. Raises Refused."""
-        size = sum([len(value) if isinstance(value, str | bytes) else 8 for value in row])
-        self.need(1, size)
-        self.rows -= 1
+        """Make room for one more row. Raises OverLimit."""
+        if not self._rows:
+            raise OverLimit(f"the answer has more than {self._most_rows} rows: use LIMIT to ask for fewer")
+        size = size_of(row)
+        self._need(size, self._bytes)
+        self._rows -= 1
         self._bytes -= size
 
-    def need(self, rows: int, size: float) -> None:
-        """Raise Refused unless there is room for so many rows and bytes."""
-        if rows > self.rows:
-            raise Refused(f"the answer has more than {MOST_ROWS} rows: use LIMIT to ask for fewer")
-        if size > self._bytes:
-            raise Refused(f"the answer is larger than {MOST_ANSWER // MIB} MiB: use LIMIT to ask for fewer rows")
+    def take_encoded(self, size: int) -> None:
+        """Make room for so many bytes of JSON. Raises OverLimit."""
+        self._need(size, self._encoded)
+        self._encoded -= size
+
+    def _need(self, size: int, left: int) -> None:
+        if size > left:
+            raise OverLimit(
+                f"the answer is larger than {self._most_bytes // MIB} MiB: use LIMIT to ask for fewer rows"
+            )
+
+
+def size_of(row: tuple[object, ...]) -> int:
+    """Return the bytes that a row counts for."""
+    return sum([len(value) if isinstance(value, str | bytes) else 8 for value in row])

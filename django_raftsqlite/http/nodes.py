@@ -22,11 +22,10 @@ VERSION = f"v10.0.0+django-raftsqlite.{__version__}"
 STARTED = time.monotonic()
 
 
-def members_of(status: NodeStatus, url: str) -> list[dict[str, Any]]:
+def members_of(status: NodeStatus, url: str, urls: Mapping[str, str]) -> list[dict[str, Any]]:
     """Return the members as `/nodes` lists them.
 
-    ``url`` is where the client reached this node. Each member is said to be there: this node serves all requests, and
-    knows no address at which a client could reach the others.
+    ``url`` is where the client reached this node, which stands in for the members that are missing from ``urls``.
     """
     found = []
     for member in status["members"]:
@@ -34,7 +33,7 @@ def members_of(status: NodeStatus, url: str) -> list[dict[str, Any]]:
         found.append(
             {
                 "id": member["address"],
-                "api_addr": url,
+                "api_addr": urls.get(member["address"], url),
                 "addr": member["address"],
                 "version": VERSION,
                 "voter": votes(member),
@@ -47,7 +46,7 @@ def members_of(status: NodeStatus, url: str) -> list[dict[str, Any]]:
     return sorted(found, key=lambda member: str(member["id"]))
 
 
-def status_of(status: NodeStatus, url: str, *, users: bool, sequence: int) -> dict[str, Any]:
+def status_of(status: NodeStatus, url: str, urls: Mapping[str, str], *, users: bool, sequence: int) -> dict[str, Any]:
     """Return the answer to `/status`, with those parts of rqlite's answer that clients read."""
     applied, leader = status["applied_index"], status["leader"] or ""
     state = {"leader": "Leader", "candidate": "Candidate"}.get(status["role"], "Follower")
@@ -68,8 +67,9 @@ def status_of(status: NodeStatus, url: str, *, users: bool, sequence: int) -> di
             "addr": status["node"],
             "leader": {"node_id": leader, "addr": leader},
             "nodes": [
-                {"id": member["id"], "addr": member["addr"], "suffrage": "Voter" if member["voter"] else "Nonvoter"}
-                for member in members_of(status, url)
+                {key: member[key] for key in ("id", "addr", "api_addr")}
+                | {"suffrage": "Voter" if member["voter"] else "Nonvoter"}
+                for member in members_of(status, url, urls)
             ],
             "fsm_index": applied,
             "db_applied_index": applied,

@@ -1,26 +1,25 @@
-"""Runs SELECTs on this node's own file, on a connection that nobody had before and nobody gets afterwards."""
+"""Runs SELECTs on this node's own file, in a worker process, on a connection that is closed afterwards."""
 
 from __future__ import annotations
 
 import re
-import threading
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
-from typing import Any
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import closing
+from itertools import chain, islice
+from typing import Any, NamedTuple
 
 import apsw
 
-from ..gateway import Gateway, Row, SQLiteConnection, from_reader
+from ..gateway import DatabaseFile, Gateway, SQLiteConnection, from_reader
 from ..sqlite.text import quoted, renamed
-from .answers import Table
+from .answers import StatementOutcome, Table, encode_rows, is_of_the_statement, types_of
 from .credentials import Hidden, refuse_implicit_joins
-from .limits import MOST_ANSWER, Refused, Room, overdue, time_limit
-from .parsing import ClientStatement
+from .limits import MOST_ANSWER, OverLimit, Refused, Room, over_limit, time_limit
+from .parsing import Options
 from .statements import LISTED, OURS, Rules, check_text
-
-AGAIN = 0.05
-"""Seconds between two interruptions: one that comes between two statements has no effect."""
+from .units import Unit
+from .workers import Allowed, in_worker
 
 _LISTS = re.compile("sqlite_(master|schema)", re.IGNORECASE)
 _LISTED = dict.fromkeys(("sqlite_master", "sqlite_schema"), quoted(LISTED))
@@ -30,107 +29,104 @@ _VIEW = f"CREATE TEMP VIEW IF NOT EXISTS {quoted(LISTED)} AS SELECT * FROM main.
 """Programs do something with each table that they find, so they do not find the package's own."""
 
 
-@contextmanager
-def interrupted_after(connection: SQLiteConnection, seconds: float) -> Iterator[None]:
-    """Interrupt whatever the connection runs after so many seconds, at the end of its current step."""
-    done = threading.Event()
+class _Request(NamedTuple):
+    """What applies to all statements of a request."""
 
-    def watch() -> None:
-        pause = seconds
-        while not done.wait(pause):
-            connection.interrupt()
-            pause = AGAIN
+    options: Options
+    hidden: Hidden
+    room: Room
 
-    thread = threading.Thread(target=watch, name="raftsqlite-time-limit", daemon=True)
-    thread.start()
+
+def read(
+    node: Gateway, units: Sequence[Unit], options: Options, hidden: Hidden, room: Room
+) -> tuple[list[StatementOutcome], Room]:
+    """Run reads, which all see one state of the database. Return their outcomes, and the room that is left.
+
+    Raises Unavailable.
+    """
+    told: list[StatementOutcome] = []
+    pieces: list[bytes] = []
+    items: Iterator[bytes | tuple[StatementOutcome, Room]] = in_worker(
+        node, _read, units, _Request(options, hidden, room), time_limit(options.longest)
+    )
     try:
-        yield
-    finally:
-        done.set()
-        thread.join()
+        for item in items:
+            if isinstance(item, bytes):
+                pieces.append(item)
+                continue
+            outcome, room = item
+            if isinstance(outcome.found, Table):
+                outcome = outcome._replace(found=outcome.found._replace(rows=pieces))
+            told.append(outcome)
+            pieces = []
+    except OverLimit as error:
+        told += [StatementOutcome(error, 0.0, reads=True)] * (len(units) - len(told))
+    return told, room
 
 
-class Reader:
-    """A connection for the SELECTs of one request, which all see one state of the database, until its time is up."""
-
-    def __init__(
-        self, connection: SQLiteConnection, room: Room, seconds: float, hidden: Hidden, *, qualify: bool
-    ) -> None:
-        self._hidden = hidden
-        self._connection = connection
-        self._room = room
-        self._seconds = seconds
-        self._qualify = qualify
-        self._deadline = time.monotonic() + seconds
+def _read(
+    file: DatabaseFile, units: Sequence[Unit], request: _Request, seconds: float
+) -> Iterator[Allowed | bytes | tuple[StatementOutcome, Room]]:
+    """Yield for each unit the pieces of its rows, and then its outcome."""
+    with closing(file.open_reader()) as connection:
         # SQLite needs a place for a second database to write one by VACUUM INTO.
         connection.limit(apsw.SQLITE_LIMIT_ATTACHED, 0)
         connection.limit(apsw.SQLITE_LIMIT_LENGTH, MOST_ANSWER)
         connection.execute("BEGIN")
         connection.execute("SELECT 1 FROM sqlite_schema").fetchone()
-
-    def run(self, parts: Sequence[str], values: Any) -> Table:
-        """Run the statements of one text, and return the rows of the last one.
-
-        Raises Refused, PEP 249's exceptions and what binding raises.
-        """
-        table = Table((), (), ())
-        for sql in parts:
-            check_text(sql)
-            refuse_implicit_joins(sql, self._hidden)
-            if self._is_late():
-                raise overdue(self._seconds)
-            table = self._select(ClientStatement(sql, values))
-        return table
-
-    def _select(self, asked: ClientStatement) -> Table:
-        rules = Rules(self._hidden)
-        columns: Sequence[Any] = ()
-
-        def describe(cursor: apsw.Cursor, _sql: str, _bindings: object) -> bool:
-            nonlocal columns
-            columns = cursor.description_full or columns
-            return True
-
-        if _LISTS.search(asked.sql):
-            asked = asked._replace(sql=renamed(asked.sql, _LISTED))
-            self._connection.execute(_VIEW)
-        cursor = self._connection.cursor()
-        cursor.exec_trace = describe
-        rows: list[Row] = []
-        self._connection.authorizer = rules
-        try:
-            for row in cursor.execute(asked.sql, asked.values or None, can_cache=False):
-                self._room.take(row)
-                rows.append(row)
-        except Refused:
-            raise
-        except Exception as error:
-            if rules.refusal is not None:
-                raise Refused(rules.refusal) from error
-            if isinstance(error, apsw.ReadOnlyError):
-                raise Refused("attempt to change database via query operation") from error
-            if isinstance(error, apsw.InterruptError) and self._is_late():
-                raise overdue(self._seconds) from error
-            if isinstance(error, UnicodeDecodeError):
-                raise Refused("a text in the answer is not valid UTF-8: select CAST(... AS BLOB) instead") from error
-            raised = from_reader(error)
-            raise raised from (None if raised is error else error)
-        finally:
-            cursor.close(True)
-            self._connection.authorizer = None
-        names = [f"{column[3]}.{column[0]}" if self._qualify and column[3] else column[0] for column in columns]
-        return Table(names, [(column[1] or "").lower() for column in columns], rows)
-
-    def _is_late(self) -> bool:
-        return time.monotonic() > self._deadline
+        yield Allowed(seconds)
+        for unit in units:
+            began = time.monotonic()
+            found: Table | Exception
+            try:
+                for sql in unit.parts[:-1]:  # of several statements in one text, only the last one answers
+                    for _ in _select(connection, sql, unit.values, request):
+                        pass
+                found = yield from _select(connection, unit.parts[-1], unit.values, request)
+            except Exception as error:
+                found = Refused(str(error)) if is_of_the_statement(error) else RuntimeError(repr(error))
+            yield StatementOutcome(found, time.monotonic() - began, reads=True), request.room
 
 
-@contextmanager
-def reader_of(
-    node: Gateway, room: Room, longest: float | None, hidden: Hidden, *, qualify: bool = False
-) -> Iterator[Reader]:
-    """A Reader for one request. Raises Unavailable, and apsw.CantOpenError without a file."""
-    with node.private_reader("an HTTP request") as connection:
-        reader = Reader(connection, room, time_limit(longest), hidden, qualify=qualify)
-        with interrupted_after(connection, time_limit(longest)):
-            yield reader
+def _select(connection: SQLiteConnection, sql: str, values: Any, request: _Request) -> Generator[bytes, None, Table]:
+    """Yield the pieces of a statement's rows, and return its table without them.
+
+    Raises Refused, PEP 249's exceptions and what binding raises.
+    """
+    options, hidden, room = request
+    check_text(sql)
+    refuse_implicit_joins(sql, hidden)
+    rules = Rules(hidden)
+    columns: Sequence[Any] = ()
+
+    def describe(cursor: apsw.Cursor, _sql: str, _bindings: object) -> bool:
+        nonlocal columns
+        columns = cursor.description_full or columns
+        return True
+
+    if _LISTS.search(sql):
+        sql = renamed(sql, _LISTED)
+        connection.execute(_VIEW)
+    cursor = connection.cursor()
+    cursor.exec_trace = describe
+    connection.authorizer = rules
+    try:
+        first = list(islice(cursor.execute(sql, values or None, can_cache=False), 1))
+        names = [f"{column[3]}.{column[0]}" if options.qualify and column[3] else column[0] for column in columns]
+        declared = [(column[1] or "").lower() for column in columns]
+        yield from encode_rows(names, declared, chain(first, cursor), options, room)
+        return Table(names, types_of(declared, first), [])
+    except Refused:
+        raise
+    except Exception as error:
+        if rules.refusal is not None:
+            raise Refused(rules.refusal) from error
+        if isinstance(error, apsw.ReadOnlyError):
+            raise Refused("attempt to change database via query operation") from error
+        if isinstance(error, UnicodeDecodeError):
+            raise Refused("a text in the answer is not valid UTF-8: select CAST(... AS BLOB) instead") from error
+        raised = over_limit(error) or from_reader(error)
+        raise raised from (None if raised is error else error)
+    finally:
+        cursor.close(True)
+        connection.authorizer = None

@@ -9,70 +9,30 @@ from contextlib import contextmanager, nullcontext, suppress
 from copy import copy
 from functools import partial
 from itertools import groupby
-from typing import Any, NamedTuple
 
 from ..batches import count_dropped
 from ..exceptions import CommitOutcomeUnknown
 from ..gateway import Connection, Gateway, Result
 from ..gateway import Ended as EndedByNode
 from ..gateway.batches import Answer, Limit, ended_after, run, run_together
-from ..sqlite.text import is_blank, statements, tokens, traits, without_comments
-from .answers import OUTAGES, StatementOutcome, Table, Written, logged
-from .credentials import Hidden, needs_permission
-from .limits import LONGEST_WAIT, SLOWEST, Refused, Room, overdue, time_limit
+from ..sqlite.text import traits
+from .answers import OUTAGES, StatementOutcome, Table, Written, encode_rows, logged, types_of
+from .credentials import Hidden, masked, needs_permission
+from .limits import LONGEST_WAIT, SLOWEST, OverLimit, Refused, Room, overdue, time_limit
 from .parsing import ClientStatement, Options
-from .reading import reader_of
+from .reading import read
+from .rehearsal import Planned, rehearse
 from .scripts import Script
 from .sessions import catch_up
-from .statements import Checked, Guard, cleaned
+from .statements import Checked, describe
+from .units import Unit, is_unbounded, units_of
+from .workers import in_worker
 
 _ORPHANS = "PRAGMA foreign_key_check"
-_READS = frozenset({"SELECT", "VALUES", "EXPLAIN", "PRAGMA"})
 
 
 class Ended(Exception):
     """Raised within :meth:`RequestRunner.transact` to end the transaction; nothing of it is kept."""
-
-
-class Unit(NamedTuple):
-    """A text of the client: its statements, their values, and whether they only read."""
-
-    parts: tuple[str, ...]
-    values: Any
-    reads: bool
-    refusal: Refused | None = None
-
-    @property
-    def unbounded(self) -> bool:
-        """Whether it may run, or return rows, without end. The limits can only be enforced in a transaction."""
-        return self.reads or any(map(_is_unbounded, self.parts))
-
-
-def _is_unbounded(sql: str) -> bool:
-    found = traits(sql)
-    words = {"SELECT"} if found.insert else {"SELECT", "RETURNING"}
-    upper = sql.upper()
-    return any(word in upper for word in words) and any(token.text.upper() in words for token in tokens(sql))
-
-
-def units_of(asked: Sequence[ClientStatement]) -> list[Unit]:
-    """Split the client's texts into statements, and leave out empty texts."""
-    found = []
-    for sql, values in asked:
-        parts = _split(cleaned(sql))
-        if parts:
-            found.append(Unit(parts, values, all(traits(part).verb in _READS for part in parts)))
-    return found
-
-
-def _split(sql: str) -> tuple[str, ...]:
-    # A long text in quotes may hold thousands of semicolons.
-    ended = False
-    for token in tokens(sql) if ";" in sql else ():
-        if ended and token.text != ";":
-            return tuple(statements(sql))
-        ended = ended or token.text == ";"
-    return () if is_blank(sql) else (sql,)
 
 
 class Numbers:
@@ -110,15 +70,13 @@ class RequestRunner:
     ``numbers`` are those of all requests of this process. The client must not learn the ``hidden`` columns.
     """
 
-    def __init__(
-        self, node: Gateway, guard: Guard, numbers: Numbers, options: Options, size: int, *, hidden: Hidden
-    ) -> None:
+    def __init__(self, node: Gateway, numbers: Numbers, options: Options, size: int, *, hidden: Hidden) -> None:
         self._hidden = hidden
         self._node = node
-        self._guard = guard
         self._numbers = numbers
         self._options = options
         self._room = Room()
+        self._returned = Room.of_writes()
         self._fresh = False
         self._timeout = min(options.timeout or node.config.timeout + size / SLOWEST, LONGEST_WAIT)
 
@@ -127,8 +85,12 @@ class RequestRunner:
         return [self._masked(unit) if self._hidden and not unit.reads else unit for unit in units_of(asked)]
 
     def _masked(self, unit: Unit) -> Unit:
+        def describe_in_worker(select: str) -> tuple[list[str] | None, bool]:
+            (found,) = in_worker(self._node, describe, select, self._hidden)
+            return found
+
         try:
-            return unit._replace(parts=tuple(self._guard.mask(part, self._hidden) for part in unit.parts))
+            return unit._replace(parts=tuple(masked(part, self._hidden, describe_in_worker) for part in unit.parts))
         except Refused as refusal:
             return unit._replace(refusal=refusal)
 
@@ -137,18 +99,7 @@ class RequestRunner:
         if not self._fresh:  # after a write, this node has all that came before it
             catch_up(self._node, self._options, self._timeout)
             self._fresh = True
-        told = []
-        with reader_of(
-            self._node, self._room, self._options.longest, self._hidden, qualify=self._options.qualify
-        ) as reader:
-            for unit in units:
-                began = time.monotonic()
-                found: Table | Exception
-                try:
-                    found = reader.run(unit.parts, unit.values)
-                except Exception as error:
-                    found = error
-                told.append(StatementOutcome(found, time.monotonic() - began, reads=True))
+        told, self._room = read(self._node, units, self._options, self._hidden, self._room)
         return told
 
     def run(self, units: Sequence[Unit], *, tables: bool) -> list[StatementOutcome]:
@@ -171,24 +122,30 @@ class RequestRunner:
         after: Callable[[Connection, list[StatementOutcome]], None] = lambda *_: None,
         *,
         foreign_keys: bool = True,
+        rehearsed: bool = False,
     ) -> list[StatementOutcome]:
         """Run all in one transaction, in which reads see what was written; at an error, nothing of it is kept.
 
         ``before`` and ``after`` are parts of the transaction. It is run again where another one came first.
+        Units that were ``rehearsed`` are only checked.
         """
-        refused = self._refusal(units)
+        refusals = list(self._checked(units, together=True, rehearsed=rehearsed, foreign_keys=foreign_keys))
+        # A limit counts only after ``before``: a repeated request gets its first answer, whatever it needs now.
+        refused = next((each for each in refusals if each and not isinstance(each, OverLimit)), None)
         if refused is not None:
             return [StatementOutcome(refused, 0.0, reads=False)]
         told: list[StatementOutcome] = []
         connection = self._node.connect(self._timeout)
-        seconds, room = time_limit(self._options.longest), self._room
+        seconds, room = time_limit(self._options.longest), self._returned
 
         def work() -> None:
             told.clear()
-            self._room = copy(room)
+            self._returned = copy(room)
             before(connection)
             with _limited(connection, seconds) if any(unit.unbounded for unit in units) else nullcontext():
-                for unit in units:
+                for unit, refusal in zip(units, refusals, strict=True):
+                    if refusal is not None:
+                        raise refusal
                     began = time.monotonic()
                     found = self._found(unit, self._run_in(connection, unit))
                     told.append(StatementOutcome(found, time.monotonic() - began, unit.reads))
@@ -202,7 +159,7 @@ class RequestRunner:
         except (*OUTAGES, Ended):
             raise
         except Exception as error:
-            self._room = room
+            self._returned = room
             # An open foreign key is found by COMMIT, when all have answered.
             return [*told[: len(units) - 1], StatementOutcome(error, 0.0, reads=False)]
         finally:
@@ -233,11 +190,23 @@ class RequestRunner:
             if self._options.wait and not self._node.batches.flush(self._timeout):
                 raise TimeoutError
             return
-        refused = self._refusal(units)
+        refusals = list(self._checked(units, together=True))
+        refused = next((each for each in refusals if each and not isinstance(each, OverLimit)), None)
         if refused is not None:
             raise refused
+        over = next(filter(None, refusals), None)
+        kept = [unit for unit, refusal in zip(units, refusals, strict=True) if refusal is None]
+        if kept and not (over and self._options.atomic):
+            self._hand_over(kept)
+        if over:
+            count_dropped(self._node, over)
+            raise Refused(f"not all statements were written: {over}")
+
+    # ---- the parts of it
+
+    def _hand_over(self, units: Sequence[Unit]) -> None:
         asked = [(part, unit.values) for unit in units for part in unit.parts]
-        unbounded = frozenset(sql for sql, _ in asked if _is_unbounded(sql))
+        unbounded = frozenset(sql for sql, _ in asked if is_unbounded(sql))
         limit = Limit(unbounded, partial(_limited, seconds=time_limit(self._options.longest))) if unbounded else None
         answers = self._node.batches.send(
             asked, atomic=self._options.atomic, timeout=self._timeout, patient=False, limit=limit
@@ -247,22 +216,33 @@ class RequestRunner:
         elif why := _why_dropped(answers.result(self._timeout)):
             raise Refused(logged("not all statements were written: check before you send them again", why))
 
-    # ---- the parts of it
-
     def _count_if_dropped(self, answers: Future[list[Answer]]) -> None:
         error = answers.exception() or _why_dropped(answers.result())
         if isinstance(error, Exception):
             count_dropped(self._node, error)
 
-    def _checked(self, units: Sequence[Unit], *, together: bool) -> Iterator[Refused | None]:
-        """Yield why each unit may not run, or None. Unless they run ``together``, reads have an authorizer."""
-        texts = [part for unit in units for part in unit.parts]
-        checked = self._guard.check(texts, self._hidden)
+    def _checked(
+        self, units: Sequence[Unit], *, together: bool, rehearsed: bool = False, foreign_keys: bool = True
+    ) -> Iterator[Refused | None]:
+        """Yield why each unit may not run, or None. Unless they run ``together``, reads run in a worker anyway."""
+        planned = [
+            Planned(
+                part,
+                unit.values,
+                time_limit(self._options.longest if unit.unbounded else None),
+                not rehearsed and unit.refusal is None and (together or not unit.reads),
+            )
+            for unit in units
+            for part in unit.parts
+        ]
+        check = partial(rehearse, self._node, planned, self._options, self._hidden, foreign_keys=foreign_keys)
+        checked = check()
         if not all(each.known for each in checked):
-            # Another node may have made the table just now. Without a leader, the write itself will say so.
+            # The table may be in the queue, or new on another node. Without a leader, the write itself will say so.
             with suppress(*OUTAGES):
+                self._node.batches.flush(self._timeout)
                 self._node.read_barrier(timeout=self._timeout)
-                checked = self._guard.check(texts, self._hidden)
+                checked = check()
         answers: Iterator[Checked] = iter(checked)
         for unit in units:
             each = [next(answers) for _ in unit.parts]
@@ -277,13 +257,10 @@ class RequestRunner:
                 found.insert(0, Refused("a string with several statements cannot have parameters"))
             yield next(filter(None, found), None)
 
-    def _refusal(self, units: Sequence[Unit]) -> Refused | None:
-        return next(filter(None, self._checked(units, together=True)), None)
-
     def _run_together(self, units: Sequence[Unit]) -> list[StatementOutcome]:
         if any(unit.unbounded for unit in units):
             return self.transact(units)
-        refused = self._refusal(units)
+        refused = next(filter(None, self._checked(units, together=True)), None)
         if refused is not None:
             return [StatementOutcome(refused, 0.0, reads=False)]
         return self._send(units, atomic=True)
@@ -309,7 +286,7 @@ class RequestRunner:
                 elif reads:
                     told += self.read([unit for unit, _ in some])
                 elif some[0][0].unbounded:
-                    told += self.transact([some[0][0]])
+                    told += self.transact([some[0][0]], rehearsed=True)
                 else:
                     told += self._send([unit for unit, _ in some], atomic=len(some[0][0].parts) > 1)
             except OUTAGES as error:
@@ -345,8 +322,10 @@ class RequestRunner:
             if isinstance(answer, Exception):
                 return answer
             if answer.columns is not None:
-                names, types = zip(*answer.columns, strict=True)
-                found = Table(names, [(kind or "").lower() for kind in types], answer.rows)
+                names = [name for name, _ in answer.columns]
+                declared = [(kind or "").lower() for _, kind in answer.columns]
+                rows = list(encode_rows(names, declared, answer.rows, self._options))
+                found = Table(names, types_of(declared, answer.rows), rows)
             if not unit.reads:
                 written = self._numbers.after(sql, answer)
                 found = written if answer.columns is None else found
@@ -355,26 +334,11 @@ class RequestRunner:
     def _run_in(self, connection: Connection, unit: Unit) -> list[Result | Exception]:
         results: list[Result | Exception] = []
         for sql in unit.parts:
-            if traits(sql).verb in {"SELECT", "VALUES"}:
-                self._measure(connection, sql, unit.values)
             result = run(connection, (sql, unit.values))
             for row in result.rows:
-                self._room.take(row)
+                self._returned.take(row)  # there may be more by now than in the rehearsal
             results.append(result)
         return results
-
-    def _measure(self, connection: Connection, sql: str, values: Any) -> None:
-        """Refuse a SELECT whose answer is too large: in a transaction, it is all in memory before a row is seen."""
-        select = without_comments(sql).strip().rstrip("; \t\r\n")
-        columns = run(connection, (f"SELECT * FROM ({select}) LIMIT 0", values)).columns or ()
-        names = [f"c{number}" for number in range(len(columns))]
-        probe = (
-            f'WITH "its answer"({", ".join(names)}) AS ({select})'
-            f" SELECT count(*), {', '.join(f'total(length({name}))' for name in names)}"
-            f' FROM (SELECT * FROM "its answer" LIMIT {self._room.rows + 1})'
-        )
-        found: Any = run(connection, (probe, values)).rows[0]
-        self._room.need(found[0], sum(found[1:]))
 
     def _untabled(self, unit: Unit, told: StatementOutcome) -> StatementOutcome:
         """A SELECT that was sent as a write tells no rows."""

@@ -6,21 +6,22 @@ effect would change by that is refused.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import closing
+from pathlib import Path
 from typing import NamedTuple
 
 import apsw
 
 from ..backups.taking import scratch_folder
 from ..common.files import text_of
-from ..gateway import Gateway, from_reader
+from ..gateway import DatabaseFile, Gateway, from_reader
 from ..sqlite.text import statements, tokens, traits
 from .dumps import dump
 from .limits import LONGEST_READ, MOST_BODY, Refused
 from .parsing import BadRequest, ClientStatement, checked
-from .reading import interrupted_after
 from .statements import Rules
+from .workers import Allowed, in_worker
 
 _ON = frozenset({"1", "on", "true", "yes"})
 _OFF = frozenset({"0", "off", "false", "no"})
@@ -99,26 +100,37 @@ def _dumped_again(node: Gateway, script: list[str]) -> list[str]:
     for sql in script:
         if (verb := traits(sql).verb) not in _PLAIN_DUMP and _switch(sql) is None:
             raise Refused(f"nothing was loaded: PRAGMA writable_schema is allowed only in a dump, not beside {verb}")
+    with scratch_folder(node.config) as folder:
+        path = folder / "script.sqlite3"
+        path.touch()
+        try:
+            (dumped,) = in_worker(node, _run_and_dump, path, script, LONGEST_READ)
+        except Refused as error:
+            raise Refused(f"nothing was loaded: {error}") from error
+    return dumped
+
+
+def _run_and_dump(file: DatabaseFile, path: Path, script: list[str], seconds: float) -> Iterator[Allowed | list[str]]:
     rules = Rules()
 
     def authorize(action: int, *about: str | None) -> int:
         return apsw.SQLITE_OK if action in {apsw.SQLITE_PRAGMA, apsw.SQLITE_TRANSACTION} else rules(action, *about)
 
-    with scratch_folder(node.config) as folder:
-        path = folder / "script.sqlite3"
-        path.touch()
-        try:
-            with closing(node.open_other(path)) as scratch, interrupted_after(scratch, LONGEST_READ):
-                scratch.pragma("synchronous", "off")
-                scratch.limit(apsw.SQLITE_LIMIT_LENGTH, MOST_BODY)
-                scratch.pragma("max_page_count", _LARGEST_SCRATCH // scratch.pragma("page_size"))
-                scratch.authorizer = authorize
-                for sql in script:
-                    scratch.execute(sql, can_cache=False).fetchall()
-                if scratch.in_transaction:
-                    return script  # which is refused for that
-            # Only a new connection sees the virtual tables.
-            with closing(node.open_other(path, writable=False)) as scratch, interrupted_after(scratch, LONGEST_READ):
-                return [sql for text in dump(scratch) for sql in statements(text)]
-        except apsw.Error as error:
-            raise Refused(f"nothing was loaded: {rules.refusal or from_reader(error)}") from error
+    try:
+        yield Allowed(seconds)
+        with closing(file.open_other(path)) as scratch:
+            scratch.pragma("synchronous", "off")
+            scratch.limit(apsw.SQLITE_LIMIT_LENGTH, MOST_BODY)
+            scratch.pragma("max_page_count", _LARGEST_SCRATCH // scratch.pragma("page_size"))
+            scratch.authorizer = authorize
+            for sql in script:
+                scratch.execute(sql, can_cache=False).fetchall()
+            if scratch.in_transaction:
+                yield script  # which is refused for that
+                return
+        yield Allowed(seconds)
+        # Only a new connection sees the virtual tables.
+        with closing(file.open_other(path, writable=False)) as scratch:
+            yield [sql for text in dump(scratch) for sql in statements(text)]
+    except apsw.Error as error:
+        raise Refused(rules.refusal or str(from_reader(error))) from error

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import threading
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 import apsw
 
-from ..gateway import PREFIX, Gateway, SQLiteConnection
+from ..gateway import PREFIX, DatabaseFile, SQLiteConnection
 from ..sqlite import pragmas
 from ..sqlite.text import CONTROL, DEFINING, tokens, traits, without_comments
-from .credentials import NOTHING, Hidden, masked, named_table, needs_permission, refuse_implicit_joins
+from .credentials import NOTHING, Hidden, named_table, refuse_implicit_joins
 from .limits import Refused
 
 OURS: Final = (PREFIX, PREFIX.lstrip("_"))
@@ -39,7 +39,6 @@ _NAMED: Final = frozenset(
         apsw.SQLITE_DROP_TABLE,
         apsw.SQLITE_DROP_VIEW,
         apsw.SQLITE_DROP_VTABLE,
-        apsw.SQLITE_ANALYZE,
         apsw.SQLITE_REINDEX,
     }
 )
@@ -54,7 +53,7 @@ _OF_A_TABLE: Final = frozenset(
     }
 )
 """Actions whose second argument is a table."""
-_SILENT: Final = frozenset({apsw.SQLITE_SELECT, apsw.SQLITE_RECURSIVE})
+_SILENT: Final = frozenset({apsw.SQLITE_SELECT, apsw.SQLITE_RECURSIVE, apsw.SQLITE_ANALYZE})
 _PHYSICAL: Final = frozenset({"bytecode", "dbstat", "sqlite_dbpage", "sqlite_stmt", "tables_used"})
 """Tables that show pages, and the statements of this process."""
 _FUNCTIONS: Final = frozenset({"fts3_tokenizer", "load_extension", "sqlite_log"})
@@ -82,6 +81,8 @@ class Rules:
             self.refusal = _fault(action, (first or "").lower(), second, schema)
         if self.refusal is not None:
             return apsw.SQLITE_DENY
+        if action == apsw.SQLITE_PRAGMA and (first or "").lower() == "optimize":  # accepted, as the driver does
+            return apsw.SQLITE_IGNORE
         if action == apsw.SQLITE_READ and ((first or "").lower(), (second or "").lower()) in self._hidden:
             self.wanted = f"{first}.{second}"
             return apsw.SQLITE_IGNORE
@@ -93,7 +94,7 @@ def _fault(action: int, first: str, second: str | None, schema: str | None) -> s
         return None
     if action == apsw.SQLITE_PRAGMA:
         reads = pragmas.rule(first, second) is pragmas.Rule.READ or (second is None and first in _READ_PRAGMAS)
-        return None if reads else f"PRAGMA {first} is not allowed here"
+        return None if reads or first == "optimize" else f"PRAGMA {first} is not allowed here"
     if action == apsw.SQLITE_FUNCTION:
         return f"{second}() is not allowed here" if (second or "").lower() in _FUNCTIONS else None
     database = first if action == apsw.SQLITE_ALTER_TABLE else schema
@@ -140,79 +141,58 @@ class Guard:
     """Tells which statements may run that do not run on a connection with an authorizer: writes run on every node.
 
     They are prepared on a model of the database, in memory, which has its schema and no rows. There, CREATE, DROP and
-    ALTER take effect for the statements that follow in the same request, and are then undone.
-
-    Any thread may call it; ``_mutex`` protects the model.
+    ALTER take effect for the statements that follow in the same request. It is used in a worker process.
     """
 
-    def __init__(self, node: Gateway) -> None:
-        self.node = node
-        self._mutex = threading.Lock()
-        self._model: SQLiteConnection | None = None
-        self._schema: tuple[int, object] | None = None
+    def __init__(self, model: SQLiteConnection, hidden: Hidden) -> None:
+        self._model = model
+        self._hidden = hidden
+        self._known: dict[str, Checked] = {}
 
-    def check(self, statements: Sequence[str], hidden: Hidden = NOTHING) -> list[Checked]:
-        """One answer for each statement of a request. Raises Unavailable where the node must not be read."""
-        known: dict[str, Checked] = {}
-        found: list[Checked] = []
-        with self._mutex:
-            model = self._renewed()
-            model.execute("BEGIN")
-            try:
-                for sql in statements:
-                    defines = traits(sql).verb in DEFINING
-                    if sql not in known or defines:
-                        known = {} if defines else known
-                        known[sql] = _check(model, sql, hidden, defines=defines)
-                    found.append(known[sql])
-            finally:
-                if model.in_transaction:
-                    model.execute("ROLLBACK")
-        return found
-
-    def mask(self, sql: str, hidden: Hidden) -> str:
-        """Return a statement whose `RETURNING` gives NULL for the hidden columns. Raises Refused and Unavailable."""
-
-        def describe(select: str) -> tuple[list[str], bool]:
-            rules = Rules(hidden)
-            with self._mutex:
-                model = self._renewed()
-                _column_names(model, select, rules)
-                names = _column_names(model, select, None)  # hiding a column changes its name
-            if names is None:
-                raise needs_permission(
-                    f"a RETURNING clause that cannot be checked, beside {named_table(sql, hidden)},"
-                )
-            return names, rules.wanted is not None
-
-        return masked(sql, hidden, describe)
-
-    def close(self) -> None:
-        """Forget the model."""
-        with self._mutex:
-            model, self._model = self._model, None
-        if model is not None:
-            model.close()
-
-    def _renewed(self) -> SQLiteConnection:
-        """The model of the schema that this node has now."""
-        with self.node.reading() as reader:
-            schema = (reader.generation, reader.pragma("schema_version"))
-            if self._model is None or schema != self._schema:
-                if self._model is not None:
-                    self._model.close()
-                self._model = _model_of(reader, self.node)
-                self._schema = schema
-            return self._model
+    def check(self, sql: str) -> Checked:
+        """Check the next statement of a request."""
+        if traits(sql).verb in DEFINING:
+            self._known.clear()
+            if not self._model.in_transaction:
+                self._model.execute("BEGIN")
+            return _check(self._model, sql, self._hidden, defines=True)
+        if sql not in self._known:
+            self._known[sql] = _check(self._model, sql, self._hidden, defines=False)
+        return self._known[sql]
 
 
-def _model_of(reader: SQLiteConnection, node: Gateway) -> SQLiteConnection:
-    model = node.open_other(None)
+@contextmanager
+def guard_of(file: DatabaseFile, hidden: Hidden) -> Iterator[Guard]:
+    """Lend a guard for one request, with the schema that the file has now."""
+    model = _model(file)
+    try:
+        yield Guard(model, hidden)
+    finally:
+        if model.in_transaction:
+            model.execute("ROLLBACK")
+
+
+def describe(file: DatabaseFile, select: str, hidden: Hidden) -> Iterator[tuple[list[str] | None, bool]]:
+    """Yield the names of a SELECT's columns, or None if it has an error, and whether it reads a hidden column."""
+    model, rules = _model(file), Rules(hidden)
+    _column_names(model, select, rules)
+    yield _column_names(model, select, None), rules.wanted is not None  # hiding a column changes its name
+
+
+def _model(file: DatabaseFile) -> SQLiteConnection:
+    with closing(file._replace(registrars=()).open_reader()) as reader:
+        schema = reader.execute("SELECT sql FROM sqlite_schema WHERE sql IS NOT NULL ORDER BY rowid").fetchall()
+    return _model_of(file, tuple(str(sql) for (sql,) in schema))
+
+
+@lru_cache(maxsize=1)
+def _model_of(file: DatabaseFile, schema: tuple[str, ...]) -> SQLiteConnection:
+    model = file.open_other(None)
     # Otherwise SQLite runs INSERT ... SELECT * by copying whole rows, and asks no authorizer about their columns.
     model.pragma("count_changes", 1)
-    for (sql,) in reader.execute("SELECT sql FROM sqlite_schema WHERE sql IS NOT NULL ORDER BY rowid").fetchall():
+    for sql in schema:
         with suppress(apsw.Error):  # a virtual table has made its own tables already
-            model.execute(str(sql))
+            model.execute(sql)
     return model
 
 
@@ -257,7 +237,9 @@ def _check(model: SQLiteConnection, sql: str, hidden: Hidden, *, defines: bool) 
         return Checked(refusal)
     except apsw.ExecTraceAbort:
         pass
-    except apsw.Error:
+    except apsw.Error as error:
+        if isinstance(error, apsw.NoMemError):
+            raise MemoryError from error
         if rules.refusal is None:
             # It fails where it runs, too, and says why; unless the schema is another one there.
             ours = next((token.name for token in tokens(sql) if token.name.lower().startswith(OURS)), None)

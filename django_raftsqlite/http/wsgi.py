@@ -18,8 +18,7 @@ def application(api: Api) -> Callable[[dict[str, Any], Callable[..., Any]], Iter
     """The API for a server."""
 
     def answer(environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
-        # Django would decode the query string with the body's charset, and fails on one such as "hex".
-        request = WSGIRequest(environ | {"CONTENT_TYPE": environ.get("CONTENT_TYPE", "").partition(";")[0]})
+        request = WSGIRequest(environ)
         response = api(request, request.path_info)
         start_response(f"{response.status_code} {response.reason_phrase}", list(response.items()))
         file = getattr(response, "file_to_stream", None)
@@ -55,11 +54,29 @@ def make_server(api: Api, host: str, port: int, *, loads: bool) -> Any:
     It reads a request to its end before a thread has to do with it, and sends answers without one. So slow clients
     keep nobody from working. ``loads``: bodies may be as large as a database.
     """
-    from waitress.server import create_server  # noqa: PLC0415 - an optional extra
+    from waitress.channel import HTTPChannel  # noqa: PLC0415 - an optional extra
+    from waitress.server import BaseWSGIServer, create_server  # noqa: PLC0415
+    from waitress.task import WSGITask  # noqa: PLC0415
+
+    class Task(WSGITask):  # type: ignore[misc]
+        def build_response_header(self) -> Any:
+            # Waitress closes the connection after a response without a length, although 204 and 304 never have one.
+            headers = self.request.headers
+            if self.has_body or self.version != "1.1" or headers.get("CONNECTION", "").lower() == "close":
+                return super().build_response_header()
+            self.close_on_finish = True  # so that it does not announce that
+            header = super().build_response_header()
+            self.close_on_finish = False
+            return header
+
+    class Channel(HTTPChannel):  # type: ignore[misc]
+        task_class = Task
 
     logging.getLogger("waitress.queue").setLevel(logging.ERROR)  # that all threads are busy is not news
-    return create_server(
+    sockets: dict[int, Any] = {}
+    server = create_server(
         application(api),
+        map=sockets,
         host=host,
         port=port,
         threads=THREADS,
@@ -72,3 +89,7 @@ def make_server(api: Api, host: str, port: int, *, loads: bool) -> Any:
         asyncore_use_poll=True,
         clear_untrusted_proxy_headers=True,
     )
+    for listening in sockets.values():
+        if isinstance(listening, BaseWSGIServer):
+            listening.channel_class = Channel
+    return server

@@ -14,7 +14,6 @@ import os
 import re
 import signal
 import subprocess
-import sys
 import weakref
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -24,6 +23,7 @@ from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from ..common.interpreter import interpreter
 from . import matcher
 
 LIMIT: Final = 5.0
@@ -145,7 +145,7 @@ class _Process:
 
     def __init__(self) -> None:
         """Raises OSError."""
-        command = [_python(), "-I", "-S", str(Path(matcher.__file__))]
+        command = [interpreter(), "-I", "-S", str(Path(matcher.__file__))]
         # In a session of its own, since Ctrl-C is not meant for it; without buffers, whose locks a fork may copy.
         self.popen = subprocess.Popen(  # noqa: S603 - nothing in the command is anybody's input
             command, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
@@ -201,13 +201,6 @@ def _take() -> _Process:
                 return process
             process.end()
     return _Process()
-
-
-def _python() -> str:
-    """The interpreter, also where this process is another program that has it built in."""
-    if Path(sys.executable or "").name.startswith("python"):
-        return sys.executable
-    return str(Path(sys.exec_prefix, "bin", f"python{sys.version_info.major}.{sys.version_info.minor}"))
 
 
 def _end() -> None:

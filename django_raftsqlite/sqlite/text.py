@@ -20,6 +20,8 @@ _TOKEN = re.compile(
     """,
     re.VERBOSE | re.DOTALL,
 )
+_SEMICOLON = re.compile(r"""'[^']*'?|"[^"]*"?|`[^`]*`?|\[[^\]]*\]?|--[^\n]*|/\*.*?(?:\*/|\Z)|;""", re.DOTALL)
+"""Matches a semicolon, or a text or comment, whose semicolons end nothing."""
 
 DML = frozenset({"INSERT", "REPLACE", "UPDATE", "DELETE"})
 DDL = frozenset({"CREATE", "DROP", "ALTER", "ANALYZE", "REINDEX", "VACUUM", "PRAGMA"})
@@ -148,11 +150,11 @@ def statements(script: str) -> Iterator[str]:
     A semicolon ends a statement when SQLite finds the text up to it complete, which knows of strings, comments
     and the bodies of triggers (https://sqlite.org/c3ref/complete.html).
     """
-    begin = end = 0
-    while (end := script.find(";", end) + 1) > 0:
-        if apsw.complete(script[begin:end]):
-            if not is_blank(script[begin:end]):
-                yield script[begin:end].strip()
-            begin = end
+    begin = 0
+    for match in _SEMICOLON.finditer(script):
+        if match[0] == ";" and apsw.complete(script[begin : match.end()]):
+            if not is_blank(script[begin : match.end()]):
+                yield script[begin : match.end()].strip()
+            begin = match.end()
     if not is_blank(script[begin:]):
         yield script[begin:].strip()

@@ -100,3 +100,9 @@ def test_a_backup_is_streamed(served: tuple[int, Path]) -> None:
     status, body = ask(port, "GET", "/db/backup")
     assert status == 200 and body.startswith(b"SQLite format 3")
     assert "must consume synchronous iterators" not in log.read_text()
+
+
+def test_the_charset_of_the_body_does_not_apply_to_the_address(served: tuple[int, Path]) -> None:
+    with closing(HTTPConnection("127.0.0.1", served[0], timeout=TIMEOUT)) as connection:
+        connection.request("GET", "/db/query?q=SELECT+'%C3%AB'", headers={"Content-Type": "text/plain; charset=hex"})
+        assert json.load(connection.getresponse())["results"][0]["values"] == [["ë"]]

@@ -7,6 +7,7 @@ import signal
 from pathlib import Path
 from types import FrameType
 from typing import Any
+from urllib.parse import urlsplit
 
 from django.core.management.base import CommandError
 
@@ -24,6 +25,11 @@ def add(verbs: Verbs) -> None:
         "--bind", default="127.0.0.1:4001", metavar="HOST:PORT", help="where to listen; default: 127.0.0.1:4001"
     )
     parser.add_argument(
+        "--advertise",
+        metavar="URL",
+        help="where clients reach this server, which /nodes tells them on every member; default: the --bind address",
+    )
+    parser.add_argument(
         "--users", metavar="FILE", help="users and permissions, in rqlite's -auth format; default: no authentication"
     )
     parser.add_argument(
@@ -36,12 +42,14 @@ def add(verbs: Verbs) -> None:
 
 def run(context: Context) -> None:
     """Serve until SIGTERM or SIGINT."""
-    from ...http.api import Api  # noqa: PLC0415 - no other verb needs it
+    from ...http.addresses import Advertised, advertising  # noqa: PLC0415 - no other verb needs them
+    from ...http.api import Api  # noqa: PLC0415
     from ...http.users import Users, UsersFault  # noqa: PLC0415
     from ...http.wsgi import make_server  # noqa: PLC0415
 
     alias, config, options = context.alias, context.config, context.options
     host, port = _address(options["bind"], alone=options["users"] is None)
+    given = None if options["advertise"] is None else _url(options["advertise"])
     backups = None if options["allow_load"] is None else Path(options["allow_load"]).absolute()
     if backups is not None and not backups.is_dir():
         raise CommandError(f"--allow-load: there is no folder {backups}")
@@ -58,16 +66,41 @@ def run(context: Context) -> None:
         raise CommandError(str(error)) from error
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, _stop)
-    context.ready(f"serving {alias} at {_shown(server)}")
-    server.run()
+    url = given or _default_url(host, _listening(server)[0][1], config.address)
+    api.advertised = None if url is None else Advertised(url, given is not None)
+    with advertising(config, url):
+        context.ready(f"serving {alias} at {', '.join(_joined(*each) for each in _listening(server))}")
+        server.run()
 
 
-def _shown(server: Any) -> str:
-    """Return the server's addresses. A name such as localhost may stand for several."""
-    listening = getattr(server, "effective_listen", None) or [(server.effective_host, server.effective_port)]
-    return ", ".join(
-        f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}" for host, port in listening
-    )
+def _listening(server: Any) -> list[tuple[str, int]]:
+    """Return the server's hosts and ports. A name such as localhost may stand for several."""
+    return getattr(server, "effective_listen", None) or [(server.effective_host, server.effective_port)]
+
+
+def _joined(host: str, port: int) -> str:
+    return f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}"
+
+
+def _default_url(host: str, port: int, member: str) -> str | None:
+    """Return where other members' clients reach a server that listens there, or None if they cannot."""
+    machine = urlsplit(f"//{member}").hostname or member
+    if is_loopback(host) and not is_loopback(machine):
+        return None
+    return _joined(machine if host in {"0.0.0.0", "::", "*"} else host, port)  # noqa: S104 - only compared
+
+
+def _url(text: str) -> str:
+    """Return the value of --advertise as clients expect it. Raises CommandError."""
+    url = (text if "://" in text else f"http://{text}").rstrip("/")
+    try:
+        parts = urlsplit(url)
+        valid = parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
+    except ValueError:
+        valid = False
+    if not valid or any(each in url for each in "@?# \t\r\n"):
+        raise CommandError(f"--advertise {text}: write a URL without a password, such as https://db1.example.com")
+    return url
 
 
 def _stop(_number: int, _frame: FrameType | None) -> None:

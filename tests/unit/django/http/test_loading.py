@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import gzip
 import random
+import shutil
 import sqlite3
+import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from typing import Any
@@ -157,6 +159,17 @@ def test_our_own_backup_brings_back_rows_rowids_and_search_results(client: Clien
     drop_all(client)
     assert not any("error" in result for result in client.ask("POST", "/db/load", backup).results)
     assert [client.rows(sql) for sql in QUESTIONS] == before
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("sqlite3"), reason="the sqlite3 shell is not installed: apt-get install sqlite3")
+def test_what_the_real_shell_dumps_loads_with_its_search_results(client: Client) -> None:
+    def shell(script: str) -> str:
+        return subprocess.run(["sqlite3", "-bail"], input=script, capture_output=True, text=True, check=True).stdout
+
+    assert load(client, shell(f"{SEARCHABLE}{WRITER}{BOOK}.dump\n")) is None
+    assert [client.rows(sql) for sql in QUESTIONS[:2]] == [[[3, "pears"], [7, "plums and pears"]], [[9], [5]]]
+    assert client.rows("SELECT count(*) FROM book JOIN writer ON writer = id") == [[3]]
 
 
 def test_the_shells_dump_of_a_search_index_loads(client: Client) -> None:

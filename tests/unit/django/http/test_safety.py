@@ -19,11 +19,10 @@ from django.test import override_settings
 
 from django_raftsqlite import tokens
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, LeaseTimeout, Unavailable
-from django_raftsqlite.gateway import Gateway, batches
+from django_raftsqlite.gateway import batches
 from django_raftsqlite.http import bodies, limits, parsing, repeated, running, users
 from django_raftsqlite.http.api import Api
 from django_raftsqlite.http.limits import overdue
-from django_raftsqlite.http.statements import Guard
 from django_raftsqlite.http.users import Users, UsersFault
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.process import ProcessNode
@@ -500,21 +499,6 @@ def test_a_file_without_migrations_does_not_replace_a_projects_database(client: 
     (result,) = client.ask("POST", "/db/load", path.read_bytes()).results
     assert "no table django_migrations" in result["error"]
     assert client.rows("SELECT * FROM django_migrations") == []
-
-
-def test_the_model_on_which_writes_are_checked_follows_the_schema(client: Client, node_config: NodeConfig) -> None:
-    guard = Guard(Gateway.open(node_config))
-    client.execute("CREATE TABLE t(x)")
-    assert [each.known for each in guard.check(["INSERT INTO t VALUES(1)", "INSERT INTO u VALUES(1)"])] == [
-        True,
-        False,
-    ]
-    client.execute("DROP TABLE t", "CREATE TABLE u(x)")
-    assert [each.known for each in guard.check(["INSERT INTO t VALUES(1)", "INSERT INTO u VALUES(1)"])] == [
-        False,
-        True,
-    ]
-    guard.close()
 
 
 @pytest.mark.parametrize(

@@ -76,3 +76,11 @@ def test_clients_cannot_use_up_the_files_that_the_node_needs(monkeypatch: pytest
     monkeypatch.setattr(resource, "getrlimit", lambda _: (1024, 1024))
     monkeypatch.setattr(resource, "setrlimit", lambda *_: None)
     assert wsgi.room_for_connections() == 256
+
+
+def test_a_response_without_a_body_leaves_the_connection_open(connect: Callable[[], socket.socket]) -> None:
+    client = connect()
+    for _ in range(2):
+        client.sendall(b"PUT /keys/a/b HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nx")
+        answer = client.recv(1000)
+        assert answer.startswith(b"HTTP/1.1 204") and b"close" not in answer

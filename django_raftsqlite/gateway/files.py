@@ -1,0 +1,37 @@
+"""A node's file for a helper process, which has no node and never changes the file."""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager
+from pathlib import Path
+from typing import NamedTuple
+
+import apsw
+
+from ..sqlite import forking
+from ..sqlite.connections import Connection, open_reader
+from ..sqlite.functions import Registrar, register
+from ..sqlite.overlay import open_overlay
+
+
+class DatabaseFile(NamedTuple):
+    """The file, and the project's SQL functions. The caller closes each connection; errors are APSW's own."""
+
+    path: Path
+    registrars: tuple[Registrar, ...]
+
+    def open_reader(self) -> Connection:
+        """Open a read-only connection."""
+        return open_reader(self.path, self.registrars)
+
+    def overlay(self) -> AbstractContextManager[Connection]:
+        """Lend a connection whose writes nobody else sees. This process must have no other connection to the file."""
+        return open_overlay(self.path, self.registrars)
+
+    def open_other(self, path: Path | None, *, writable: bool = True) -> Connection:
+        """Open an existing file that is not replicated, or with None an empty database in memory."""
+        flags = apsw.SQLITE_OPEN_READWRITE if writable else apsw.SQLITE_OPEN_READONLY
+        with forking.opening:
+            connection = Connection(":memory:" if path is None else str(path), flags=flags)
+        register(connection, self.registrars)
+        return connection

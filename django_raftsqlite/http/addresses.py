@@ -1,0 +1,88 @@
+"""Where each member serves the API, so that a client that has found its peers can go on when its node dies."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import NamedTuple
+from urllib.parse import urlsplit
+
+from ..exceptions import Error
+from ..gateway import Gateway, NodeConfig, OwnTable
+
+logger = logging.getLogger("django_raftsqlite.http")
+
+PAUSE = 1.0
+"""Seconds between two looks at whether the group still knows this server's address."""
+
+_NAME = "raftsqlite_http_addresses"
+_TABLE = OwnTable(_NAME, f"CREATE TABLE IF NOT EXISTS {_NAME}(member TEXT PRIMARY KEY, url TEXT) WITHOUT ROWID")
+
+
+class Advertised(NamedTuple):
+    """A server's URL for clients. ``given``: an operator has named it; otherwise it is where the server listens."""
+
+    url: str
+    given: bool
+
+
+def urls_of(node: Gateway, advertised: Advertised | None, reached: str) -> dict[str, str]:
+    """Return the URLs of the members, for a client that has ``reached`` this server at that URL.
+
+    A client that came through another port has a proxy in between, and probably cannot reach the servers themselves.
+    """
+    if advertised is None or not (advertised.given or reached.endswith(f":{urlsplit(advertised.url).port}")):
+        return {}
+    try:
+        found = _known(node)
+    except Error:  # a node that must not be read still tells its state
+        found = {}
+    return found | {node.status()["node"]: advertised.url if advertised.given else reached}
+
+
+def _known(node: Gateway) -> dict[str, str]:
+    return dict(node.rows(f"SELECT member, url FROM {_NAME} WHERE url NOTNULL")) if node.rows(_TABLE.lookup) else {}
+
+
+@contextmanager
+def advertising(config: NodeConfig, url: str | None) -> Iterator[None]:
+    """Tell the group this member's URL, or that it has none, from a thread. A restore makes it tell the URL again."""
+    stopped = threading.Event()
+
+    def work() -> None:
+        told: bytes | None = None
+        pause = 0.0
+        while not stopped.wait(pause):
+            pause = PAUSE
+            try:
+                told = _tell(Gateway.open(config), url, told)
+            except Error as error:
+                logger.debug("the address of the HTTP API is not known to the group yet: %s", error)
+
+    thread = threading.Thread(target=work, name="raftsqlite-http-address", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        stopped.set()
+        thread.join(PAUSE)
+
+
+def _tell(node: Gateway, url: str | None, told: bytes | None) -> bytes | None:
+    """Write the URL unless that was done in this lineage, and return the lineage in which it was."""
+    with node.reading() as reader:
+        lineage = node.lineage(reader)
+    if lineage == told:
+        return told
+    status = node.status()
+    if len(status["members"]) < 2:
+        return None
+    node.read_barrier(timeout=node.config.timeout)
+    if _known(node).get(status["node"]) != url:
+        row = (f"INSERT OR REPLACE INTO {_NAME} VALUES (?, ?)", (status["node"], url))
+        for answer in node.batches.execute([*_TABLE.statements, row]):
+            if isinstance(answer, Exception):
+                raise answer
+    return lineage

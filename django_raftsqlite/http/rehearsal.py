@@ -1,0 +1,110 @@
+"""Checks the statements of a request that writes, and runs them once in a worker, where they change nothing.
+
+A write runs on every node, where no limit can stop it. So it is only sent if this rehearsal has shown that it stays
+within the limits. Other errors are left to the real run, which sees the newest data.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack
+from typing import Any, NamedTuple
+
+import apsw
+
+from ..gateway import DatabaseFile, Gateway, SQLiteConnection
+from .answers import encode_rows
+from .credentials import Hidden
+from .limits import MOST_ANSWER, OverLimit, Room, over_limit, time_limit
+from .parsing import Options
+from .statements import Checked, Rules, guard_of
+from .workers import Allowed, in_worker
+
+
+class Planned(NamedTuple):
+    """A statement, its values, and the seconds that it may take. It is only checked unless it is ``rehearsed``."""
+
+    sql: str
+    values: Any
+    seconds: float
+    rehearsed: bool
+
+
+def rehearse(
+    node: Gateway, planned: Sequence[Planned], options: Options, hidden: Hidden, *, foreign_keys: bool
+) -> list[Checked]:
+    """Return one answer for each statement. Raises Unavailable."""
+    fatal: dict[int, OverLimit] = {}
+    while True:
+        found: list[Checked] = []
+        answers = in_worker(
+            node, _rehearse, planned, fatal, options, hidden=hidden, room=Room.of_writes(), foreign_keys=foreign_keys
+        )
+        try:
+            for checked in answers:
+                found.append(checked)
+        except OverLimit as error:
+            if len(found) in fatal:
+                raise
+            fatal[len(found)] = error  # it has ended the worker's task
+        else:
+            return found
+
+
+def _rehearse(
+    file: DatabaseFile,
+    planned: Sequence[Planned],
+    fatal: Mapping[int, OverLimit],
+    options: Options,
+    *,
+    hidden: Hidden,
+    room: Room,
+    foreign_keys: bool,
+) -> Iterator[Checked | Allowed]:
+    """Yield an answer for each statement. The ``fatal`` ones have ended an earlier attempt, and are left out."""
+    with ExitStack() as stack:
+        guard = stack.enter_context(guard_of(file, hidden))
+        overlay = None
+        if any(each.rehearsed for each in planned):
+            overlay = stack.enter_context(file.overlay())
+            overlay.limit(apsw.SQLITE_LIMIT_ATTACHED, 0)
+            overlay.limit(apsw.SQLITE_LIMIT_LENGTH, MOST_ANSWER)
+            overlay.pragma("foreign_keys", foreign_keys)
+        for number, each in enumerate(planned):
+            if number in fatal:
+                yield Checked(fatal[number])
+                continue
+            yield Allowed(each.seconds)
+            checked = guard.check(each.sql)
+            if overlay is not None and each.rehearsed and checked.refusal is None:
+                checked = checked._replace(refusal=_run(overlay, each, options, room))
+            yield checked
+        yield Allowed(time_limit(None))  # for undoing them
+
+
+def _run(overlay: SQLiteConnection, planned: Planned, options: Options, room: Room) -> OverLimit | None:
+    """Run a statement, and return the limit that it has passed, if any."""
+    if not overlay.in_transaction:
+        overlay.execute("BEGIN")
+        overlay.pragma("defer_foreign_keys", True)
+    declared: list[str] = []
+    names: list[str] = []
+
+    def describe(cursor: apsw.Cursor, _sql: str, _bindings: object) -> bool:
+        for name, kind in cursor.get_description():
+            names.append(name)
+            declared.append((kind or "").lower())
+        return True
+
+    cursor = overlay.cursor()
+    cursor.exec_trace = describe
+    overlay.authorizer = Rules()
+    try:
+        for _ in encode_rows(names, declared, cursor.execute(planned.sql, planned.values or None), options, room):
+            pass
+    except Exception as error:
+        return over_limit(error)
+    finally:
+        cursor.close(True)
+        overlay.authorizer = None
+    return None

@@ -1,0 +1,245 @@
+"""Worker processes, in which clients' SQL is prepared and run before the node's process sees any of it.
+
+SQLite cannot interrupt a single call of a function, and limits memory only for a whole process. So a worker has a
+limit of memory and of temporary files, and a timer kills it when a statement's time is up.
+
+A *task* is a generator function. It is called in a worker with the node's file, and its items are sent back.
+"""
+
+from __future__ import annotations
+
+import atexit
+import os
+import pickle
+import resource
+import signal
+import subprocess
+import sys
+import threading
+import traceback
+import weakref
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from multiprocessing.connection import Connection, Pipe
+from pathlib import Path
+from typing import Any, Concatenate, NamedTuple, ParamSpec, TypeVar
+
+import django
+from django.conf import settings
+from django.core.exceptions import AppRegistryNotReady
+from django.utils.module_loading import import_string
+
+from ..common.interpreter import interpreter
+from ..exceptions import Unavailable
+from ..gateway import DatabaseFile, Gateway
+from .limits import LONGEST_WAIT, MOST_MEMORY, MOST_TEMPORARY, THREADS, Refused, out_of_memory, overdue
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+IDLE = 60.0
+"""Seconds after which a worker without a task ends."""
+
+_START = f"import sys; sys.path[:] = sys.argv[2:]; from {__name__} import serve; serve(int(sys.argv[1]))"
+
+
+@dataclass(frozen=True, slots=True)
+class Allowed:
+    """An item of a task that starts its timer anew. It is not passed on to the caller."""
+
+    seconds: float
+
+
+class _Finished(NamedTuple):
+    """The end of a task, and what it raised."""
+
+    error: Exception | None
+
+
+# ---- in the server's process
+
+
+class _Worker:
+    """A worker process. One thread at a time uses it."""
+
+    def __init__(self) -> None:
+        self.pipe, theirs = Pipe()
+        with theirs:
+            # In a session of its own, since Ctrl-C is not meant for it.
+            self.process = subprocess.Popen(  # noqa: S603 - nothing in the command is anybody's input
+                [interpreter(), "-c", _START, str(theirs.fileno()), *map(str, sys.path)],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                pass_fds=[theirs.fileno()],
+                start_new_session=True,
+            )
+        _all.add(self)
+
+    def begins(self, task: object) -> bool:
+        """Hand a task over, and return False if the process has ended or does not answer."""
+        try:
+            self.pipe.send(task)
+            return self.pipe.poll(LONGEST_WAIT) and bool(self.pipe.recv())
+        except (EOFError, OSError):
+            return False
+
+    def receive(self, seconds: float) -> object:
+        """Return the next item of a task that was allowed so much time. Raises OverLimit and Unavailable."""
+        with suppress(EOFError, OSError):
+            if self.pipe.poll(seconds + LONGEST_WAIT):
+                return self.pipe.recv()
+        self.close()
+        if self.process.returncode == -signal.SIGALRM:
+            raise overdue(seconds)
+        raise Unavailable(f"a worker process of the HTTP API ended with status {self.process.returncode}", "failed")
+
+    def close(self) -> None:
+        """End the process."""
+        self.process.kill()
+        self.process.wait()
+        self.pipe.close()
+
+
+_idle: list[_Worker] = []
+_all: weakref.WeakSet[_Worker] = weakref.WeakSet()
+_turns = threading.BoundedSemaphore(THREADS)
+
+
+def in_worker(
+    node: Gateway,
+    task: Callable[Concatenate[DatabaseFile, P], Iterator[T | Allowed]],
+    *args: P.args,
+    **kwargs: P.kwargs,
+) -> Iterator[T]:
+    """Yield the items of a task. Any thread may call this, and reads to the end or closes the iterator.
+
+    Raises OverLimit, the task's Refused, and Unavailable if the node must not be read or no worker is free in time.
+    """
+    turns = _turns
+    if not turns.acquire(timeout=LONGEST_WAIT):
+        raise Unavailable(f"all {THREADS} worker processes of the HTTP API are busy", "too slow")
+    try:
+        file = node.readable_file()
+        worker = _begin((task, file._replace(registrars=tuple(map(_importable, file.registrars))), args, kwargs))
+        seconds = LONGEST_WAIT
+        try:
+            while not isinstance(item := worker.receive(seconds), _Finished):
+                if isinstance(item, Allowed):
+                    seconds = item.seconds
+                else:
+                    yield item  # type: ignore[misc]
+        except BaseException:
+            worker.close()
+            raise
+        _idle.append(worker)
+    finally:
+        turns.release()
+    if item.error is not None:
+        raise item.error
+
+
+def _begin(task: object) -> _Worker:
+    """Return the worker that has begun a task. Raises Unavailable."""
+    with suppress(IndexError):
+        while not (worker := _idle.pop()).begins(task):
+            worker.close()
+        return worker
+    try:
+        worker = _Worker()
+    except OSError as error:
+        raise Unavailable(f"a worker process of the HTTP API could not be started: {error}", "failed") from error
+    if not worker.begins(task):
+        worker.close()
+        raise Unavailable("a worker process of the HTTP API did not start: see its standard error", "failed")
+    return worker
+
+
+class _Imported(NamedTuple):
+    """Stands for a registrar in a pickle, and is replaced by what its dotted path names."""
+
+    path: str
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _import, (self.path,)
+
+
+def _importable(registrar: Any) -> Any:
+    """Name the project's registrar as its settings do, since it need not be a plain function."""
+    paths = (each.get("OPTIONS", {}).get("functions") for each in settings.DATABASES.values())
+    return next((_Imported(path) for path in paths if path and import_string(path) is registrar), registrar)
+
+
+def _close_idle() -> None:
+    while _idle:
+        _idle.pop().close()
+
+
+def _leave_to_parent() -> None:
+    """Forget the workers in a forked child, whose copies of the pipes would keep them alive."""
+    global _turns  # noqa: PLW0603 - it may be held by threads that do not exist here
+    _turns = threading.BoundedSemaphore(THREADS)
+    for worker in list(_all):
+        worker.pipe.close()
+        worker.process.returncode = 0  # not its child
+    _idle.clear()
+
+
+atexit.register(_close_idle)
+os.register_at_fork(after_in_child=_leave_to_parent)
+
+
+# ---- in the worker
+
+
+def serve(descriptor: int) -> None:
+    """Run one task after the other, until none comes or the server has ended."""
+    signal.signal(signal.SIGALRM, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_SETMASK, [])
+    _limit(resource.RLIMIT_FSIZE, MOST_TEMPORARY)
+    with Connection(descriptor) as pipe, suppress(EOFError, ConnectionError):
+        while pipe.poll(IDLE):
+            _run(pipe)
+
+
+def _run(pipe: Connection) -> None:
+    pickled = pipe.recv_bytes()
+    pipe.send(True)
+    failure: Exception | None = None
+    signal.setitimer(signal.ITIMER_REAL, LONGEST_WAIT)
+    try:
+        task, file, args, kwargs = pickle.loads(pickled)  # noqa: S301 - from the process that started this one
+        with suppress(OSError):  # only Linux tells a process its size in this way, and enforces the limit
+            used = int(Path("/proc/self/statm").read_text(encoding="ascii").split()[5]) * resource.getpagesize()
+            _limit(resource.RLIMIT_DATA, used + MOST_MEMORY)
+        for item in task(file, *args, **kwargs):
+            if isinstance(item, Allowed):
+                signal.setitimer(signal.ITIMER_REAL, 0)
+            pipe.send(item)
+            if isinstance(item, Allowed):
+                signal.setitimer(signal.ITIMER_REAL, max(item.seconds, 1e-6))
+    except MemoryError:
+        failure = out_of_memory()
+    except Refused as error:
+        failure = error
+    except Exception:
+        failure = RuntimeError(f"in a worker process:\n{traceback.format_exc()}")
+    signal.setitimer(signal.ITIMER_REAL, 0)
+    _limit(resource.RLIMIT_DATA, None)
+    pipe.send(_Finished(failure))
+
+
+def _limit(what: int, most: int | None) -> None:
+    """Set a soft limit, at most to the hard one. None stands for the hard one."""
+    hard = resource.getrlimit(what)[1]
+    within = most is not None and (hard == resource.RLIM_INFINITY or most < hard)
+    resource.setrlimit(what, (most if most is not None and within else hard, hard))
+
+
+def _import(path: str) -> Any:
+    """Import a registrar. The project's apps are only loaded if that needs them, since they might open a node."""
+    try:
+        return import_string(path)
+    except AppRegistryNotReady:
+        django.setup()
+        return import_string(path)
