@@ -61,6 +61,14 @@ class ArchiveConfig:
     hold: int
 
 
+class Named(NamedTuple):
+    """A look-up's answer that says whether its ``addresses`` may ``found`` a group, and why not: ``search``."""
+
+    addresses: frozenset[str]
+    found: bool
+    search: str | None
+
+
 class Discovery(Protocol):
     """Where members are looked up. ``expect``: how many found a group together; None where this node only joins."""
 
@@ -68,7 +76,7 @@ class Discovery(Protocol):
     def expect(self) -> int | None:
         """See above."""
 
-    def look(self) -> frozenset[str]:
+    def look(self) -> frozenset[str] | Named:
         """The addresses that are there now, any number of them. May wait for seconds, and raise anything."""
 
     def __str__(self) -> str:

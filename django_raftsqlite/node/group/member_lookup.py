@@ -6,7 +6,7 @@ import time
 
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
-from ..api import Discovery
+from ..api import Discovery, Named
 from ..threads import Worker
 
 INTERVAL = 1.0
@@ -48,7 +48,7 @@ class MemberLookup:
             self._looking = True
             self._worker.run(self._discovery.look, self._on_answer)
 
-    def _on_answer(self, answer: frozenset[str] | Exception) -> None:
+    def _on_answer(self, answer: frozenset[str] | Named | Exception) -> None:
         self._looking = False
         self._due = time.monotonic() + INTERVAL
         if isinstance(answer, Exception):
@@ -56,9 +56,10 @@ class MemberLookup:
             problem = str(answer) or type(answer).__name__
             self._driver.meet(self._named, found=False, search=f"{self._discovery}: {problem}")
             return
-        self._named = answer
-        found, search = weigh(answer, self._address, self._discovery.expect)
-        self._driver.meet(answer, found=found, search=None if search is None else f"{self._discovery} {search}")
+        if not isinstance(answer, Named):
+            answer = Named(answer, *weigh(answer, self._address, self._discovery.expect))
+        self._named, found, search = answer
+        self._driver.meet(self._named, found=found, search=None if search is None else f"{self._discovery} {search}")
 
 
 def weigh(named: frozenset[str], own: str, expect: int | None) -> tuple[bool, str | None]:
