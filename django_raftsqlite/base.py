@@ -23,7 +23,7 @@ from django.utils.functional import cached_property
 from . import dbapi
 from .client import DatabaseClient
 from .configuration import Configuration, configure
-from .configuration.environment import merge_environment
+from .configuration.following import complete
 from .consistency import AliasUsage
 from .creation import DatabaseCreation
 from .dbapi.types import text_converter
@@ -72,7 +72,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
     def __init__(self, settings_dict: dict[str, Any], alias: str = "default") -> None:
         # A fault is raised when the alias is used or checked: a command that does neither should run.
         with contextlib.suppress(ImproperlyConfigured):
-            merge_environment(alias, settings_dict)
+            complete(alias, settings_dict)
         super().__init__(settings_dict, alias)
 
     @cached_property

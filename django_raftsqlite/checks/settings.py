@@ -19,6 +19,7 @@ from django.core import checks
 
 from ..common.unhooked import UnhookedConnection
 from ..configuration import Configuration
+from ..configuration.following import followed_by
 from ..node import members_file
 from ..node.api import NodeConfig
 from ..node.ownership import find_closed
@@ -27,6 +28,7 @@ from ..sqlite.pragmas import IGNORED
 from ..sqlite.room import lacking, temporary_folder
 from ..web.access import TOKEN_MINIMUM
 from . import certificates
+from .following import wrong_offset
 
 NEWEST_TESTED_DJANGO = (6, 1)
 
@@ -53,7 +55,10 @@ def of_alias(
     yield from _temporary_files(alias, node)
     yield from _atomic_requests(alias, settings_dict, configuration)
     yield from _init_command(alias, configuration)
-    yield from certificates.of_certificate(alias, node)
+    if (problem := wrong_offset(alias, node)) is not None:
+        yield checks.Error(f"{problem.path} {problem.text}", hint=problem.advice, id=f"raftsqlite.{problem.id}")
+    if followed_by(alias, {alias: dict(settings_dict)}) is None:  # a follower has its first group's certificate
+        yield from certificates.of_certificate(alias, node)
 
 
 def of_all(configurations: Mapping[str, Configuration]) -> Messages:

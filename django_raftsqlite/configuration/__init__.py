@@ -8,17 +8,19 @@ from __future__ import annotations
 
 import sys
 from collections.abc import MutableMapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
 
 from ..dbapi.freshness import Freshness
 from ..node.api import NodeConfig
 from ..signals import Sender
 from .archive import read_archive
 from .environment import environment_variable, is_short_lived, merge_environment
+from .following import Databases, complete, follow, read_follows
 from .given import Given, Problem
 from .members import LOCALHOST, read_discovery, read_join, read_learner, read_members
 from .paths import read_mode, read_name
@@ -45,14 +47,17 @@ class Configuration:
     slow_statement: float | None = None
 
 
-def configure(alias: str, settings_dict: MutableMapping[str, Any]) -> Configuration:
+def configure(
+    alias: str, settings_dict: MutableMapping[str, Any], databases: Databases | None = None
+) -> Configuration:
     """Read the settings of ``alias``, with its environment variable merged in.
 
-    ``settings_dict`` is Django's ``DATABASES[alias]`` with its defaults filled in. Raises ImproperlyConfigured.
+    ``settings_dict`` is Django's ``DATABASES[alias]`` with its defaults filled in. A follower finds its first group
+    in ``databases``, by default the project's. Raises ImproperlyConfigured.
     """
-    merge_environment(alias, settings_dict)
+    complete(alias, settings_dict, databases)
     given = Given(alias, settings_dict)
-    configuration = _read(given)
+    configuration = _read(given, databases)
     if given.problems:
         raise ImproperlyConfigured(str(given.problems[0]))
     return configuration
@@ -65,13 +70,30 @@ def find_problems(alias: str, settings_dict: MutableMapping[str, Any]) -> list[P
     except ImproperlyConfigured as error:
         variable = environment_variable(alias)
         return [Problem("E008", variable, str(error).removeprefix(f"{variable} "), "")]
+    complete(alias, settings_dict)
     given = Given(alias, settings_dict)
-    _read(given)
+    _read(given, None)
     return given.problems
 
 
-def _read(given: Given) -> Configuration:
+def _read(given: Given, databases: Databases | None) -> Configuration:
     given.check_keys()
+    if given.option("follows") is None and given.option("port_offset") is None:
+        return _read_own(given)
+    databases = connections.settings if databases is None else databases
+    follows = read_follows(given, databases)
+    if follows is None or given.database.get(TEST):
+        return _read_own(given)
+    try:
+        first = configure(follows, databases[follows], databases).node
+    except ImproperlyConfigured as error:
+        given.problem("E003", "follows", f"is {follows!r}, whose settings are wrong:", str(error))
+        return _read_own(Given(given.alias, {}))  # what it inherits would be reported twice
+    own = _read_own(given)
+    return replace(own, node=follow(given, own.node, follows, first, databases))
+
+
+def _read_own(given: Given) -> Configuration:
     testing = bool(given.database.get(TEST))
     address, peers = read_members(given)
     join, learner = read_join(given, address), read_learner(given)

@@ -97,7 +97,7 @@ def is_short_lived(argv: Sequence[str]) -> bool:
         return False
     command, rest = argv[1], argv[2:]
     if command == "raft":
-        return {"http", "node", "worker"}.isdisjoint(rest)
+        return {"http", "node", "serve", "worker"}.isdisjoint(rest)
     return command not in LASTING
 
 

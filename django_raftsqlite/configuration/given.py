@@ -13,6 +13,8 @@ OPTIONS = (
     "peers",
     "join",
     "role",
+    "follows",
+    "port_offset",
     "group",
     "readmit",
     "secret",

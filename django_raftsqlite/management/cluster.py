@@ -46,12 +46,18 @@ class PlannedNode:
 
 
 def plan_cluster(
-    directory: Path, *, nodes: int, port: int, raft_port: int, aliases: Sequence[str]
+    directory: Path,
+    *,
+    nodes: int,
+    port: int,
+    raft_port: int,
+    aliases: Sequence[str],
+    follows: Mapping[str, str | None] | None = None,
 ) -> tuple[PlannedNode, ...]:
     """Lay out ``nodes`` nodes with consecutive ports, and make their folders in ``directory``.
 
     Every alias is a group of its own, with its own range of Raft ports. An address is a member's identity and
-    a folder keeps the shape it was made with. Raises ClusterError.
+    a folder keeps the shape it was made with. ``follows`` maps a follower to its first group. Raises ClusterError.
     """
     if nodes < 1:
         raise ClusterError(f"--nodes is {nodes}: write a number from 1, best 3 or 5")
@@ -81,6 +87,10 @@ def plan_cluster(
             }
             for alias in aliases
         }
+        for alias, first in (follows or {}).items():
+            if first is not None and first in aliases:
+                offset = (aliases.index(alias) - aliases.index(first)) * nodes
+                settings[alias]["OPTIONS"] = {"port_offset": offset, "host": True}
         addresses = {alias: members[alias][index] for alias in aliases}
         planned.append(PlannedNode(index + 1, port + index, folder, addresses, settings))
     return tuple(planned)

@@ -25,6 +25,7 @@ from django.utils.termcolors import colorize
 
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.configuration.environment import MERGED, environment_variable, merge, read_environment
+from django_raftsqlite.configuration.following import followed_by
 from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.management.child import Program
 from django_raftsqlite.management.cluster import LOOPBACK, ClusterError, PlannedNode, plan_cluster, require_free_ports
@@ -73,6 +74,7 @@ class Command(BaseCommand):
                 port=options["port"],
                 raft_port=options["raft_port"],
                 aliases=aliases,
+                follows={alias: followed_by(alias) for alias in aliases},
             )
             require_free_ports(nodes)
             self._nodes = {node.name: node for node in nodes}
@@ -201,14 +203,14 @@ def _settings_of(node: PlannedNode, alias: str) -> dict[str, Any]:
 
 
 def _configs(node: PlannedNode) -> dict[str, NodeConfig]:
-    configs = {}
-    for alias in node.settings:
-        settings = copy.deepcopy(connections.settings[alias])
+    databases = {alias: copy.deepcopy(connections.settings[alias]) for alias in node.settings}
+    for alias, settings in databases.items():
         merge(settings, _settings_of(node, alias))
         settings[MERGED] = True
-        config = configure(alias, settings).node
-        configs[alias] = dataclasses.replace(config, timeout=PROBE_TIMEOUT)
-    return configs
+    return {
+        alias: dataclasses.replace(configure(alias, settings, databases).node, timeout=PROBE_TIMEOUT)
+        for alias, settings in databases.items()
+    }
 
 
 def _manage() -> list[str]:

@@ -1,0 +1,126 @@
+"""A group that follows another one: its settings, and who founds it."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from django.core.exceptions import ImproperlyConfigured
+
+from django_raftsqlite.checks.following import wrong_offset
+from django_raftsqlite.configuration import configure
+from django_raftsqlite.configuration.following import founders_of, with_followers
+
+PEERS = ["127.0.0.1:7100", "127.0.0.2:7100", "127.0.0.3:7100"]
+SITE = {"node": PEERS[0], "peers": PEERS, "secret": "a secret of some length"}
+
+
+@pytest.fixture
+def project(tmp_path):
+    def make(site=SITE, **followers):
+        followers = followers or {"cache": {}}
+        return {
+            **{
+                alias: {"ENGINE": "django_raftsqlite", "OPTIONS": {"follows": "default", **options}}
+                for alias, options in followers.items()
+            },
+            "default": {"ENGINE": "django_raftsqlite", "NAME": tmp_path / "db.sqlite3", "OPTIONS": dict(site)},
+        }
+
+    return make
+
+
+def node_of(databases, alias="cache"):
+    return configure(alias, databases[alias], databases).node
+
+
+def test_a_follower_takes_its_name_address_and_credentials_from_the_first_group(project, tmp_path):
+    node = node_of(project({**SITE, "group": "shop", "host": False, "wal_limit": 2**21}))
+    assert (node.name, node.address) == (tmp_path / "db-cache.sqlite3", "127.0.0.1:7200")
+    assert (node.secret, node.group, node.host, node.peers) == (SITE["secret"], "shop", False, ())
+    assert node.wal_limit != 2**21
+
+
+def test_on_a_laptop_a_follower_opens_no_port(project):
+    node = node_of(project({}))
+    assert node.closed
+    assert node.discovery is None
+
+
+def test_one_variable_serves_all_groups(project, tmp_path, monkeypatch):
+    options = {"node": "127.0.0.4:7100", "join": PEERS, "role": "learner", "secret": SITE["secret"]}
+    monkeypatch.setenv("RAFTSQLITE_DEFAULT", json.dumps({"NAME": str(tmp_path / "site.db"), "OPTIONS": options}))
+    node = node_of(project({}, cache={"port_offset": 1}))
+    assert (node.name.name, node.address, node.learner) == ("site-cache.db", "127.0.0.4:7101", True)
+
+
+def test_the_first_group_comes_first_wherever_it_stands(project):
+    databases = project(cache={}, files={"port_offset": 200})
+    assert with_followers("default", databases) == ["default", "cache", "files"]
+    assert with_followers("cache", databases) == ["cache"]
+
+
+@pytest.mark.parametrize(
+    ("followers", "said"),
+    [
+        ({"cache": {}, "files": {}}, 'Write "port_offset": 200'),
+        ({"cache": {"follows": "defualt"}}, "Write one of: .*default"),
+        ({"cache": {"follows": "cache"}}, "not another database"),
+        ({"cache": {"follows": ["default"]}}, "not another database"),
+        ({"cache": {"follows": "files"}, "files": {}}, "members of its own"),
+        ({"cache": {"peers": PEERS}}, "takes it from 'default'"),
+        ({"cache": {"port_offset": 0}}, "whole number"),
+        ({"cache": {"port_offset": "1"}}, "whole number"),
+        ({"cache": {"port_offset": 60000}}, "67100, which is not a port"),
+        ({"cache": {"follows": None, "port_offset": 1}}, '"follows" is not'),
+    ],
+)
+def test_wrong_settings_say_what_to_write(project, followers, said):
+    with pytest.raises(ImproperlyConfigured, match=said):
+        node_of(project(**followers))
+
+
+def test_an_error_of_the_first_group_is_named(project):
+    with pytest.raises(ImproperlyConfigured, match=r'"default"\]\["OPTIONS"\]\["secret"\]'):
+        node_of(project({**SITE, "secret": "short"}))
+
+
+def test_a_folder_that_knows_another_port_is_refused_with_the_offset_to_write(project):
+    for alias, port in (("default", "7100"), ("cache", "7101")):
+        folder = node_of(project(), alias).folder
+        folder.mkdir()
+        members = {peer.replace("7100", port): "voter" for peer in PEERS}
+        (folder / "members.json").write_text(json.dumps({"members": members}))
+    assert wrong_offset("cache", node_of(project())).advice == 'Write "port_offset": 1.'
+    assert wrong_offset("cache", node_of(project(cache={"port_offset": 1}))) is None
+
+
+def first(roles=("leader", "follower", "follower"), away=(), **more):
+    members = [
+        {"address": peer, "role": role, "reachable": peer not in away}
+        for peer, role in zip(PEERS, roles, strict=True)
+    ]
+    return {"node": PEERS[0], "ready": True, "leader_reachable": True, "waiting_to_join": False} | {
+        "members": members,
+        **more,
+    }
+
+
+def test_the_founders_are_the_present_and_future_voters_of_the_first_group():
+    named = founders_of(first(("leader", "newcomer", "learner")), 100)
+    assert (named.addresses, named.found) == ({"127.0.0.1:7200", "127.0.0.2:7200"}, True)
+
+
+@pytest.mark.parametrize(
+    "status",
+    [
+        first(ready=False),
+        first(leader_reachable=False),
+        first(away=PEERS[2:]),
+        first(("learner", "leader", "follower")),
+    ],
+)
+def test_a_node_that_cannot_be_sure_of_the_founders_only_asks_for_admission(status):
+    named = founders_of(status, 100)
+    assert named.addresses
+    assert not named.found
