@@ -135,7 +135,7 @@ class Inbox:
             self._queue(channel)
 
     def leave(self, group: str, channel: str, seconds: float) -> None:
-        """Remove a channel of this process from a group. Its process's earlier messages have ``seconds`` to arrive."""
+        """Remove a channel of this process from a group. Earlier messages have ``seconds`` to arrive."""
         with self._mutex:
             member = self._groups.get(group, {}).get(channel)
             if member is not None and member.left == inf:
@@ -143,7 +143,7 @@ class Inbox:
                 member.expires = min(member.expires, time.monotonic() + seconds)
 
     def catch_up(self, *, start: bool = False) -> None:
-        """Deliver the rows that are new in this node's file. A process that only sends reads none before ``start``."""
+        """Deliver the rows that are new in this node's file. Nothing is read before a call with ``start``."""
         if self._lineage is None and not start:
             return
         with self._reading, self._node.reading() as reader:

@@ -66,7 +66,7 @@ async def received(layer: GroupLayer, channel: str) -> list[Any]:
 
 
 async def settled() -> None:
-    assert await asyncio.to_thread(lambda: gateway("default").batches.flush())
+    assert await asyncio.to_thread(gateway("default").batches.flush)
 
 
 async def rows() -> int:
