@@ -84,6 +84,8 @@ def faults(path: Path) -> list[str]:
             target = target if target in BELOW else "django"
             if target != layer and target not in BELOW[layer]:
                 found.append(f"{path.relative_to(ROOT)} is {layer} and imports {name}")
+        elif first == "msgpack" and path.parent.name == "channels":
+            continue  # it encodes users' messages, not entries of the log
         elif first in WATCHED and first not in FOREIGN[layer]:
             found.append(f"{path.relative_to(ROOT)} is {layer} and imports {name}")
     return found
@@ -128,7 +130,7 @@ def test_an_import_upwards_is_found(
     assert faults(path) != []
 
 
-SERVICES = {"batches", "cache", "http", "jobs", "keys", "later", "locks", "notices"}
+SERVICES = {"batches", "cache", "channels", "http", "jobs", "keys", "later", "locks", "notices"}
 CORE = {"dbapi", "node", "raft", "sqlite"}
 SQL_TOOLS = ("sqlite.text.", "sqlite.pragmas", "sqlite.copying.NoSpace", "sqlite.copying.need_space")
 """What the HTTP API may import all the same. These know neither a node nor its file."""
