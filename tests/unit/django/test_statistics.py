@@ -1,0 +1,77 @@
+"""The planner's statistics are renewed where they are missing or out of date, and only there."""
+
+from __future__ import annotations
+
+from io import StringIO
+
+import pytest
+from django.core.management import call_command
+from django.db import connection
+
+from django_raftsqlite import statistics
+from django_raftsqlite.gateway import gateway
+from django_raftsqlite.statistics import analyze
+
+TABLE = 'odd "100%" table'
+QUOTED = '"odd ""100%"" table"'
+
+
+def sql(text: str) -> list:
+    with connection.cursor() as cursor:
+        return cursor.execute(text).fetchall()
+
+
+def add_rows(count: int) -> None:
+    sql(
+        f"WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {count})"
+        f" INSERT INTO {QUOTED} (customer, paid) SELECT i, i % 2 FROM n"
+    )
+
+
+@pytest.fixture(autouse=True)
+def _table(database):
+    sql(f"CREATE TABLE {QUOTED} (id INTEGER PRIMARY KEY, customer, paid)")
+    sql(f"CREATE INDEX by_customer ON {QUOTED} (customer)")
+    sql(f"CREATE INDEX by_paid ON {QUOTED} (paid)")
+    sql(f"CREATE INDEX of_nothing ON {QUOTED} (id) WHERE paid = 7")
+    yield
+    sql(f"DROP TABLE {QUOTED}")
+
+
+def test_the_plan_improves_and_a_second_run_writes_nothing() -> None:
+    def plan() -> str:
+        return sql(f"EXPLAIN QUERY PLAN SELECT * FROM {QUOTED} WHERE customer = 5 AND paid = 1")[0][3]
+
+    add_rows(1000)
+    assert "by_paid" in plan()
+    out = StringIO()
+    call_command("raft", "analyze", stdout=out)
+    assert out.getvalue() == f"Analyzed {TABLE}.\n"
+    sql(f"SELECT 1 FROM {QUOTED} LIMIT 1")  # EXPLAIN alone does not look for a newer schema
+    assert "by_customer" in plan()
+    index = gateway("default").applied_index()
+    assert analyze("default") == []
+    assert gateway("default").applied_index() == index
+
+
+def test_a_table_is_analyzed_when_it_is_large_has_doubled_has_halved_or_has_a_new_index() -> None:
+    steps = [
+        (lambda: add_rows(999), False),
+        (lambda: add_rows(1), True),
+        (lambda: add_rows(999), False),
+        (lambda: add_rows(1), True),
+        (lambda: sql(f"CREATE INDEX by_both ON {QUOTED} (paid, customer)"), True),
+        (lambda: sql(f"DELETE FROM {QUOTED} WHERE id > 1001"), False),
+        (lambda: sql(f"DELETE FROM {QUOTED}"), True),
+    ]
+    for step, expected in steps:
+        step()
+        assert analyze("default") == [TABLE] * expected
+        assert analyze("default") == []
+
+
+def test_nothing_is_analyzed_while_a_member_runs_the_first_release(monkeypatch, caplog) -> None:
+    add_rows(1000)
+    monkeypatch.setattr(statistics, "read_protocol", lambda _reader: 2)
+    assert analyze("default") == []
+    assert "until all members run" in caplog.text
