@@ -13,6 +13,7 @@ from ..arguments import Verbs
 from ..context import Context
 from ..verbs import (
     add,
+    analyze,
     backup,
     backups,
     cert,
@@ -55,6 +56,7 @@ VERBS: dict[str, Verb] = {
     "end": end,
     "verify": verify,
     "snapshot": snapshot,
+    "analyze": analyze,
     "retry": retry,
     "add": add,
     "remove": remove,
