@@ -12,7 +12,7 @@
   so that nodes can compare it. ``digest`` and ``content`` are for comparing what they hold;
   ``inserts`` is a shorter way to the digest of one new row.
   ``patterns`` searches by regular expressions that may take forever, in the process of ``matcher``.
-- Where a transaction runs before it is replicated: ``scratch``.
+- Where a transaction runs before it is replicated: ``scratch``. ``overlay`` is for writes that are only rehearsed.
 - The database file: ``connections`` opens it, ``database_file`` keeps it open for the machine and tends its WAL,
   ``readers`` lends read-only connections, ``watch`` notices other programs, ``wal`` looks at its write-ahead log,
   ``whole`` is how a stopped node leaves it, and ``forking`` keeps forked children away from it. ``room`` finds room

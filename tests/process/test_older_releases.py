@@ -19,6 +19,7 @@ from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.apply.attempts import last_attempt
 from django_raftsqlite.node.recovery import plan_recovery
 from django_raftsqlite.node.registry import attach_node
+from django_raftsqlite.sqlite.entry import NEWEST
 from tests.fixtures.make import PEERS, SECRET, TABLES
 from tests.support.nodes import eventually
 from tests.support.ports import free_ports
@@ -220,7 +221,7 @@ def test_a_group_of_three_is_upgraded_node_by_node_while_it_writes(
     assert found[0]["book"][: len(expected["book"])] == expected["book"]
     version = "SELECT version FROM _raftsqlite_protocol"
     for each in nodes:
-        eventually(lambda each=each: each.run(version) == [[3]], "the group uses the new protocol")
+        eventually(lambda each=each: each.run(version) == [[NEWEST]], "the group uses the new protocol")
 
 
 def test_nodes_go_back_to_the_first_release_under_writes_until_the_new_protocol_is_used(
