@@ -160,7 +160,9 @@ class DirectNode:
         self.notes[what] += count
 
     def status(self) -> dict[str, Any]:
-        return {"node": self.config.address, "role": "leader", "applied_index": self._machine.applied_index}
+        address, applied = self.config.address, self._machine.applied_index
+        members = [{"address": address, "reachable": True}]
+        return {"node": address, "role": "leader", "applied_index": applied, "members": members}
 
     def close(self) -> None:
         while self.before_close:
