@@ -263,7 +263,7 @@ class Connection:
         self._alter(None, lambda on: on.enable_load_extension(enabled))
 
     def load_extension(self, path: str, /, *, entrypoint: str | None = None) -> None:
-        """Load SQL functions and collations for the *reads* of this connection; see :meth:`create_function`."""
+        """Load functions, collations and modules for the *reads* of this connection; see :meth:`create_function`."""
         self.check()
         with self.lock:
             before = self._names()
@@ -274,9 +274,10 @@ class Connection:
             self._executor.local_functions |= self._names() - before
 
     def _names(self) -> frozenset[str]:
-        """Functions and collations of the readers."""
+        """Return the functions, collations and modules of the readers."""
         on = self._readers.current().connection
-        lists = (on.execute(f"SELECT lower(name) FROM pragma_{what}_list") for what in ("function", "collation"))
+        kinds = ("function", "collation", "module")
+        lists = [on.execute(f"SELECT lower(name) FROM pragma_{kind}_list") for kind in kinds]
         return frozenset(name for found in lists for (name,) in found)
 
     def getlimit(self, category: int, /) -> int:

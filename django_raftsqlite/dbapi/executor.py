@@ -22,13 +22,14 @@ from ..exceptions import (
 )
 from ..node.api import Allowance, LeaseLost, Node
 from ..sqlite import pragmas
-from ..sqlite.classify import Classified, Kind, classify, may_count
-from ..sqlite.computing import LOCAL_TIME, borrowed_by
+from ..sqlite.classify import Classified, Kind, classify, may_count, names_private
+from ..sqlite.computing import borrowed_by
 from ..sqlite.entry import COUNTS_SINCE, Counts, Fence, Parameters, Result, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.plain import Schema
 from ..sqlite.tables import read_protocol
 from ..sqlite.text import DEFINING, DML, has_from, statements, traits
+from .alike import refuse_unlike
 from .counting import Counting, Inserted
 from .errors import from_reader, from_statement, operational
 from .freshness import LOCAL, Freshness, ensure
@@ -154,7 +155,7 @@ class Executor:
             if (
                 plain
                 and schema.definitions is not None
-                and not schema.counting
+                and not schema.borrowed_for(found)
                 and schema.is_plain(sql, found, parameters)
             ):
                 return Statement(sql, bind(reader, sql, parameters), *moment())
@@ -187,7 +188,7 @@ class Executor:
         counts = self.counting.counts() if classified.counting else None
         if counts is not None:
             reader.connection.counters.go_on_from(counts)
-        if reader.private:
+        if reader.private and names_private(reader.connection, sql):
             transaction.record_unrepeatable(sql)
             return select(reader, sql, parameters, self._readers)
         adapted = self._adapted(sql, parameters)
@@ -234,28 +235,17 @@ class Executor:
         return answer
 
     def _write(self, sql: str, parameters: Any, classified: Classified) -> Answer:
-        asked = borrowed_by(sql, parameters)
-        if asked:
-            self._refuse_unlike(asked)
+        refuse_unlike(self._node, borrowed_by(sql, parameters), self.timeout)
         if self.transaction is None and self.isolation_level is not None and classified.dml:
             self._begin(self.isolation_level or self._transaction_mode)
         transaction = self.transaction
         if transaction is None:
             return self._submit(sql, parameters, classified)
         transaction.write(self._pragmas, reason=sql)
+        refuse_unlike(self._node, self._readers.schema().borrowed_for(classified), self.timeout, in_schema=True)
         result = self._execute_in(transaction, sql, parameters, classified, writes=True)
         transaction.defines = transaction.defines or classified.keyword in DEFINING
         return self._written(result, classified, transaction.inserted)
-
-    def _refuse_unlike(self, asked: frozenset[str]) -> None:
-        """Raise NotSupportedError where a member would compute something else than this node."""
-        unlike = self._node.status().get("unlike") or {}
-        for name in sorted(asked & unlike.keys()):
-            what = "'localtime'" if name == LOCAL_TIME else f"{name}()"
-            raise NotSupportedError(
-                f"{what} gives something else on the node {unlike[name]} than here, so no write can use it: compute "
-                "the value in Python, or run all nodes on the same base image, kind of processor and time zone."
-            )
 
     def _submit(self, sql: str, parameters: Any, classified: Classified) -> Answer:
         """A write in autocommit. It cannot conflict, so it is run again until it is known what became of it."""
@@ -264,6 +254,7 @@ class Executor:
         deadline = time.monotonic() + self.timeout
         while True:
             schema = self._readers.schema()
+            refuse_unlike(self._node, schema.borrowed_for(classified), self.timeout, in_schema=True)
             try:
                 if schema.is_plain(sql, classified, parameters):
                     result = self._send(sql, parameters, classified, pragmas, schema.definitions)

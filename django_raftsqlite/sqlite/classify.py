@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import islice, pairwise
@@ -16,7 +17,7 @@ from .connections import Connection
 from .definitions import check_definition
 from .functions import COUNTING
 from .tables import PREFIX
-from .text import DML, LONGEST_KEPT, Token, is_blank, tokens, traits
+from .text import DML, LONGEST_KEPT, Token, is_blank, quoted, tokens, traits
 
 FOR_UPDATE: Final = "/* raftsqlite: for update */"
 FOR_UPDATE_NOWAIT: Final = "/* raftsqlite: for update nowait */"
@@ -24,6 +25,7 @@ FOR_UPDATE_SKIP_LOCKED: Final = "/* raftsqlite: for update skip locked */"
 """Written into a SELECT by Django's compiler: SQLite has no such clause."""
 
 _CACHE_SIZE: Final = 4096
+_IN_NAME: Final = re.compile(r"\bIN\b(?!\s*\()", re.IGNORECASE)
 _NO_FUNCTIONS: Final[frozenset[str]] = frozenset()
 
 
@@ -56,7 +58,7 @@ class Classified:
     statements of its connection did.
 
     Of a write, ``functions`` has the collations as well that it names; ``tables`` are those whose rows it changes
-    (lower case), and ``selects`` says that there is a SELECT in it.
+    (lower case), ``updated`` the (table, column) that it sets, and ``selects`` says that there is a SELECT in it.
     """
 
     kind: Kind
@@ -73,6 +75,7 @@ class Classified:
     begin_mode: str | None = None
     functions: frozenset[str] = _NO_FUNCTIONS
     tables: frozenset[str] = frozenset()
+    updated: frozenset[tuple[str, str]] = frozenset()
     selects: bool = False
     private: bool = False
     counting: bool = False
@@ -85,8 +88,8 @@ def classify(connection: apsw.Connection, sql: str, local_functions: frozenset[s
     schema changes: READ or WRITE follows from the verb alone, as long as the connection has no temporary or
     attached tables. Once it has (``connection.private``), its statements are classified afresh each time.
 
-    ``local_functions`` are the functions and collations (lower case) registered on this connection alone: a write
-    that uses one is refused, since no other node has it.
+    ``local_functions`` are the functions, collations and modules (lower case) registered on this connection alone: a
+    write that uses one is refused, since no other node has it.
 
     Raises ProgrammingError for several statements in one text; NotSupportedError for what a replicated
     database refuses; apsw.Error where SQLite cannot prepare it.
@@ -148,9 +151,27 @@ def _read(connection: apsw.Connection, sql: str, verb: str) -> Classified:
 
 
 def may_count(sql: str) -> bool:
-    """Whether one of the functions :data:`~.functions.COUNTING` may be in the text."""
+    """Return whether the text calls one of the functions :data:`~.functions.COUNTING`."""
     folded = sql.lower()
-    return "changes" in folded or "last_insert_rowid" in folded
+    if "changes" not in folded and "last_insert_rowid" not in folded:
+        return False
+    words = list(tokens(folded))
+    return any(
+        name.name in COUNTING and opening.text == "(" and closing.text in {")", "*"}
+        for name, opening, closing in zip(words, words[1:], words[2:], strict=False)
+    )
+
+
+def names_private(connection: apsw.Connection, sql: str) -> bool:
+    """Return whether a read may use a temporary or attached table of this connection."""
+    schemas = {row[1].lower() for row in connection.execute("PRAGMA database_list")} - {"main"}
+    lists = [connection.execute(f"PRAGMA {quoted(schema)}.table_list").fetchall() for schema in schemas]
+    tables = {row[1].lower() for rows in lists for row in rows} - {"sqlite_schema"} | {"sqlite_temp_master"}
+    names = ["", *(token.name.lower() for token in tokens(sql)), ""]
+    return any(
+        (name in tables and before != ".") or (name in schemas and following == ".")
+        for before, name, following in zip(names, names[1:], names[2:], strict=False)
+    )
 
 
 def _empty(_connection: apsw.Connection, _sql: str, verb: str) -> Classified:
@@ -299,6 +320,7 @@ def _write(connection: apsw.Connection, sql: str, verb: str) -> Classified:
         returning=verb in DML and details.returns_rows,
         functions=details.functions | _collations(sql),
         tables=details.changed,
+        updated=details.updated,
         selects=_selects(sql, verb, prepared=details.selects),
         counting=counting,
     )
@@ -323,8 +345,15 @@ def _selects(sql: str, verb: str, *, prepared: bool) -> bool:
     but not for each `IN (SELECT ...)`.
     """
     if verb in DML:
-        return "SELECT" in sql.upper() or (prepared and not _inserts(verb))
+        return "SELECT" in sql.upper() or (prepared and not _inserts(verb)) or _is_in_table(sql)
     return prepared and verb == "CREATE"
+
+
+def _is_in_table(sql: str) -> bool:
+    """Return whether the text has `IN name`, which is short for `IN (SELECT * FROM name)`."""
+    return _IN_NAME.search(sql) is not None and any(
+        word.text.upper() == "IN" and following.text != "(" for word, following in pairwise(tokens(sql))
+    )
 
 
 def _inserts(verb: str) -> bool:
@@ -357,7 +386,7 @@ class _Prepared:
 
     ``schemas`` it touches ("main", "temp", an attached one), those it has ``written`` to, the tables it ``changed``
     (lower case), the ``functions`` it calls (lower case), the ``physical`` tables it reads: those that describe pages
-    or this connection, not rows. ``selects``: SQLite runs a SELECT for it.
+    or this connection, not rows. ``selects``: SQLite runs a SELECT for it. ``updated``: see :class:`Classified`.
     """
 
     schemas: frozenset[str]
@@ -367,6 +396,7 @@ class _Prepared:
     physical: frozenset[str]
     returns_rows: bool
     selects: bool
+    updated: frozenset[tuple[str, str]] = frozenset()
 
 
 _ROW_ACTIONS: Final = {apsw.SQLITE_INSERT, apsw.SQLITE_UPDATE, apsw.SQLITE_DELETE}
@@ -391,6 +421,7 @@ def _prepare_once(connection: apsw.Connection, sql: str) -> _Prepared:
     schemas: set[str] = set()
     written: set[str] = set()
     changed: set[str] = set()
+    updated: set[tuple[str, str]] = set()
     functions: set[str] = set()
     altered: set[str] = set()
     physical: set[str] = set()
@@ -413,6 +444,8 @@ def _prepare_once(connection: apsw.Connection, sql: str) -> _Prepared:
             schemas.add(schema)
             if action in _ROW_ACTIONS:
                 changed.add((third or "").lower())
+            if action == apsw.SQLITE_UPDATE:
+                updated.add(((third or "").lower(), (fourth or "").lower()))
             # A table's definition is a row of sqlite_schema or sqlite_temp_schema: seen as an INSERT there.
             if action not in _SILENT_ACTIONS:
                 written.add(schema)
@@ -448,6 +481,7 @@ def _prepare_once(connection: apsw.Connection, sql: str) -> _Prepared:
         frozenset(physical),
         returns_rows,
         selects,
+        frozenset(updated),
     )
 
 
@@ -473,5 +507,5 @@ def _refuse_local(sql: str, functions: frozenset[str], local: frozenset[str]) ->
     if used:
         raise NotSupportedError(
             f"{min(used)}() is registered on this connection only; a write may use only what every node has. Register"
-            " it with OPTIONS['functions']."
+            " functions with OPTIONS['functions'], and create an extension's virtual tables in the schema temp."
         )

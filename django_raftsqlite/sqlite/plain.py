@@ -8,15 +8,17 @@ first. What is known about the schema holds only for one number of it, which the
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import lru_cache
 from itertools import pairwise
 from typing import Any, Final
 
 from .classify import Classified, may_count
+from .computing import borrowed_by
 from .connections import Connection
 from .entry import DEFINITIONS_SINCE
+from .expressions import COSTLY, SEARCHING, any_long, is_bounded
 from .tables import load_definitions, read_protocol
 from .text import DML, Token, tokens
 
@@ -36,10 +38,6 @@ _NAMES: Final = """
     django_time_trunc django_timestamp_diff
 """
 _PLAIN: Final = frozenset([*_NAMES.split(), "binary", "nocase", "rtrim"])
-_SEARCHING: Final = frozenset(["glob", "instr", "json_patch", "like", "ltrim", "rtrim", "trim"])
-"""They go through one value for each part of the other one, in one call that nothing interrupts."""
-_LONG: Final = 1000
-"""Characters of a parameter above which that may take minutes."""
 _KEYWORDS: Final = "AND AS BETWEEN CASE CAST CHECK ELSE IN IS KEY NOT ON OR THEN UNIQUE WHEN"
 _NOT_CALLS: Final = frozenset(_KEYWORDS.split())
 
@@ -49,10 +47,11 @@ class Schema:
     """Which writes are plain with the present schema. Names are in lower case.
 
     ``definitions`` is its number, None before the group counts; ``cookie`` is SQLite's own, of this node's file.
-    ``plain`` are the plain functions and collations. Of the tables, ``computing`` are those whose constraints,
-    columns or indexes call other functions; ``reacting`` are those, and tables on which a write runs triggers or the
-    code of a module; for each row deleted from a ``searched`` table, SQLite reads the whole of another one.
-    ``counting``: a trigger or a column's default may ask what earlier statements of its connection did.
+    ``plain`` are the plain functions and collations. Of the tables, ``computing`` are virtual ones, and those whose
+    constraints, columns or indexes are not plain; ``reacting`` are those, and tables on which a write runs triggers.
+    For each row deleted from a ``searched`` table, SQLite reads the whole of another one; it does the same when one
+    of the ``keys`` (table, column) is set. ``counting``: a trigger or a column's default may ask what earlier
+    statements of its connection did. ``borrowing`` is what each table's definitions leave to the C library.
     """
 
     definitions: int | None
@@ -61,29 +60,45 @@ class Schema:
     computing: frozenset[str]
     reacting: frozenset[str]
     searched: frozenset[str]
+    keys: frozenset[tuple[str, str]]
     counting: bool
+    borrowing: dict[str, frozenset[str]]
 
     def is_plain(self, sql: str, found: Classified, parameters: Any = ()) -> bool:
         """Whether a write may go into the log untried."""
         verb = found.keyword
-        if found.selects or (not found.functions.isdisjoint(_SEARCHING) and _any_long(parameters)):
+        if found.selects or (not found.functions.isdisjoint(SEARCHING) and any_long(parameters)):
             return False
         if verb in DML:
-            concerned = self.reacting | self.searched if verb == "DELETE" else self.reacting
-            return found.functions <= self.plain and found.tables.isdisjoint(concerned)
+            return (
+                found.functions <= self.plain
+                and found.tables.isdisjoint(self.reacting)
+                and (found.tables.isdisjoint(self.searched) or not self._removes_keys(sql, found))
+                and (found.functions.isdisjoint(COSTLY) or is_bounded(sql))
+            )
         if verb == "REINDEX":
             return not self.computing
         if verb in {"CREATE", "ALTER", "DROP"}:
             # A connection that only reads cannot prepare DROP TRIGGER, as what is sent untried is.
             concerned = self.reacting | {"trigger"} if verb == "DROP" else self.computing
-            named = {token.name.lower() for token in tokens(sql)}
-            return concerned.isdisjoint(named) and self.plain.issuperset(_calls(sql))
+            names = [token.name.lower() for token in tokens(sql)]
+            if names[:2] == ["create", "virtual"]:  # the author's connection may have a module that apply lacks
+                return False
+            return concerned.isdisjoint(names) and self.plain.issuperset(_calls(sql)) and is_bounded(sql)
         return True
 
+    def _removes_keys(self, sql: str, found: Classified) -> bool:
+        return found.keyword == "DELETE" or "REPLACE" in sql.upper() or not found.updated.isdisjoint(self.keys)
 
-def _any_long(parameters: Any) -> bool:
-    values = parameters.values() if isinstance(parameters, Mapping) else parameters or ()
-    return any(isinstance(value, str | bytes) and len(value) > _LONG for value in values)
+    def borrowed_for(self, found: Classified) -> frozenset[str]:
+        """Return what the schema may have the C library compute for an INSERT, UPDATE or DELETE."""
+        if not self.borrowing or not found.dml:
+            return frozenset()
+        # Triggers and views reach other tables, and what could not be prepared names none.
+        anywhere = found.selects or not found.tables or not found.tables.isdisjoint(self.reacting)
+        return frozenset(
+            name for table, names in self.borrowing.items() if anywhere or table in found.tables for name in names
+        )
 
 
 class KnownSchema:
@@ -115,26 +130,46 @@ def _read(connection: Connection) -> Schema:
     definitions = load_definitions(connection) if counted else None
     cookie = _cookie(connection)
     plain = _PLAIN - connection.registry.foreign
-    rows: Any = connection.execute("SELECT type, tbl_name, sql FROM sqlite_schema WHERE sql IS NOT NULL").fetchall()
+    stored: Any = connection.execute("SELECT type, tbl_name, sql FROM sqlite_schema WHERE sql IS NOT NULL")
+    rows = [(kind, table.lower(), sql) for kind, table, sql in stored]
     running, computing = set(), set()
+    counting = False
+    borrowing: dict[str, frozenset[str]] = {}
     for kind, table, sql in rows:
-        if kind in {"trigger", "view"} or sql.startswith("CREATE VIRTUAL"):
-            running.add(table.lower())
-        elif not plain.issuperset(_kept_calls(sql)):
-            computing.add(table.lower())
-    keys: Any = connection.execute(_FOREIGN_KEYS).fetchall()
-    reacting = running | computing
-    found = 0
-    while (
-        len(reacting) > found
-    ):  # what a foreign key deletes or changes in a table runs what any other write there does
-        found = len(reacting)
-        reacting |= {parent for parent, child, acts, _ in keys if acts and child in reacting}
-    searched = {parent for parent, _, _, indexed in keys if not indexed}
-    counting = any(may_count(sql) for _, _, sql in rows)
+        calls, bounded, counts, borrowed = _examine(sql)
+        if kind in {"trigger", "view"} or counts:
+            running.add(table)
+        elif sql.startswith("CREATE VIRTUAL") or not (bounded and calls <= plain):
+            computing.add(table)
+        counting = counting or counts
+        if borrowed:
+            borrowing[table] = borrowed.union(borrowing.get(table, ()))
+    references: Any = connection.execute(_FOREIGN_KEYS).fetchall()
+    acting = [(parent, child) for parent, child, acts, _ in references if acts]
+    searched = _with_parents({parent for parent, _, _, indexed in references if not indexed}, acting)
+    # With ON CONFLICT REPLACE in its definition, any write to a table may delete rows.
+    running |= {table for _, table, sql in rows if table in searched and "REPLACE" in sql.upper()}
+    keys: Any = ((table, key) for table in searched for (key,) in connection.execute(_KEYS, (table,)))
+    reacting = _with_parents(running | computing, acting)
     return Schema(
-        definitions, cookie, plain, frozenset(computing), frozenset(reacting), frozenset(searched), counting
+        definitions, cookie, plain, frozenset(computing), reacting, searched, frozenset(keys), counting, borrowing
     )
+
+
+def _with_parents(tables: Iterable[str], acting: list[tuple[str, str]]) -> frozenset[str]:
+    """Return the tables, and those whose writes reach them through the ``acting`` foreign keys (parent, child)."""
+    found = frozenset(tables)
+    while parents := {parent for parent, child in acting if child in found} - found:
+        found |= parents
+    return found
+
+
+_KEYS: Final = """
+SELECT 'rowid' UNION SELECT lower(name) FROM pragma_table_info(?1) WHERE pk
+UNION SELECT lower(key."to") FROM sqlite_schema AS child, pragma_foreign_key_list(child.name) AS key
+WHERE child.type = 'table' AND child.sql NOT LIKE 'CREATE VIRTUAL%' AND lower(key."table") = ?1 AND key."to" NOT NULL
+"""
+"""The columns of a table to which foreign keys may refer."""
 
 
 _FOREIGN_KEYS: Final = """
@@ -169,5 +204,6 @@ def _calls(sql: str) -> Iterator[str]:
 
 
 @lru_cache(maxsize=4096)
-def _kept_calls(sql: str) -> frozenset[str]:
-    return frozenset(_calls(sql))
+def _examine(sql: str) -> tuple[frozenset[str], bool, bool, frozenset[str]]:
+    """Return a definition's calls, whether they are bounded, whether it counts, and what it borrows."""
+    return frozenset(_calls(sql)), is_bounded(sql), may_count(sql), borrowed_by(sql, ())

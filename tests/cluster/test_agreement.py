@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
@@ -193,3 +194,41 @@ def test_where_the_group_asks_for_it_the_new_base_image_takes_over_with_the_majo
     write(group.nodes[2], "INSERT INTO u(a) VALUES (3)", timeout=DEADLINE)
     group.settle()
     assert read(group.nodes[1], "SELECT a FROM u ORDER BY a") == [(1,), (2,), (3,)]
+
+
+VISIT = "CREATE TABLE visit(n, at DEFAULT (datetime('now', 'localtime')))"
+
+
+def test_the_first_use_of_local_time_waits_for_members_that_are_still_connecting(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A process may write as soon as it has started, before its node has met anybody."""
+    machines = Machines(tmp_path, caplog, monkeypatch)
+    group = machines.group
+    with closing(group), ThreadPoolExecutor(1) as pool:
+        machines.start()
+        for node in group.nodes:
+            node.close()
+        machines.move(0, local_time="0")
+        with closing(dbapi.connect(group.configs[0], node=group.nodes[0], timeout=DEADLINE)) as connection:
+            connection.execute("SELECT 1")
+            created = pool.submit(connection.execute, VISIT)
+            for number in (1, 2):
+                machines.move(number, local_time=str(number))
+            assert "'localtime' gives something else" in str(created.exception(DEADLINE))
+
+
+def test_a_write_is_refused_if_its_table_asks_for_what_a_connected_member_computes_otherwise(
+    machines: Machines,
+) -> None:
+    """Such a table can come with a restore, which no author checks."""
+    group = machines.group
+    machines.move(2, local_time="0")
+    machines.meet({0, 1, 2}, {0, 1, 2}, {0, 1, 2})
+    write(group.nodes[0], VISIT)
+    with closing(dbapi.connect(group.configs[0], node=group.nodes[0])) as connection:
+        for begin in ("", "BEGIN"):
+            connection.execute(begin)
+            with pytest.raises(NotSupportedError, match="the schema uses it for this write"):
+                connection.execute("INSERT INTO visit(n) VALUES (1)")
+            connection.execute("INSERT INTO t VALUES (1)")

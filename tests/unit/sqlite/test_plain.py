@@ -47,6 +47,10 @@ def is_plain(
         "UPDATE item SET name = upper(name), price = price * 2 WHERE id IN (1, 2, 3)",
         "UPDATE item SET data = json_set(data, '$.a', 1) WHERE name LIKE '%x%' ESCAPE '\\'",
         "UPDATE item SET name = 'x' WHERE name = 'y' COLLATE NOCASE",
+        "UPDATE item SET price = instr(lower(name), ?), name = trim(name), code = ltrim(code, 'ab')",
+        "UPDATE item SET data = json_patch(data, :patch) WHERE name NOT GLOB :pattern AND code LIKE :other",
+        "UPDATE item SET name = hex(quote(name)) || hex(code) || hex(data) || hex(price)",
+        "INSERT INTO item(name) VALUES ('born in Paris'), ('b')",
         "DELETE FROM item WHERE id IN (1)",
         "CREATE TABLE other(id integer PRIMARY KEY, a varchar(10) DEFAULT (lower('A')))",
         "CREATE INDEX i ON item(upper(name)) WHERE length(name) > 3",
@@ -75,6 +79,20 @@ def test_ordinary_writes_are_plain(make_replica: Make, sql: str) -> None:
         "UPDATE item SET name = REPEAT(name, 1000)",
         "UPDATE item SET name = replace(name, 'a', ?)",
         "INSERT INTO item(name) VALUES (zeroblob(1000000000))",
+        "UPDATE item SET price = instr(name, data)",
+        "UPDATE item SET price = instr(substr(name, ?), lower(data))",
+        "UPDATE item SET price = instr(name, ? || data)",
+        f"UPDATE item SET price = instr(name, '{'a' * 1001}')",
+        "UPDATE item SET name = trim(name, data)",
+        "UPDATE item SET name = unhex(name, data)",
+        "UPDATE item SET data = json_patch(data, name)",
+        "UPDATE item SET price = like(name, ?)",
+        "DELETE FROM item WHERE name LIKE data",
+        "DELETE FROM item WHERE name NOT GLOB '*' || data",
+        "UPDATE item SET name = hex(hex(lower(quote(hex(name)))))",
+        "INSERT INTO item(name) VALUES (0 IN names)",
+        "CREATE INDEX i ON item(instr(name, data))",
+        "CREATE VIRTUAL TABLE v USING fts5(a)",
         "CREATE TABLE copy AS SELECT * FROM item",
         "CREATE INDEX i ON item(REPEAT(name, 1000))",
         "CREATE INDEX i ON item(name) WHERE name REGEXP '(a+)+$'",
@@ -83,7 +101,12 @@ def test_ordinary_writes_are_plain(make_replica: Make, sql: str) -> None:
 )
 def test_what_may_run_away_is_not(make_replica: Make, sql: str) -> None:
     """Another SELECT, and functions whose cost or result has no bound."""
-    replica = make_replica(ORDINARY, "CREATE INDEX item_parent ON item(parent_id)", registrars=(django_functions,))
+    replica = make_replica(
+        ORDINARY,
+        "CREATE INDEX item_parent ON item(parent_id)",
+        "CREATE VIEW names AS SELECT name FROM item",
+        registrars=(django_functions,),
+    )
     assert not is_plain(replica, sql)
 
 
@@ -164,3 +187,45 @@ def test_a_search_for_a_long_text_is_tried_first(make_replica: Make, parameters:
     assert not is_plain(replica, search, parameters=parameters)
     assert is_plain(replica, search, parameters=("%a%",))
     assert is_plain(replica, f"UPDATE item SET name = {mark}", parameters=parameters)
+
+
+@pytest.mark.parametrize("column", ["c CHECK (instr(a, b))", "c AS (a LIKE b)", "c DEFAULT (changes())"])
+def test_a_write_is_tried_first_for_what_its_table_computes(make_replica: Make, column: str) -> None:
+    replica = make_replica(f"CREATE TABLE t(a, b, {column})", "CREATE TABLE other(a CHECK (a LIKE 'x%'))")
+    assert not is_plain(replica, "INSERT INTO t(a, b) VALUES (?, ?)")
+    assert is_plain(replica, "INSERT INTO other VALUES (?)")
+
+
+def test_a_write_that_may_remove_a_key_without_an_index_on_its_children_is_tried_first(make_replica: Make) -> None:
+    """SQLite reads all children for each such row."""
+    replica = make_replica(
+        "CREATE TABLE top(id INTEGER PRIMARY KEY)",
+        "CREATE TABLE t(id INTEGER PRIMARY KEY, code UNIQUE, name, top UNIQUE REFERENCES top ON DELETE CASCADE)",
+        "CREATE TABLE replacing(id INTEGER PRIMARY KEY ON CONFLICT REPLACE)",
+        "CREATE TABLE child(a REFERENCES t, b REFERENCES t(code), c REFERENCES replacing)",
+    )
+    for sql, plain in (
+        ("UPDATE t SET id = id + 1", False),
+        ("UPDATE t SET rowid = rowid + 1", False),
+        ("UPDATE t SET Code = name", False),
+        ("REPLACE INTO t(id) VALUES (1)", False),
+        ("UPDATE OR REPLACE t SET top = 1", False),
+        ("INSERT INTO t(id) VALUES (1) ON CONFLICT DO UPDATE SET code = 2", False),
+        ("INSERT INTO replacing VALUES (1)", False),
+        ("DELETE FROM top", False),
+        ("UPDATE t SET name = ? WHERE id = ?", True),
+        ("INSERT INTO t(code) VALUES (?)", True),
+    ):
+        assert is_plain(replica, sql) is plain, sql
+
+
+def test_a_name_with_the_letters_of_a_counting_function_is_no_call(make_replica: Make) -> None:
+    replica = make_replica(
+        "CREATE TABLE changes (id INTEGER PRIMARY KEY)",
+        "CREATE TABLE exchanges(changes UNIQUE REFERENCES changes (id))",
+    )
+    reader = open_reader(Path(replica.machine.path), ())
+    assert not KnownSchema().get(lambda: reader).counting
+    assert not classify(reader, "SELECT changes FROM exchanges").counting
+    assert classify(reader, 'SELECT "Changes" /* of the last one */ ( )').counting
+    reader.close()
