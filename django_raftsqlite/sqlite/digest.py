@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import apsw
 import msgpack
 
 from .entry import SEEN_BYTES, Outcome, RequestId, SeenChanges, Way, new_packer, pack
-from .rowids import LARGEST_BYTES
+from .rowids import LARGEST_BYTES, watching
 from .tables import PREFIX
+from .text import quoted
 
 _STREAM_ABOVE = 64 * 1024
 """Bytes of a changeset above which it is hashed piece by piece."""
@@ -19,9 +20,15 @@ _STREAM_ABOVE = 64 * 1024
 MOST_MEMORY = 8 * 1024 * 1024
 """Bytes that the record of a transaction may take: it has the former content of each row that was changed."""
 
+_MOST_FORMER = 2 * MOST_MEMORY
+"""Bytes of text and blobs that the changed rows may have held. A record within MOST_MEMORY never has more, even if
+the file stores text in UTF-16."""
+
 _MOST_BY_ROW = 1024 * 1024  # bytes of a changeset
 
-_FIRST_LOOK = 5000  # steps of SQLite's virtual machine: a few hundred rows
+_FIRST_LOOK = 128  # steps of SQLite's virtual machine: about ten rows
+
+_SIZE = "CASE WHEN typeof({0}) IN ('text', 'blob') THEN octet_length({0}) ELSE 0 END"  # neither loads the value
 
 
 class Recorder:
@@ -133,6 +140,24 @@ class Recorder:
         except UnicodeDecodeError:
             return None
         return hashlib.blake2b(b"".join(rows), digest_size=SEEN_BYTES).digest()
+
+    def is_too_large(self, run: Callable[[], object], undo: Callable[[], object]) -> bool:
+        """Run and undo a transaction without a record, and return whether the rows that it changes are too large.
+
+        Unlike the memory of a record, this size is the same on all nodes. Only rows with a rowid are measured.
+        """
+        changed: dict[str, set[int]] = {}
+        with watching(self._connection, lambda table, rowid: changed.setdefault(table, set()).add(rowid)):
+            run()
+        undo()
+        return sum(self._size(table, changed[table]) for table in changed.keys() - self.shadow) > _MOST_FORMER
+
+    def _size(self, table: str, rowids: set[int]) -> int:
+        columns: Any = self._connection.execute("SELECT name FROM pragma_table_info(?)", (table,)).fetchall()
+        sizes = ", ".join(_SIZE.format(quoted(name)) for (name,) in columns)
+        sql = f"SELECT {sizes} FROM {quoted(table)} WHERE _rowid_ = ?"
+        rows: Any = self._connection.executemany(sql, [(rowid,) for rowid in rowids], can_cache=False)
+        return sum(map(sum, rows))
 
     def schema_changed(self) -> None:
         """Look again which tables are shadow tables."""

@@ -155,6 +155,18 @@ class StatePragmas:
         if self._present.get("defer_foreign_keys") != 0:
             self._present.pop("defer_foreign_keys", None)
 
+    def clear_deferred(self) -> None:
+        """Set SQLite's count of open foreign keys to 0. Call it between two transactions, if no key is open.
+
+        The count becomes negative when a transaction gives orphaned rows their parent. SQLite then reports no open
+        key, but refuses the COMMIT, and the next transaction could make up the difference with violations of its own.
+
+        Switching `defer_foreign_keys` off clears the count as soon as the pragma is prepared. With EXPLAIN it is not
+        run as well, which would expire all prepared statements (https://sqlite.org/lang_explain.html).
+        """
+        for value in (0, 1) if self._present.get("defer_foreign_keys") else (0,):
+            self._connection.execute(f"EXPLAIN PRAGMA defer_foreign_keys = {value}", can_cache=False).close()
+
     def forget(self) -> None:
         """A statement may have set any of them."""
         self._present.clear()

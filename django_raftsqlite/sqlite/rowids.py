@@ -6,12 +6,14 @@ rowid from a generator that no entry can seed (https://sqlite.org/autoinc.html),
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import hashlib
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any
 
 import apsw
 
-from .entry import Parameters
+from .entry import Parameters, Statements
 from .text import quoted, tokens
 
 _LARGEST = (1 << 63) - 1
@@ -37,21 +39,44 @@ class Rowids:
             ended = {name.lower() for (name,) in rows}
         except apsw.SQLError:
             return False  # there is no such table before the first AUTOINCREMENT
-        if not ended:
-            return False
-        if ended & _names(sql):
-            return True
+        return bool(ended) and (not ended.isdisjoint(_names(sql)) or self._in_triggers(frozenset(ended)))
+
+    def _in_triggers(self, tables: frozenset[str]) -> bool:
         triggers: Any = self._connection.execute("SELECT sql FROM sqlite_schema WHERE type = 'trigger'").fetchall()
-        return any(ended & _names(body) for (body,) in triggers)
+        return any(tables & _names(body) for (body,) in triggers)
+
+    def at_end(self) -> frozenset[str]:
+        """Return the tables without AUTOINCREMENT that have the largest rowid."""
+        if self._at_end is None:
+            self._at_end = self._find()
+        return self._at_end
+
+    def may_draw(self, statements: Statements, before: frozenset[str]) -> bool:
+        """Return whether a transaction that has just run may have drawn a rowid.
+
+        ``before`` are the tables that were at their end before it ran.
+        """
+        ended = before | self.at_end()
+        return bool(ended) and (any(ended & _names(each.sql) for each in statements) or self._in_triggers(ended))
+
+    def draws(self, run: Callable[[], object], undo: Callable[[], object]) -> bool:
+        """Run and undo a transaction twice, and return whether its rows got other rowids the second time."""
+        return self._trace(run, undo) != self._trace(run, undo)
+
+    def _trace(self, run: Callable[[], object], undo: Callable[[], object]) -> bytes:
+        digest = hashlib.blake2b()
+        with watching(self._connection, lambda table, rowid: digest.update(f"{table} {rowid} ".encode())):
+            run()
+        undo()
+        return digest.digest()
 
     def unforeseeable(self, sql: str, parameters: Parameters, rowid: int) -> bool:
         """Whether the ``rowid`` that the INSERT ``sql`` has just given may have been picked at random.
 
-        So it is where the table is at its end, and the rowid is neither in the text nor among the parameters.
+        So it is where the table is at its end, and the rowid is neither in the text nor among the parameters. This is
+        the rule for entries before :data:`~.entry.REPEATED_SINCE`.
         """
-        if self._at_end is None:
-            self._at_end = self._find()
-        if not self._at_end or not self._at_end & _names(sql):
+        if not self.at_end() or not self.at_end() & _names(sql):
             return False
         values = parameters.values() if isinstance(parameters, Mapping) else parameters or ()
         return rowid not in values and str(rowid) not in sql
@@ -70,6 +95,20 @@ class Rowids:
             "SELECT 1 FROM sqlite_schema WHERE type = 'table' AND name = ? AND sql LIKE '%AUTOINCREMENT%'", (table,)
         ).fetchall()
         return not rows
+
+
+@contextmanager
+def watching(connection: apsw.Connection, changed: Callable[[str, int], object]) -> Iterator[None]:
+    """Call ``changed(table, rowid)`` for each row that the block changes in a table with rowids."""
+
+    def hook(_action: int, _schema: str, table: str, rowid: int) -> None:
+        changed(table, rowid)
+
+    connection.set_update_hook(hook)
+    try:
+        yield
+    finally:
+        connection.set_update_hook(None)
 
 
 def _names(sql: str) -> set[str]:

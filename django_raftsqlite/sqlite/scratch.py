@@ -90,6 +90,7 @@ class Scratch:
         """Begin the next transaction on top of what is here, with its state pragmas but for ``foreign_keys``."""
         connection = self._connection
         self._pragmas.set_within(state)
+        self._pragmas.clear_deferred()
         self._restart_counters()
         connection.execute(f"SAVEPOINT {_ON_TOP}")
         self._on_top = True
