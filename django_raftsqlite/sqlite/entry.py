@@ -250,6 +250,12 @@ GROUPS_SINCE = 3
 LOCKS_SINCE = 3
 """Since which version of the protocol there are locks, and transactions may have fences."""
 
+REPEATED_SINCE = 4
+"""Since which version of the protocol apply may run a transaction again to measure its rows or compare its rowids."""
+
+ORPHANS_SINCE = 4
+"""Since which version of the protocol a transaction that gives orphaned rows their parent is committed."""
+
 
 class Item(NamedTuple):
     """``payload`` by kind: an encoded transaction; an origin id (16 bytes) to open or close; msgpack

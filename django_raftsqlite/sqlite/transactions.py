@@ -15,6 +15,8 @@ from .digest import MOST_MEMORY, Recorder, feed_outcome, feed_schema
 from .entry import (
     BOUNDED_SINCE,
     COUNTS_SINCE,
+    ORPHANS_SINCE,
+    REPEATED_SINCE,
     SEEN_BYTES,
     TRIED_SINCE,
     Answer,
@@ -105,7 +107,7 @@ class TransactionRunner:
         self._rowids = Rowids(connection)
         self._pragmas = StatePragmas(connection)
         self._changed_schema = False
-        self._tried = True
+        self._protocol = 0
         self.statement = ""
         self.borrowed: frozenset[str] = frozenset()
 
@@ -192,7 +194,7 @@ class TransactionRunner:
             transaction.solo or state.get("foreign_keys", STATE["foreign_keys"]) != STATE["foreign_keys"]
         ):
             return _failed(StatementError(apsw.SQLITE_ERROR, "this transaction must be alone in its log entry"))
-        self._tried = protocol >= TRIED_SINCE
+        self._protocol = protocol
         done = verbs(transaction.statements)
         definitions = not DDL.isdisjoint(done)
         connection = self._connection
@@ -205,28 +207,43 @@ class TransactionRunner:
                 return self._run_groups(position, transaction, suspected)
             return self._run_in_savepoint(position, transaction, suspected)
 
+        def undo() -> None:
+            self._undo()
+            self._reload_schema()
+            self._pragmas.set_within(state)
+
+        ended = self._rowids.at_end() if protocol >= REPEATED_SINCE and not DML.isdisjoint(done) else None
+        decision = self._digested(run, transaction, done, seen)
+        if ended is not None and decision.changed and self._rowids.may_draw(transaction.statements, ended):
+            undo()
+            drawn = self._rowids.draws(run, undo)
+            decision = _failed(_NO_ROWID_LEFT) if drawn else self._digested(run, transaction, done, seen)
+        connection.execute("RELEASE _raftsqlite")
         if definitions:
+            self._reload_schema()
+        return decision
+
+    def _digested(
+        self, run: Callable[[], Decision], transaction: Transaction, done: frozenset[str], seen: SeenChanges | None
+    ) -> Decision:
+        """Run a transaction with the verbs ``done``, and put its changes into the decision."""
+        if not DDL.isdisjoint(done):
             self._changed_schema = True
             decision = run()
             if decision.changed:
                 decision.defined = not DEFINING.isdisjoint(done)
                 if "ANALYZE" in done:
-                    announce_statistics(connection)
+                    announce_statistics(self._connection)
                 digest = hashlib.blake2b(digest_size=32)
-                feed_schema(digest, connection)
+                feed_schema(digest, self._connection)
                 decision.changes = digest.digest()
-        elif protocol < BOUNDED_SINCE:
-            decision = self._recorded(run, None)
-        elif seen is None:
-            decision = self._one_row(run, transaction) or self._bounded(run)
-        elif seen.way is Way.COUNTED:
-            decision = self._counted(run())
-        else:
-            decision = self._recorded(run, seen)
-        connection.execute("RELEASE _raftsqlite")
-        if definitions:
-            self._reload_schema()
-        return decision
+                self._rowids.forget()
+            return decision
+        if self._protocol < BOUNDED_SINCE:
+            return self._recorded(run, None)
+        if seen is None:
+            return self._one_row(run, transaction) or self._bounded(run)
+        return self._counted(run()) if seen.way is Way.COUNTED else self._recorded(run, seen)
 
     def _recorded(self, run: Callable[[], Decision], seen: SeenChanges | None) -> Decision:
         """Run it, with all rows that it changes in the digest; not as its author saw it, and it is undone."""
@@ -265,19 +282,22 @@ class TransactionRunner:
         """Run it, with the rows that it changes in the digest if they are few.
 
         Which are few is the same on all nodes; how much memory they take is not, and a large record is thrown away
-        while it grows. Where that was in vain, since the rows are few but large, all is done again.
+        while it grows. If the rows are few, they are then measured, and recorded again unless they are too large.
         """
         self._recorder.start(MOST_MEMORY)
         try:
             decision = run()
             if not decision.changed or self._connection.counters.written() > MOST_ROWS:
                 return self._counted(decision)
+            self._recorder.look()
             if self._recorder.complete:
                 decision.changes = self._changes()
                 return decision
         finally:
             self._recorder.stop()
         self._undo()
+        if self._protocol >= REPEATED_SINCE and self._recorder.is_too_large(run, self._undo):
+            return self._counted(run())
         return self._recorded(run, None)
 
     def _counted(self, decision: Decision) -> Decision:
@@ -382,21 +402,27 @@ class TransactionRunner:
                 raise
             raise TransactionLost(position, None) from error
         except Exception as error:
-            known = result_of(error, tried=self._tried)
+            known = result_of(error, tried=self._protocol >= TRIED_SINCE)
             if known is None:
                 raise
             if not connection.in_transaction:
                 # Which errors end the whole transaction is not the same in all releases of SQLite.
                 raise TransactionLost(position, _failed(known)) from error
             raise _Undone(known, kept=isinstance(error, apsw.Error)) from error
-        if result.lastrowid is not None and self._rowids.unforeseeable(*statement[:2], result.lastrowid):
+        rowid = result.lastrowid if self._protocol < REPEATED_SINCE else None
+        if rowid is not None and self._rowids.unforeseeable(*statement[:2], rowid):
             raise _Undone(_NO_ROWID_LEFT)
         if not connection.in_transaction:
             raise NodeFault(f"a statement ended the transaction: {statement.sql[:200]}")
         return result
 
     def _open_foreign_keys(self) -> bool:
-        return self._connection.status(apsw.SQLITE_DBSTATUS_DEFERRED_FKS)[0] != 0
+        """Return whether a deferred foreign key is open. If none is, COMMIT will not fail for one."""
+        if self._connection.status(apsw.SQLITE_DBSTATUS_DEFERRED_FKS)[0]:
+            return True
+        if self._protocol >= ORPHANS_SINCE:
+            self._pragmas.clear_deferred()
+        return False
 
     def _undo(self) -> None:
         self._connection.execute("ROLLBACK TO _raftsqlite")
