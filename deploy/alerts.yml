@@ -108,14 +108,22 @@ groups:
           summary: "{{ $labels.member }}: {{ $value | humanize1024 }}B left on the disk of {{ $labels.alias }}"
           description: "A copy of the database, or the rebuild of a table, needs as much space as the database itself."
       - alert: RaftNoBackup
+        # A cache needs no backup. If its database has another alias, write that here.
         expr: |
           time() - max by (alias) (raftsqlite_last_backup_timestamp_seconds) > 2 * 86400
-            or max by (alias) (raftsqlite_up) unless max by (alias) (raftsqlite_last_backup_timestamp_seconds)
+            or max by (alias) (raftsqlite_up{alias!="cache"}) unless max by (alias) (raftsqlite_last_backup_timestamp_seconds)
         for: 1h
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.alias }} has had no backup for two days"
           description: "Replication does not protect you from deleting the wrong rows. Run manage.py raft backup."
+      - alert: RaftCertificateExpires
+        expr: raftsqlite_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        for: 1h
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }}: the certificate of {{ $labels.alias }} expires in {{ $value | humanizeDuration }}"
+          description: "Replace its files; the node reads them without a restart. If you already have, manage.py raft status says why they are not used."
       - alert: RaftNotArchived
         expr: raftsqlite_archive_gap > 0 or raftsqlite_archive_failing > 0 or delta(raftsqlite_archive_behind_entries[15m]) > 0
         for: 15m

@@ -14,9 +14,11 @@ class RaftSQLiteConfig(AppConfig):
     verbose_name = "SQLite (Raft)"
 
     def ready(self) -> None:
+        from .management.second_terminal import use_running_cluster  # noqa: PLC0415
         from .validation import check_deployment, check_settings  # noqa: PLC0415
         from .web.serving import open_nodes_of_servers  # noqa: PLC0415 - after the settings
 
+        use_running_cluster()
         checks.register(check_settings)
         checks.register(check_deployment, deploy=True)
         open_nodes_of_servers()

@@ -172,6 +172,7 @@ class UserSession:
     requires something else. ``used`` has the nodes of the aliases that were read or written, ``wrote`` the aliases
     that were written. Threads and tasks that the request starts share it; it may be entered again after it was left.
     ``unread`` says why the user's own session could not be read from the cache; nobody knows who that user is then.
+    ``failure`` is the exception that Django has answered with a 500.
     """
 
     def __init__(self, seen: Mapping[str, SeenState] | None = None) -> None:
@@ -179,6 +180,7 @@ class UserSession:
         self.used: dict[str, NodeConfig] = {}
         self.wrote: set[str] = set()
         self.unread: Exception | None = None
+        self.failure: BaseException | None = None
         self._outer: UserSession | None = None
 
     @property

@@ -252,6 +252,11 @@ FIGURES: tuple[Figure, ...] = (
         lambda s: s["last_backup"]["time"] if s["last_backup"] else None,
     ),
     _gauge(
+        "certificate_expiry_timestamp_seconds",
+        "Unix time at which the certificate that this node uses expires; missing without TLS.",
+        lambda s: certificate["expires"] if (certificate := s.get("certificate")) else None,
+    ),
+    _gauge(
         "archive_behind_entries",
         "Committed log entries that are not archived yet; missing where there is no archive, or it is not known.",
         lambda s: s["archive"]["behind"] if s["archive"] else None,

@@ -3,25 +3,40 @@
 from __future__ import annotations
 
 import logging
+import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from typing import Any, cast
 
 from asgiref.sync import iscoroutinefunction, markcoroutinefunction
 from django.conf import settings
-from django.http import HttpRequest, HttpResponse, HttpResponseBase, StreamingHttpResponse
+from django.core.signals import got_request_exception
+from django.db import connections
+from django.http import HttpRequest, HttpResponse, HttpResponseBase, HttpResponseServerError, StreamingHttpResponse
 from django.utils.cache import add_never_cache_headers, patch_vary_headers
 
 from .consistency import UserSession, user_session
 from .dbapi.freshness import SeenState
 from .errors import Unavailable
 from .exceptions import Error
+from .status import aliases
 from .tokens import committed, decode, encode
 
 logger = logging.getLogger("django_raftsqlite.middleware")
 
-
 OF_THIS_NODE = frozenset({"failed", "stuck", "suspect"})
 """Reasons of :class:`~django_raftsqlite.Unavailable` that concern this node alone: another one may answer."""
+
+SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
+
+
+def _note_failure(**_kwargs: Any) -> None:
+    """Remember an exception that Django turns into a 500: ``process_exception()`` only sees those of the view."""
+    session = user_session()
+    if session is not None:
+        session.failure = sys.exception()
+
+
+got_request_exception.connect(_note_failure)
 
 
 class SessionConsistencyMiddleware:
@@ -33,9 +48,12 @@ class SessionConsistencyMiddleware:
     applied that much. A node that has already done so does not wait, nor does a request that reads nothing.
 
     If that takes longer than ``OPTIONS["timeout"]``, the query raises :class:`~django_raftsqlite.Unavailable`. Unless
-    the view catches it, :meth:`unavailable` answers. It also answers if this node has failed, is stuck or suspect, or
-    was removed. A token that was altered is ignored. So is one of another group, or of a state that a restore has
-    removed, as soon as the leader has confirmed that.
+    the view catches it, :meth:`unavailable` answers. It also answers if the group has no quorum, and if this node has
+    failed, is stuck or suspect, or was removed. It never answers a request that has, or may have, committed something,
+    since that request must not be repeated.
+
+    A token that was altered is ignored. So is one of another group, or of a state that a restore has removed, as soon
+    as the leader has confirmed that.
 
     This covers reads of the view, of what it calls, of a streamed body and of the middleware below. Put it above
     SessionMiddleware, so that every node knows a user who has just logged in.
@@ -74,23 +92,31 @@ class SessionConsistencyMiddleware:
     def process_exception(self, request: HttpRequest, exception: Exception) -> HttpResponseBase | None:
         """The view raised; None leaves it to the others."""
         session = user_session()
-        if not isinstance(exception, Unavailable) or session is None:
+        return None if session is None else self._refusal(request, exception, session)
+
+    def _refusal(
+        self, request: HttpRequest, exception: BaseException | None, session: UserSession
+    ) -> HttpResponseBase | None:
+        """Return the response that invites another attempt, if that is safe."""
+        if not isinstance(exception, Unavailable) or session.wrote:
             return None
         if session.missed:
             logger.warning("a user has seen a newer state than this node could get: %s", exception)
         elif exception.reason in OF_THIS_NODE:
             logger.error("another node may be able to answer %s: %s", request.path, exception)
+        elif request.method in SAFE_METHODS or len(aliases()) == len(connections.settings):
+            logger.error("the group cannot take %s at the moment: %s", request.path, exception)
         else:
-            return None
+            return None  # it may have committed in a database of another backend
         return self.unavailable(request, exception)
 
     def unavailable(self, request: HttpRequest, exception: Unavailable) -> HttpResponseBase:  # noqa: ARG002
-        """Return the response for a user whose state this node could not reach in time; subclasses may override it.
+        """Return the response to a request that committed nothing and may be repeated; subclasses may override it.
 
         "503 Service Unavailable", which load balancers can be told to try again on another node.
         """
         response = HttpResponse(
-            "This server lags behind. Please try again in a moment.", status=503, content_type="text/plain"
+            "This server is unavailable. Please try again in a moment.", status=503, content_type="text/plain"
         )
         response.headers["Retry-After"] = "1"
         add_never_cache_headers(response)
@@ -117,7 +143,12 @@ class SessionConsistencyMiddleware:
         if session.unread is not None:
             # The view took the user for a stranger, and the response deletes the cookie of the session.
             logger.warning("a session could not be read from the cache: %s", session.unread)
-            response = self.unavailable(request, Unavailable(str(session.unread)))
+            if session.wrote:
+                response = HttpResponseServerError("Your session could not be read.", content_type="text/plain")
+            else:
+                response = self.unavailable(request, Unavailable(str(session.unread)))
+        elif response.status_code == HttpResponseServerError.status_code:
+            response = self._refusal(request, session.failure, session) or response
         if session.seen.keys() & session.used.keys():
             patch_vary_headers(response, [self.header_name, "Cookie"])
         newer = self._newer(session)

@@ -12,6 +12,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, Error, connections
 
 from .configuration import configure
+from .configuration.following import followed_by
 from .node.process import ProcessNode
 from .node.registry import open_node
 from .node.status_types import MemberStatus, NodeFigures, NodeStatus
@@ -65,6 +66,20 @@ def has_leader(status: NodeStatus) -> bool:
     return status.get("leader") is not None and bool(status.get("leader_reachable", True))
 
 
+def has_begun(status: NodeStatus) -> bool:
+    """Return whether the node has any entry of a leader. Until then, its group may not exist yet."""
+    return status.get("last_index", status["commit_index"]) > 1
+
+
+def awaits_founders(alias: str, status: NodeStatus) -> bool:
+    """Return whether this is a follower that waits for the other machines to run it for the first time.
+
+    Such a node does not count for readiness: otherwise, the rolling deploy that adds it would stop at its first machine.
+    """
+    founding = not has_begun(status) and not status.get("waiting_to_join") and status["role"] != "failed"
+    return founding and followed_by(alias) is not None
+
+
 def votes(member: MemberStatus) -> bool:
     """Return whether a member counts for majorities."""
     return member["role"] not in {"learner", "newcomer"}
@@ -99,7 +114,10 @@ def why_not_ready(using: str, demands: Demands) -> str | None:
     try:
         node = node_of(using)
         with connections[using].wrap_database_errors:
-            why = next(iter(obstacles(node.status(), demands)), None)
+            status = node.status()
+            if awaits_founders(using, status):
+                return None
+            why = next(iter(obstacles(status, demands)), None)
             if why is None and demands.sync:
                 timeout = demands.timeout or configure(using, connections[using].settings_dict).node.timeout
                 node.read_barrier(timeout=timeout)

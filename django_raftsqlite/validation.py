@@ -13,6 +13,7 @@ from django.db.backends.base.validation import BaseDatabaseValidation
 from .checks import caches as cache_checks
 from .checks import node as node_checks
 from .checks import settings as settings_checks
+from .checks import site as site_checks
 from .configuration import Configuration, configure, find_problems
 from .status import aliases
 
@@ -39,7 +40,9 @@ def check_settings(
     for alias, settings_dict in _ours().items():
         if alias not in (databases or ()):
             found += check_alias(alias, settings_dict)
-    return [*found, *settings_checks.of_all(_configurations()), *cache_checks.of_caches()]
+    configurations = _configurations()
+    found += settings_checks.of_all(configurations)
+    return [*found, *cache_checks.of_caches(), *site_checks.of_middleware(configurations)]
 
 
 def check_deployment(
@@ -48,10 +51,10 @@ def check_deployment(
 ) -> Messages:
     """The additional checks of ``manage.py check --deploy``, which ask running nodes."""
     configurations = _configurations()
-    found = list(settings_checks.of_deployment(configurations))
+    found = [*settings_checks.of_deployment(configurations), *site_checks.of_uploads(configurations)]
     for alias, configuration in configurations.items():
         status = node_checks.status_of(configuration.node)
-        if status is not None:
+        if status is not None and not cache_checks.only_caches(alias):
             found += node_checks.of_backups(alias, status)
     return found
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
+import django
 from django.contrib import admin, messages
 from django.contrib.admin.models import CHANGE, LogEntry
 from django.contrib.contenttypes.models import ContentType
@@ -19,6 +20,7 @@ from django.views.decorators.http import require_POST, require_safe
 from ..models import Raft
 from ..node.status_types import NodeStatus, TransactionStatus
 from ..status import aliases, node_figures, node_status
+from ..verdict import Verdict, judge
 from ..web.access import APP, MODEL
 from ..web.access import CHANGE as MAY_ACT
 from ..web.access import VIEW as MAY_LOOK
@@ -70,7 +72,7 @@ class RaftAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         """Show the page of one alias, by default the first."""
         known = self._known(request, alias)
         chosen = alias or next(iter(known), None)
-        context = {**self._context(request), "aliases": known, "title": "Raft"}
+        context = {**self._context(request), "title": "Raft"}
         if chosen is not None:
             context |= self._shown(request, chosen)
         return TemplateResponse(request, "django_raftsqlite/page.html", context)
@@ -142,10 +144,11 @@ class RaftAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
 
     def _context(self, request: HttpRequest) -> dict[str, Any]:
         # base.html looks for an app's and a model's names.
-        return {**self.admin_site.each_context(request), "opts": self.opts, "media": self.media, "is_popup": False}
+        own = {"opts": self.opts, "media": self.media, "is_popup": False}
+        return {**self.admin_site.each_context(request), **own, "breadcrumbs_are_a_list": django.VERSION >= (6, 1)}
 
     def _shown(self, request: HttpRequest, alias: str) -> dict[str, Any]:
-        shown, status = _look(alias)
+        shown, status, verdict = _look(alias)
         may_act = self.has_change_permission(request)
         buttons = [
             SimpleNamespace(action=action, missing=action.missing(alias))
@@ -155,6 +158,7 @@ class RaftAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         of_members = {} if status is None else _member_actions(status, may_act=may_act)
         return {
             "picture": shown,
+            "tabs": _tabs(verdict),
             "buttons": buttons,
             "rows": [(row, of_members[row.address]) for row in shown.members],
             "acts_on_members": any(of_members.values()),
@@ -175,17 +179,39 @@ def _member_actions(status: NodeStatus, *, may_act: bool) -> dict[str, list[Acti
 
 def _transaction(alias: str, name: str) -> TransactionStatus | None:
     """Describe the transaction, so that nobody ends the wrong one."""
-    _, status = _look(alias)
-    transactions = [] if status is None else status["transactions"]
+    status = _status(alias)
+    transactions = [] if isinstance(status, str) else status["transactions"]
     return next((each for each in transactions if each["id"] == name), None)
 
 
-def _look(alias: str) -> tuple[Picture, NodeStatus | None]:
+def _status(alias: str) -> NodeStatus | str:
     try:
-        status = node_status(alias)
-        return picture(alias, status, node_figures(alias)["recent"]), status
+        return node_status(alias)
     except (Error, ImproperlyConfigured) as error:
-        return broken(alias, error), None
+        return str(error)
+
+
+def _look(alias: str) -> tuple[Picture, NodeStatus | None, Verdict]:
+    groups = {each: _status(each) for each in aliases()}
+    status = groups[alias]
+    if not isinstance(status, str):
+        try:
+            recent = node_figures(alias)["recent"]
+        except Error as error:
+            groups[alias] = str(error)
+        else:
+            verdict = judge(groups)
+            return picture(alias, status, recent, verdict=verdict), status, verdict
+    verdict = judge(groups)
+    return broken(alias, verdict), None, verdict
+
+
+def _tabs(verdict: Verdict) -> list[tuple[str, str]]:
+    """Return each alias with its mark: "error", "note" or none."""
+    return [
+        (alias, "error" if any(each.grave for each in findings) else "note" if findings else "")
+        for alias, findings in verdict.findings.items()
+    ]
 
 
 admin.site.register(Raft, RaftAdmin)

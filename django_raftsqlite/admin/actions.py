@@ -13,6 +13,8 @@ from django.db import connections
 from ..backups.places import storage_place
 from ..backups.taking import BackupFailed, take_backup
 from ..configuration import configure
+from ..configuration.following import with_followers
+from ..machines import change_machine
 from ..node.status_types import MemberStatus, NodeStatus
 from ..status import node_of, votes
 
@@ -63,9 +65,10 @@ def _snapshot(alias: str, *_: str) -> str:
 
 def _change(verb: str) -> Callable[[str, str, str], str]:
     def change(alias: str, member: str, _user: str) -> str:
-        node = node_of(alias)
+        timeout = node_of(alias).config.timeout
         with connections[alias].wrap_database_errors:
-            return node.backend().change_members(verb, member, learner=False, timeout=node.config.timeout)
+            nodes = {each: node_of(each).backend() for each in with_followers(alias)}
+            return "; ".join(change_machine(nodes, verb, member, learner=False, timeout=timeout))
 
     return change
 
@@ -155,7 +158,7 @@ ACTIONS: tuple[Action, ...] = (
         "remove",
         "Remove",
         "This node stops being a member, whether it runs or not: it no longer serves, and no longer counts for "
-        "majorities. You can add it again.",
+        "majorities. Its machine also leaves the groups that follow this one. You can add it again.",
         _change("remove"),
         about="member",
         offered=_is_other_member,

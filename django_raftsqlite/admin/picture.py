@@ -7,11 +7,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from ..checks.node import BACKUP_AGE, CLOCKS_APART
-from ..common.wording import UNKNOWN, catching_up, known, left_archive, rate, seconds, size
+from ..common.wording import UNKNOWN, known, rate, seconds, size
 from ..node.status_types import (
     ArchiveStatus,
-    BackupStatus,
     CatchingUpStatus,
     LogStatus,
     MemberStatus,
@@ -19,19 +17,8 @@ from ..node.status_types import (
     RecentPoint,
     SpaceStatus,
 )
-from ..status import has_leader, votes
+from ..verdict import Finding, Verdict, judge
 from .charts import Chart, latency, writes, writes_per_second
-
-OLD_READER = 60.0
-LARGE_WAL = 64 * 1024 * 1024
-
-
-@dataclass(frozen=True, slots=True)
-class PageWarning:
-    """A warning on the page; ``grave`` means that something does not work."""
-
-    text: str
-    grave: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +47,7 @@ class Picture:
     alias: str
     summary: str
     grave: bool
-    warnings: list[PageWarning]
+    warnings: list[Finding]
     facts: list[tuple[str, str, str]] = field(default_factory=list)
     """Title, value, and a few words below it."""
     members: list[Row] = field(default_factory=list)
@@ -77,21 +64,40 @@ class Picture:
     details: list[tuple[str, str]] = field(default_factory=list)
 
 
-def broken(alias: str, error: object) -> Picture:
+def broken(alias: str, verdict: Verdict) -> Picture:
     """Describe a node that does not answer."""
-    return Picture(alias, "The node does not answer.", True, [PageWarning(str(error), grave=True)])
+    return Picture(alias, verdict.summary, verdict.grave, _warnings(alias, verdict))
 
 
-def picture(alias: str, status: NodeStatus, recent: Sequence[RecentPoint], now: float | None = None) -> Picture:
-    """Describe a node's status and the points of its last minutes. ``now`` is Unix time."""
+def _warnings(alias: str, verdict: Verdict) -> list[Finding]:
+    """Return the findings of this group, and then those of the others, so that the summary is explained."""
+    others = [
+        Finding(f"In {other}: {finding.text}", finding.grave)
+        for other, findings in verdict.findings.items()
+        for finding in findings
+        if other != alias
+    ]
+    return [*verdict.findings[alias], *others]
+
+
+def picture(
+    alias: str,
+    status: NodeStatus,
+    recent: Sequence[RecentPoint],
+    now: float | None = None,
+    verdict: Verdict | None = None,
+) -> Picture:
+    """Describe a node's status and the points of its last minutes.
+
+    ``now`` is Unix time. ``verdict`` is that of the whole project; by default, this group is judged alone.
+    """
     now = time.time() if now is None else now
-    warnings = sorted(warnings_of(status, now), key=lambda warned: not warned.grave)
-    grave = any(warned.grave for warned in warnings)
+    verdict = verdict or judge({alias: status}, now)
     return Picture(
         alias=alias,
-        summary=_summary(status, warnings, grave=grave),
-        grave=grave,
-        warnings=warnings,
+        summary=verdict.summary,
+        grave=verdict.grave,
+        warnings=_warnings(alias, verdict),
         facts=list(_facts(status, recent, now)),
         members=[_row(member, status) for member in status["members"]],
         charts=[writes(recent), latency(recent)],
@@ -106,112 +112,6 @@ def picture(alias: str, status: NodeStatus, recent: Sequence[RecentPoint], now: 
         unknown=status["transactions_unknown"],
         details=list(_details(status)),
     )
-
-
-def warnings_of(status: NodeStatus, now: float) -> Iterator[PageWarning]:
-    """Yield everything that somebody should know, in plain words."""
-    yield from _of_this_node(status)
-    yield from _of_members(status)
-    if status["snapshots"].get("problem"):
-        yield PageWarning(str(status["snapshots"]["problem"]))
-    yield from _of_archive(status["archive"], status["last_backup"])
-    applying = status["applying"]
-    if applying:
-        what = applying["statement"] or "a transaction"
-        yield PageWarning(
-            f"One long statement has been running for {seconds(applying['seconds'])}, and writes wait: {what}"
-        )
-    oldest, wal = status["oldest_snapshot"] or 0.0, status["wal_bytes"] or 0
-    if oldest > OLD_READER and wal > LARGE_WAL:
-        yield PageWarning(
-            f"A reader that is {seconds(oldest)} old keeps the -wal file ({size(wal)}) from shrinking. The log of "
-            "its process names the statement."
-        )
-    last = status["last_backup"]
-    if last is None:
-        yield PageWarning("No backup has been taken, as far as the members know.")
-    elif now - last["time"] > BACKUP_AGE:
-        yield PageWarning(f"The last backup is {seconds(now - last['time'])} old.")
-
-
-def _of_this_node(status: NodeStatus) -> Iterator[PageWarning]:
-    if status["role"] == "failed":
-        yield PageWarning(f"This node stopped itself: {status['reason']}", grave=True)
-    if status["suspect"]:
-        yield PageWarning(
-            f"This node serves neither reads nor writes, since its content differs: {status['suspect']}", grave=True
-        )
-    if status["stuck"]:
-        yield PageWarning(f"This node refuses writes, and keeps trying: {status['stuck']}", grave=True)
-    for reason in (status["differs"] or {}).values():
-        yield PageWarning(str(reason), grave=True)
-    if not has_leader(status):
-        yield PageWarning("No leader is in reach: nothing can be written here.", grave=True)
-    elif not status["ready"]:
-        yield PageWarning("This node has yet to catch up with its group.")
-
-
-def _of_archive(archive: ArchiveStatus | None, backup: BackupStatus | None) -> Iterator[PageWarning]:
-    if archive is None:
-        return
-    for problem in (archive["problem"], left_archive(archive, backup)):
-        if problem:
-            yield PageWarning(f"{str(problem)[:1].upper()}{str(problem)[1:]}")
-    if archive["gap"] is not None:
-        yield PageWarning(
-            f"The archive lacks what was committed before log index {archive['gap']}: take a backup, since moments "
-            "before the next one cannot all be restored."
-        )
-
-
-def _of_members(status: NodeStatus) -> Iterator[PageWarning]:
-    members = status["members"]
-    voters = [member for member in members if votes(member)]
-    away = [member["address"] for member in members if not member["reachable"]]
-    if away:
-        left = (len(voters) - 1) // 2 - sum(not member["reachable"] for member in voters)
-        none_left = " One more lost, and nothing can be written." if left == 0 else " No majority is left."
-        rest = "" if left > 0 or len(voters) == 1 else none_left
-        yield PageWarning(f"Not in reach: {', '.join(away)}.{rest}", grave=left < 0)
-    for problem in (status["waiting_to_join"], status["problem"]):
-        if problem:
-            yield PageWarning(str(problem))
-    versions = {member["sqlite"] for member in members if member["sqlite"]}
-    if len(versions) > 1:
-        yield PageWarning(f"The members run different versions of SQLite: {', '.join(sorted(versions))}.")
-    for member in members:
-        yield from _of_member(member, own=member["address"] == status["node"])
-
-
-def _of_member(member: MemberStatus, *, own: bool) -> Iterator[PageWarning]:
-    address = member["address"]
-    if not own:
-        if member["failed"]:
-            yield PageWarning(f"{address} stopped itself: {member['failed']}", grave=True)
-        if member["suspect"]:
-            yield PageWarning(f"{address} serves nothing, since its content differs: {member['suspect']}", grave=True)
-        if member["stuck"]:
-            yield PageWarning(f"{address} refuses writes, and keeps trying: {member['stuck']}", grave=True)
-    if member["catching_up"] is not None:
-        yield PageWarning(f"{address} is catching up: {catching_up(member['catching_up'])}.")
-    offset = member["clock_offset"] or 0.0
-    if abs(offset) > CLOCKS_APART:
-        yield PageWarning(f"The clock of {address} is {seconds(abs(offset))} {'ahead' if offset > 0 else 'behind'}.")
-    space = member["space"]
-    if "free" in space and space["free"] < 2 * space["database"]:
-        yield PageWarning(
-            f"The disk of {address} has {size(space['free'])} left; a copy needs {size(space['database'])}."
-        )
-    verified = member["verified"]
-    if verified and verified.get("problem"):
-        yield PageWarning(f"{address} could not verify its content: {verified['problem']}")
-
-
-def _summary(status: NodeStatus, warnings: Sequence[PageWarning], *, grave: bool) -> str:
-    state = "Something does not work" if grave else "Something to look at" if warnings else "All is well"
-    leader = f"{status['leader']} leads" if has_leader(status) else "there is no leader"
-    reachable = sum(member["reachable"] for member in status["members"])
-    return f"{state}: {leader}, {reachable} of {len(status['members'])} members are in reach."
 
 
 def _facts(status: NodeStatus, recent: Sequence[RecentPoint], now: float) -> Iterator[tuple[str, str, str]]:

@@ -23,7 +23,7 @@ IN_THE_CACHE = ("django.contrib.sessions.backends.cache", "django.contrib.sessio
 def of_caches() -> Iterator[checks.CheckMessage]:
     """What is wrong with each cache that is a GroupCache; no node is opened."""
     for alias, given in settings.CACHES.items():
-        if not _is_a(given.get("BACKEND", ""), GroupCache):
+        if not is_a(given.get("BACKEND", ""), GroupCache):
             continue
         location = alias_of(given.get("LOCATION"))
         try:
@@ -57,7 +57,16 @@ def of_caches() -> Iterator[checks.CheckMessage]:
             )
 
 
-def _is_a(path: str, kind: type) -> bool:
+def only_caches(alias: str) -> bool:
+    """Return whether a database was set up for a GroupCache, and so needs no backup."""
+    return alias != DEFAULT_DB_ALIAS and any(
+        is_a(given.get("BACKEND", ""), GroupCache) and alias_of(given.get("LOCATION")) == alias
+        for given in settings.CACHES.values()
+    )
+
+
+def is_a(path: str, kind: type) -> bool:
+    """Return whether a dotted path names that class or a subclass of it."""
     with suppress(ImportError):  # which Django says itself
         found = import_string(path)
         return isinstance(found, type) and issubclass(found, kind)
@@ -68,5 +77,5 @@ def _may_miss_sessions(alias: str) -> bool:
     """Whether a request can reach a node that does not have its session yet, and will not wait for it."""
     with suppress(ImproperlyConfigured):  # which the checks of DATABASES report
         alone = configure(alias, connections.settings[alias]).node.closed
-        return not alone and not any(_is_a(path, SessionConsistencyMiddleware) for path in settings.MIDDLEWARE)
+        return not alone and not any(is_a(path, SessionConsistencyMiddleware) for path in settings.MIDDLEWARE)
     return False

@@ -93,12 +93,15 @@ def is_short_lived(argv: Sequence[str]) -> bool:
     Such as ``manage.py migrate``, ``django-admin shell``, ``python -m django dumpdata``. Anything that is not
     recognized (a web server, a worker, another script) counts as long-lived.
     """
-    if len(argv) < 2 or not _is_entry_point(PurePath(argv[0])):
-        return False
-    command, rest = argv[1], argv[2:]
+    command = command_of(argv)
     if command == "raft":
-        return {"http", "node", "serve", "worker"}.isdisjoint(rest)
-    return command not in LASTING
+        return {"http", "node", "serve", "worker"}.isdisjoint(argv[2:])
+    return command is not None and command not in LASTING
+
+
+def command_of(argv: Sequence[str]) -> str | None:
+    """Return the management command that ``argv`` runs, or None if it is another program."""
+    return argv[1] if len(argv) > 1 and _is_entry_point(PurePath(argv[0])) else None
 
 
 def _is_entry_point(program: PurePath) -> bool:

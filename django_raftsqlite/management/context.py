@@ -12,9 +12,11 @@ from django.core.management.base import BaseCommand, CommandError
 from django.db import connections
 
 from ..configuration import Configuration, configure
+from ..configuration.following import with_followers
 from ..exceptions import OperationalError
 from ..node.api import NodeConfig
 from ..node.attach.client import AttachedNode
+from ..node.members_file import is_alone
 from ..node.registry import attach_node
 from ..node.status_types import NodeStatus
 from ..status import aliases
@@ -37,6 +39,24 @@ class Context:
     def check_database(self) -> None:
         """Read the settings now. Raises CommandError or ImproperlyConfigured if ``alias`` has no usable node."""
         _ = self.config
+
+    def of(self, alias: str) -> Context:
+        """Return the same run on another database."""
+        return self if alias == self.alias else Context(self.command, alias, self.options)
+
+    def groups(self) -> list[Context]:
+        """Return the same run on this database and on each that follows it."""
+        return [self.of(alias) for alias in with_followers(self.alias)]
+
+    def is_idle(self) -> bool:
+        """Return whether this is a standalone node that no process has needed yet, which is no fault."""
+        with command_errors():
+            if not is_alone(self.config):
+                return False
+            node = attach_node(self.config)
+        if node is not None:
+            node.close()
+        return node is None
 
     @contextmanager
     def attach(self) -> Iterator[AttachedNode]:

@@ -1,17 +1,28 @@
-"""What the verbs ``add``, ``remove`` and ``transfer`` share."""
+"""What the verbs that change the members share."""
 
 from __future__ import annotations
 
+from contextlib import ExitStack
+
+from ..machines import change_machine, follower_address
 from .arguments import check_address
-from .context import Context
+from .context import Context, command_errors
 
 CHANGE_TIMEOUT = 10.0
 
 
 def change_members(context: Context, change: str, *, learner: bool = False) -> None:
-    """Ask the leader for a change, through the process that hosts this node. Raises CommandError if it is refused."""
+    """Ask for a change in a group and its followers, through the processes that host them. Raises CommandError."""
     address = context.options["address"]
     if address:
         check_address(address)
-    with context.attach() as node:
-        context.write(node.change_members(change, address, learner=learner, timeout=context.options["timeout"]))
+    with ExitStack() as stack:
+        nodes = {group.alias: stack.enter_context(group.attach()) for group in context.groups()}
+        for done in change_machine(nodes, change, address, learner=learner, timeout=context.options["timeout"]):
+            context.write(done)
+
+
+def address_in(group: Context, address: str, asked: Context) -> str:
+    """Return the address in ``group`` of the machine that has ``address`` in the group that was ``asked`` for."""
+    with command_errors():
+        return address if group is asked else follower_address(group.alias, address)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from typing import TypedDict
 
 from ..common.wording import catching_up, known, left_archive, seconds
@@ -21,9 +22,21 @@ from ..node.status_types import (
     VerificationStatus,
 )
 from ..status import votes
+from ..verdict import Verdict
 
 FAR = 0.005
 """Seconds of a round trip that are worth a word."""
+
+
+def render_verdict(verdict: Verdict) -> str:
+    """Return the summary, and one line for each finding."""
+    several = len(verdict.findings) > 1
+    lines = [
+        f"  {'Error' if finding.grave else 'Note'}{f' ({alias})' if several else ''}: {finding.text}"
+        for alias, findings in verdict.findings.items()
+        for finding in findings
+    ]
+    return "\n".join([verdict.summary, *lines])
 
 
 def render(alias: str, status: NodeStatus) -> str:
@@ -42,6 +55,7 @@ def render(alias: str, status: NodeStatus) -> str:
         ("leader", status["leader"] or "none"),
         ("term", status["term"]),
         *_distance(status),
+        *([("last index", status["last_index"])] if "last_index" in status else []),
         ("commit index", status["commit_index"]),
         ("applied index", status["applied_index"]),
         ("version", status["version"]),
@@ -50,6 +64,10 @@ def render(alias: str, status: NodeStatus) -> str:
         ("host", f"process {host.get('pid')}" + (f", {len(attached)} attached" if attached else "") + _shy(host)),
         ("write lease", status.get("lease") or "free"),
     ]
+    if (certificate := status.get("certificate")) and certificate["expires"] is not None:
+        pairs.append(
+            ("certificate", f"expires {datetime.fromtimestamp(certificate['expires'], UTC):%Y-%m-%d %H:%M} UTC")
+        )
     if (origins := status.get("origins")) is not None:
         parts = f", parts of {status['parted']} transactions" if status.get("parted") else ""
         pairs.append(("requests", f"{status.get('outcomes')} outcomes kept for {origins} origins{parts}"))

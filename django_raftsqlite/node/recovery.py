@@ -33,6 +33,10 @@ from .lock import FolderLock
 from .startup import open_machine, raft_config
 
 
+class HasQuorum(OperationalError):
+    """The group needs no recovery, since more than half of its voters run."""
+
+
 @dataclass(frozen=True)
 class StuckRequest:
     """The request that a node was applying when it was stopped, or could not: at ``position`` in its log entry."""
@@ -119,7 +123,7 @@ def plan_recovery(config: NodeConfig, members: Sequence[str], *, fail_request: b
         lock.release()
     running = who_answers(raft_config(config, config.protocols[0], unlogged=0), known.voters - {config.address})
     if known.quorum(running.keys()):
-        raise OperationalError(
+        raise HasQuorum(
             f"{_listed(running)} run, and they are more than half of the voters: this node belongs to their group. "
             "Start it again. If what they have is to go, stop them first"
         )

@@ -86,6 +86,7 @@ class Report:
         transactions = self._transactions_by_member()
         upkeep = self._upkeep.status(view)
         measures = self._measures.status(self._core.peers.values())
+        tls = self._driver.certificates
         # These parts return untyped dicts.
         protocol: Any = self._protocol.status()
         locks: Any = self._applier.locks()
@@ -130,6 +131,7 @@ class Report:
             "outcomes": state.counts["outcomes"],
             "parted": state.counts["parted"],
             "archive": archive,
+            "certificate": None if tls is None else {"expires": tls.expires, "problem": tls.problem},
             "log": upkeep["log"],
             "snapshots": upkeep["snapshots"],
             "ready": measures["ready"],

@@ -132,6 +132,13 @@ class ArchiveStatus(TypedDict):
     problem: str | None
 
 
+class CertificateStatus(TypedDict):
+    """The certificate that this node uses. ``expires`` is Unix time; ``problem`` says why changed files are not used."""
+
+    expires: float | None
+    problem: str | None
+
+
 class LogStatus(TypedDict):
     """This node's Raft log."""
 
@@ -225,6 +232,7 @@ class NodeStatus(NodeMeasures):
     outcomes: int
     parted: int
     archive: ArchiveStatus | None
+    certificate: CertificateStatus | None
     log: LogStatus
     snapshots: SnapshotsStatus
     log_time: NotRequired[int]

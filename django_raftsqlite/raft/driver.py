@@ -15,6 +15,7 @@ import msgpack
 from ..common import files
 from .admission import CLUSTER
 from .bootstrap import check_decision, check_members, note_unlogged
+from .certificates import Certificates
 from .config import RaftConfig, RaftView
 from .consensus import payload_of
 from .delivery import Delivery, Listener
@@ -314,6 +315,12 @@ class RaftDriver:
         in the view."""
         self._with_replica(lambda replica: replica.handover.begin(to))
         self._want_settle()
+
+    @property
+    def certificates(self) -> Certificates | None:
+        """The certificate in use; None without TLS."""
+        transport = self._transport
+        return None if transport is None or transport.tls_server is None else transport.certificates
 
     @property
     def must_cut(self) -> bool:

@@ -10,11 +10,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 from ..common.addresses import split_address
+from .certificates import tls_context
 from .config import RaftConfig
 from .frames import FrameDecoder, FrameEncoder, FrameError
 from .handshake import MAGIC, Identity
 from .history import FACT, committed
-from .transport import tls_context
 
 _PATIENCE = 3.0
 

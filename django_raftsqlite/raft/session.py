@@ -27,11 +27,17 @@ class Hub(Protocol):
     """What a session needs from the transport that owns it. All of it runs on the loop's thread."""
 
     identity: Identity
-    tls_server: ssl.SSLContext | None
-    tls_client: ssl.SSLContext | None
     encoder: FrameEncoder
     corked: bool
     """What is sent waits for a :meth:`Session.flush`."""
+
+    @property
+    def tls_server(self) -> ssl.SSLContext | None:
+        """The context for a connection that was accepted."""
+
+    @property
+    def tls_client(self) -> ssl.SSLContext | None:
+        """The context for a connection that was dialled."""
 
     def admit(self, session: Session) -> str | None:
         """A connection was made. Returns why it may not stay, or None."""

@@ -5,18 +5,14 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
-import os
 import random
 import socket
 import ssl
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import replace
-from pathlib import Path
 from typing import Any, Protocol
 
-from ..common import files
 from ..common.addresses import split_address
+from .certificates import Certificates
 from .config import RaftConfig
 from .frames import FrameEncoder, FrameError
 from .handshake import Identity, dials
@@ -78,8 +74,7 @@ class Transport:
         self.identity = identity
         self.encoder = FrameEncoder()
         self.corked = self._collected = False
-        self.tls_server = tls_context(config, server=True)
-        self.tls_client = tls_context(config, server=False)
+        self.certificates = Certificates(config)
         self._config = config
         self._write_limit = write_limit
         self._open: dict[str, Session] = {}
@@ -95,6 +90,16 @@ class Transport:
         self._first_release: dict[str, bool] = {}  # whether a member ran that when it was last dialled
         self._interval = max(0.1, config.election_timeout)
         self._silence = max(1.0, 6 * config.election_timeout)
+
+    @property
+    def tls_server(self) -> ssl.SSLContext | None:
+        """The context for connections that this node accepts from now on."""
+        return self.certificates.server
+
+    @property
+    def tls_client(self) -> ssl.SSLContext | None:
+        """The context for connections that this node opens from now on."""
+        return self.certificates.client
 
     @property
     def connected(self) -> frozenset[str]:
@@ -323,6 +328,7 @@ class Transport:
             if now - when > _OVERDUE:
                 del self._unfit[peer]
                 self._receiver.on_refused(peer, None)
+        self.certificates.refresh(now)
         self._keeper = loop.call_later(self._interval, self._keep, now + self._interval)
 
     def _abort_all(self) -> None:
@@ -370,38 +376,3 @@ def _bound(family: int, where: tuple[str, int] | tuple[str, int, int, int] | tup
         sock.close()
         raise
     return sock
-
-
-def tls_context(config: RaftConfig, *, server: bool) -> ssl.SSLContext | None:
-    """For one side of the connections between members; None without TLS. Raises OSError that names the files."""
-    if config.certificate is None or config.key is None or not config.authority:
-        return None
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.verify_mode = ssl.CERT_REQUIRED
-    try:
-        # Only the group's authorities: the machine's trust store would let any web site's certificate in.
-        for authority in config.authority:
-            with _pem(authority) as path:
-                context.load_verify_locations(path)
-        with _pem(config.certificate) as certificate, _pem(config.key) as key:
-            context.load_cert_chain(certificate, key)
-    except OSError as error:
-        authorities = " and ".join(map(str, config.authority))
-        files = f"certificate {config.certificate}, key {config.key}, authority {authorities}"
-        raise OSError(error.errno, f"the TLS files cannot be used ({files}): {error}") from error
-    return context
-
-
-@contextmanager
-def _pem(path: Path) -> Iterator[Path]:
-    """A PEM file as OpenSSL reads it, which stumbles over an editor's byte-order mark; for as long as it is read."""
-    data = path.read_bytes()
-    if data[:1] < b"\x80" or not hasattr(os, "memfd_create"):
-        yield path
-        return
-    # OpenSSL takes a certificate and a key by a path only; no disk gets a copy of the key.
-    with os.fdopen(os.memfd_create("pem"), "wb") as plain:
-        plain.write(files.text_of(data).encode())
-        plain.flush()
-        yield Path(f"/proc/self/fd/{plain.fileno()}")

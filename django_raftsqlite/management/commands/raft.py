@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from argparse import ArgumentParser
+from argparse import SUPPRESS, ArgumentParser, RawDescriptionHelpFormatter
 from typing import Any, Protocol
 
-from django.core.management.base import BaseCommand
+from django.core.management.base import BaseCommand, CommandError, DjangoHelpFormatter
 from django.db import DEFAULT_DB_ALIAS
 
 from ... import __version__
 from ..arguments import Verbs
 from ..context import Context
+from ..overview import overview
 from ..verbs import (
     add,
     analyze,
@@ -80,6 +81,10 @@ VERBS: dict[str, Verb] = {
 """The verbs, in the order of ``--help`` and of docs/commands.md."""
 
 
+class Formatter(DjangoHelpFormatter, RawDescriptionHelpFormatter):
+    """Keeps the lines of the list of verbs."""
+
+
 class Command(BaseCommand):
     """Parses the arguments, and runs the verb that they name."""
 
@@ -91,9 +96,18 @@ class Command(BaseCommand):
         return __version__
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        verbs = parser.add_subparsers(dest="verb", required=True, metavar="VERB")
+        verbs = parser.add_subparsers(dest="verb", metavar="VERB", help=SUPPRESS, prog=parser.prog)
         for verb in VERBS.values():
             verb.add(verbs)
+        helps = {choice.dest: choice.help or "" for choice in verbs._choices_actions}
+        for name, text in helps.items():
+            verbs.choices[name].description = verbs.choices[name].description or text
+        self._overview = overview(helps)
+        parser.usage = "%(prog)s [options] VERB ..."
+        parser.description = f"{self.help}\n\n{self._overview}"
+        parser.formatter_class = Formatter
 
-    def handle(self, *_args: Any, verb: str, database: str = DEFAULT_DB_ALIAS, **options: Any) -> None:
+    def handle(self, *_args: Any, verb: str | None, database: str = DEFAULT_DB_ALIAS, **options: Any) -> None:
+        if verb is None:
+            raise CommandError(f"write a verb.\n\n{self._overview}", returncode=2)
         VERBS[verb].run(Context(self, database, options))

@@ -30,6 +30,7 @@ from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.management.child import Program
 from django_raftsqlite.management.cluster import LOOPBACK, ClusterError, PlannedNode, plan_cluster, require_free_ports
 from django_raftsqlite.management.reloading import FileWatch
+from django_raftsqlite.management.second_terminal import VARIABLE, announced
 from django_raftsqlite.management.supervisor import Report, Supervisor
 from django_raftsqlite.management.text import table
 from django_raftsqlite.node.api import NodeConfig
@@ -93,9 +94,10 @@ class Command(BaseCommand):
             afterwards=self._afterwards(nodes[0], aliases if options["migrate"] else [], options["run"]),
             done=f"ready: {' '.join(node.url for node in nodes)}",
         )
-        self._print_addresses(nodes)
         watch = None if options["noreload"] else FileWatch(lambda path: self._changed(path, supervisor))
-        status = self._supervise(supervisor, watch)
+        with announced([node.settings for node in nodes]) as reachable:
+            self._print_addresses(nodes, reachable=reachable)
+            status = self._supervise(supervisor, watch)
         if status:
             sys.exit(status)
         return None
@@ -166,7 +168,7 @@ class Command(BaseCommand):
         self._announce(f"{path} changed")
         supervisor.roll()
 
-    def _print_addresses(self, nodes: tuple[PlannedNode, ...]) -> None:
+    def _print_addresses(self, nodes: tuple[PlannedNode, ...], *, reachable: bool) -> None:
         rows = [("node", "pages", "raft", "data")]
         for node in nodes:
             folder = node.folder
@@ -176,6 +178,11 @@ class Command(BaseCommand):
         for number, line in enumerate(table(rows)):
             colour = COLOURS[(number - 1) % len(COLOURS)] if number else None
             self.stdout.write(self._coloured(line, colour))
+        self.stdout.write(
+            f"Commands in another terminal use node1, or the node that {VARIABLE} names."
+            if reachable
+            else "Commands in another terminal do not use this cluster: another one runs, or NAME cannot be written."
+        )
         self.stdout.write("Quit with Ctrl-C.\n")
         self.stdout.flush()
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from ...node import members_file
 from ...node.recovery import readdress
 from ..arguments import Verbs, add_database, check_address
 from ..context import Context, command_errors
+from ..members import address_in
 
 
 def add(verbs: Verbs) -> None:
@@ -23,9 +25,21 @@ def add(verbs: Verbs) -> None:
 
 
 def run(context: Context) -> None:
-    """Record the members' new addresses."""
+    """Record the members' new addresses, in each group that does not know them yet."""
     addresses = {old: new for old, _, new in (pair.partition("=") for pair in context.options["addresses"])}
     for address in (*addresses, *addresses.values()):
         check_address(address, "Write OLD=NEW, each as HOST:PORT")
-    with command_errors():
-        context.write(readdress(context.config, addresses))
+    groups = context.groups()
+    for group in groups:
+        moves = {address_in(group, old, context): address_in(group, new, context) for old, new in addresses.items()}
+        known = members_file.read(group.config.folder)
+        members = set() if known is None else known.roles.keys()
+        gone = moves.keys() - moves.values()
+        if len(groups) > 1 and gone and gone.isdisjoint(members) and members >= set(moves.values()):
+            context.write(f"{group.alias}: {group.config.address} knows the new addresses already")
+        elif group is not context and not members:
+            context.write(f"{group.alias}: this machine has no data of that group yet")
+        else:
+            with command_errors():
+                done = readdress(group.config, moves)
+            context.write(f"{group.alias}: {done}" if len(groups) > 1 else done)

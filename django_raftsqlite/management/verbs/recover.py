@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from django.core.management.base import CommandError
 
-from ...node.recovery import plan_recovery
+from ...exceptions import OperationalError
+from ...node import members_file
+from ...node.recovery import HasQuorum, Plan, plan_recovery
 from ..arguments import Verbs, add_database, check_address
 from ..context import Context, command_errors
+from ..members import address_in
 
 
 def add(verbs: Verbs) -> None:
@@ -29,20 +32,58 @@ def add(verbs: Verbs) -> None:
         help="decide that the request failed that this node could not apply, or was applying when it ended",
     )
     parser.add_argument(
+        "--alone",
+        action="store_true",
+        help="leave out the groups that follow this one, because another machine has more of their data; "
+        "--fail-request implies it",
+    )
+    parser.add_argument(
         "--yes", action="store_true", help="do it; without it, only print the plan, with exit status 1"
     )
     add_database(parser)
 
 
 def run(context: Context) -> None:
-    """Print the plan, and carry it out if ``--yes`` was given."""
-    config, options = context.config, context.options
+    """Print the plans of all groups, and carry them out if ``--yes`` was given."""
+    options = context.options
     for address in options["members"]:
         check_address(address)
-    with command_errors():
-        plan = plan_recovery(config, options["members"], fail_request=options["fail_request"])
-        context.write(plan.text)
-        if not options["yes"]:
-            raise CommandError("nothing was done; write --yes to do it")
-        plan.carry_out()
-    context.write(f"{config.address} begins a new group when it is started")
+    groups = [context] if options["alone"] or options["fail_request"] else context.groups()
+    plans: dict[str, Plan] = {}
+    for group in groups:
+        members = [address_in(group, address, context) for address in options["members"]]
+        if len(groups) > 1:
+            plan = _plan_among_others(group, members, follower=group is not context)
+        else:
+            with command_errors():
+                plan = plan_recovery(group.config, members, fail_request=options["fail_request"])
+        if isinstance(plan, str):
+            context.write(f"{group.alias}: skipped, because {plan}.\n")
+        else:
+            plans[group.alias] = plan
+            context.write(f"{group.alias}: {plan.text}\n" if len(groups) > 1 else plan.text)
+    if not plans:
+        raise CommandError("no group needs to be recovered on this machine")
+    if not options["yes"]:
+        raise CommandError("nothing was done; write --yes to do it")
+    for plan in plans.values():
+        with command_errors():
+            plan.carry_out()
+        context.write(f"{plan.config.address} begins a new group when it is started")
+
+
+def _plan_among_others(group: Context, members: list[str], *, follower: bool) -> Plan | str:
+    """Return the plan for one of several groups, or why it needs none. Raises CommandError."""
+    config = group.config
+    known = members_file.read(config.folder)
+    if follower and (known is None or not known.roles):
+        return "this machine has no data of that group"
+    if known is not None and known.voters == {config.address} and known.roles.keys() == set(members):
+        return "it is recovered already"
+    try:
+        return plan_recovery(config, members)
+    except HasQuorum:
+        return "more than half of its voters run"
+    except OperationalError as error:
+        hint = " To recover one group at a time, write --alone or --database." if follower else ""
+        raise CommandError(f"{group.alias}: {error}. Nothing was done.{hint}") from error

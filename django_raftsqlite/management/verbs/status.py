@@ -7,21 +7,29 @@ import sys
 import time
 from contextlib import suppress
 
+from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import CommandError
 
+from ...configuration.following import with_followers
 from ...node.status_types import NodeStatus
-from ...status import Demands, has_leader, obstacles
+from ...status import Demands, aliases, awaits_founders, has_leader, obstacles
+from ...verdict import judge
 from ..arguments import Verbs, add_database, add_format
 from ..context import Context
-from ..text import render
+from ..text import render, render_verdict
 
 WATCH_POLL = 1.0
 WAIT_POLL = 0.2
+FOUNDING = 10.0
+"""Seconds in which a follower begins if all machines run it."""
 
 
 def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
-    parser = verbs.add_parser("status", help="show the node and its group; exit status 1 if no leader is reachable")
+    parser = verbs.add_parser(
+        "status",
+        help="show a verdict on all groups, and the details of a group and its followers; exit status 1 if one of those has no reachable leader",
+    )
     add_format(parser)
     parser.add_argument(
         "--wait",
@@ -35,22 +43,49 @@ def add(verbs: Verbs) -> None:
 
 
 def run(context: Context) -> None:
-    """Show the status. The exit status is 1 if no leader is reachable."""
+    """Show the status. The exit status is 1 if the group, or one that follows it, has no reachable leader."""
     context.check_database()  # waiting does not help against a wrong alias
     if context.options["wait"] is not None:
-        _wait(context, context.options["wait"])
+        deadline = time.monotonic() + context.options["wait"]
+        for group in context.groups():
+            if group is context or not group.is_idle():
+                _wait(group, deadline, excused=group is not context)
     if context.options["watch"]:
         _watch(context)
-    elif not has_leader(_show(context)):
+    elif not _show(context):
         sys.exit(1)
 
 
-def _show(context: Context) -> NodeStatus:
-    status = context.status()
-    context.write(
-        json.dumps(status, indent=2) if context.options["format"] == "json" else render(context.alias, status)
+def _show(context: Context) -> bool:
+    """Show the group and its followers, below a verdict on all groups. Return whether all those shown can write."""
+    own = context.status()
+    as_json = context.options["format"] == "json"
+    machine = with_followers(context.alias)
+    groups: dict[str, NodeStatus | str] = {}
+    for alias in machine if as_json else aliases():
+        status = own if alias == context.alias else _status_of_other(context.of(alias))
+        if status is not None:
+            groups[alias] = status
+    followers = {alias: groups[alias] for alias in machine[1:] if alias in groups}
+    if as_json:
+        told = {alias: {"error": each} if isinstance(each, str) else each for alias, each in followers.items()}
+        context.write(json.dumps({**own, "followers": told} if told else own, indent=2))
+    else:
+        shown = {context.alias: own, **followers}
+        tables = [render(alias, each) for alias, each in shown.items() if not isinstance(each, str)]
+        context.write("\n\n".join([render_verdict(judge(groups)), *tables]))
+    return has_leader(own) and all(
+        not isinstance(each, str) and (has_leader(each) or awaits_founders(alias, each))
+        for alias, each in followers.items()
     )
-    return status
+
+
+def _status_of_other(group: Context) -> NodeStatus | str | None:
+    """Return the status, or why there is none; None for an idle standalone node."""
+    try:
+        return None if group.is_idle() else group.status()
+    except (CommandError, ImproperlyConfigured) as error:
+        return str(error)
 
 
 def _watch(context: Context) -> None:
@@ -63,9 +98,13 @@ def _watch(context: Context) -> None:
             time.sleep(WATCH_POLL)
 
 
-def _wait(context: Context, timeout: float) -> None:
-    """Wait until the node serves, and has applied what was committed when it was first seen with a leader."""
-    deadline = time.monotonic() + timeout
+def _wait(context: Context, deadline: float, *, excused: bool) -> None:
+    """Wait until the node serves, and has applied what was committed when it was first seen with a leader.
+
+    ``excused``: a follower that waits for its other founders is waited for only as long as they usually take.
+    """
+    timeout = context.options["wait"]
+    patience = min(time.monotonic() + FOUNDING, deadline)
     sought: int | None = None
     while True:
         try:
@@ -73,6 +112,8 @@ def _wait(context: Context, timeout: float) -> None:
         except CommandError as error:
             missing: str | None = str(error)
         else:
+            if excused and awaits_founders(context.alias, status) and time.monotonic() >= patience:
+                return
             if sought is None and has_leader(status):
                 sought = status["commit_index"]
             missing = _missing(status, sought)

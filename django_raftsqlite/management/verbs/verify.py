@@ -32,12 +32,32 @@ def add(verbs: Verbs) -> None:
 def run(context: Context) -> None:
     """Order a verification, and show what the members found. The help explains the exit statuses."""
     try:
-        found = _verify(context)
+        groups = [group for group in context.groups() if group is context or not group.is_idle()]
     except (CommandError, ImproperlyConfigured) as error:
-        raise CommandError(str(error), returncode=2) from error  # 1 would mean that the contents differ
-    context.write(json.dumps(found.told, indent=2) if context.options["format"] == "json" else found.render())
-    if found.status:
-        sys.exit(found.status)
+        raise CommandError(str(error), returncode=2) from error
+    found: dict[str, Found] = {}
+    failures = []
+    for group in groups:
+        try:
+            found[group.alias] = _verify(group)
+        except (CommandError, ImproperlyConfigured) as error:
+            failures.append(f"{group.alias}: {error}" if len(groups) > 1 else str(error))
+    if found:
+        _show(context, found, several=len(groups) > 1)
+    statuses = {each.status for each in found.values()}
+    if failures:  # 1 is reserved for contents that differ
+        raise CommandError("; ".join(failures), returncode=1 if 1 in statuses else 2)
+    if any(statuses):
+        sys.exit(min(statuses - {0}))
+
+
+def _show(context: Context, found: dict[str, Found], *, several: bool) -> None:
+    if context.options["format"] == "json":
+        answers = [{**answer, "database": alias} for alias, each in found.items() for answer in each.told]
+        context.write(json.dumps(answers, indent=2))
+    else:
+        tables = (f"{alias}:\n{each.render()}" if several else each.render() for alias, each in found.items())
+        context.write("\n\n".join(tables))
 
 
 def _verify(context: Context) -> Found:

@@ -83,6 +83,8 @@ def fails(request: HttpRequest) -> HttpResponse:
 
 
 def unavailable(request: HttpRequest) -> HttpResponse:
+    if "write" in request.GET:
+        Event.objects.create(text="x")
     error = Unavailable("a node may say so")
     error.reason = request.GET["reason"]
     raise error
@@ -283,15 +285,33 @@ def test_djangos_cache_gives_no_users_page_or_token_to_another() -> None:
     cache.clear()
 
 
-@pytest.mark.parametrize("reason", ["no leader", "no quorum", "too slow"])
-def test_an_error_that_other_nodes_would_have_as_well_is_left_to_others(reason: str) -> None:
+@pytest.mark.parametrize("reason", ["no quorum", "stuck"])
+def test_a_request_that_has_committed_is_not_invited_to_come_again(reason: str) -> None:
+    response = Client(raise_request_exception=False).post(f"/unavailable/?reason={reason}&write")
+    assert response.status_code == 500
+    assert "Retry-After" not in response.headers
+
+
+def saves_in_vain(get_response: Any) -> Any:
+    """Fails after the view, as SessionMiddleware does when it cannot save."""
+    return lambda request: get_response(request) and unavailable(request)
+
+
+@pytest.mark.parametrize(("page", "status"), [("/read/", 503), ("/write/", 500)])
+def test_the_same_holds_when_a_middleware_below_finds_no_quorum(page: str, status: int) -> None:
+    with override_settings(MIDDLEWARE=[*MIDDLEWARE, f"{__name__}.saves_in_vain"]):
+        assert Client(raise_request_exception=False).get(page, {"reason": "no quorum"}).status_code == status
+
+
+def test_a_post_may_have_committed_in_a_database_of_another_backend(monkeypatch: pytest.MonkeyPatch) -> None:
     client = Client(raise_request_exception=False)
-    client.get("/write/")
-    assert client.get("/unavailable/", {"reason": reason}).status_code == 500
+    assert client.post("/unavailable/?reason=no quorum").status_code == 503
+    monkeypatch.setattr("django_raftsqlite.middleware.aliases", list)
+    assert client.post("/unavailable/?reason=no quorum").status_code == 500
 
 
-@pytest.mark.parametrize("reason", ["failed", "stuck", "suspect"])
-def test_where_this_node_cannot_answer_a_balancer_is_told_to_ask_another(reason: str) -> None:
+@pytest.mark.parametrize("reason", ["no leader", "no quorum", "too slow", "failed", "stuck", "suspect"])
+def test_a_request_that_has_committed_nothing_is_told_to_try_again(reason: str) -> None:
     response = Client().get("/unavailable/", {"reason": reason})
     assert (response.status_code, response.headers["Retry-After"]) == (503, "1")
 

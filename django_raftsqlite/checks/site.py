@@ -1,0 +1,55 @@
+"""System checks of the project's other settings that matter once it runs on several machines."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+from django.conf import settings
+from django.contrib.sessions.middleware import SessionMiddleware
+from django.core import checks
+from django.core.files.storage import FileSystemStorage
+
+from ..common.addresses import is_loopback, split_address
+from ..configuration import Configuration
+from ..middleware import SessionConsistencyMiddleware
+from ..node.members_file import is_alone
+from .caches import is_a
+from .settings import NETWORK_FILE_SYSTEMS, file_system_of
+
+IN_A_COOKIE = "django.contrib.sessions.backends.signed_cookies"
+
+
+def of_middleware(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:
+    """Warn if sessions are read and saved outside of SessionConsistencyMiddleware, even on a laptop."""
+    ours, theirs = (
+        next((number for number, path in enumerate(settings.MIDDLEWARE) if is_a(path, kind)), None)
+        for kind in (SessionConsistencyMiddleware, SessionMiddleware)
+    )
+    if not configurations or ours is None or theirs is None or settings.SESSION_ENGINE == IN_A_COOKIE:
+        return
+    if ours > theirs:
+        yield checks.Warning(
+            "MIDDLEWARE has SessionConsistencyMiddleware below SessionMiddleware: after a request that changes the "
+            "session, such as a login, the user's next request may see the old session on another machine.",
+            hint=f'Move it to the top: MIDDLEWARE.insert(0, "{settings.MIDDLEWARE[ours]}").',
+            id="raftsqlite.W018",
+        )
+
+
+def of_uploads(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:
+    """Warn if uploads go to a local disk, although the database is on several machines."""
+    storage = settings.STORAGES.get("default", {})
+    folder = storage.get("OPTIONS", {}).get("location") or settings.MEDIA_ROOT
+    if not folder or not is_a(storage.get("BACKEND", ""), FileSystemStorage):
+        return
+    nodes = [each.node for each in configurations.values() if not each.node.closed and not is_alone(each.node)]
+    spread = any(not is_loopback(split_address(node.address)[0]) for node in nodes)
+    kind = file_system_of(Path(folder)) or ""
+    if spread and kind not in NETWORK_FILE_SYSTEMS and not kind.startswith("fuse"):
+        yield checks.Warning(
+            f"Uploads are stored in {folder} (MEDIA_ROOT), on this machine's disk: the other machines will have "
+            "the database rows, but not the files.",
+            hint='Give STORAGES["default"] a storage that all machines share, or mount a shared folder there.',
+            id="raftsqlite.W019",
+        )

@@ -1,0 +1,74 @@
+"""Adds a machine to a group and its followers, removes it, or makes it their leader: for the verbs and the admin."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from .configuration.following import port_offset, shifted
+from .exceptions import OperationalError
+from .node.api import Backend
+from .node.status_types import NodeStatus
+from .status import has_begun, has_leader, votes
+
+
+def follower_address(alias: str, address: str) -> str:
+    """Return the address in the follower ``alias`` of a machine of its first group. Raises OperationalError."""
+    try:
+        return shifted(address, port_offset(alias))
+    except ValueError as error:
+        raise OperationalError(f"{alias}: {error}") from error
+
+
+def change_machine(
+    nodes: Mapping[str, Backend], verb: str, address: str, *, learner: bool, timeout: float
+) -> Iterator[str]:
+    """Do "add", "remove" or "transfer" in all groups, and yield what was done in each. Raises OperationalError.
+
+    ``nodes`` has the first group first, and ``address`` is the machine's in that group. All groups are checked before
+    one is changed. What already holds is skipped, so that an interrupted change finishes when it is repeated.
+    """
+    first, *followers = nodes
+    if not followers:
+        yield nodes[first].change_members(verb, address, learner=learner, timeout=timeout)
+        return
+    statuses = {alias: node.status() for alias, node in nodes.items()}
+    order = [first]
+    for alias in followers:
+        if has_begun(statuses[alias]):
+            order.append(alias)
+        else:
+            yield f"{alias}: skipped, because that group has not begun on this machine"
+
+    def address_in(alias: str) -> str:
+        return address if alias == first or not address else follower_address(alias, address)
+
+    if verb == "remove":
+        # The first group comes last: a machine that leaves it stops hosting all its nodes.
+        order = [alias for alias in reversed(order) if _has(statuses[alias], address_in(alias))] or [first]
+    for alias in order:
+        if (obstacle := _obstacle(statuses[alias], verb, address_in(alias))) is not None:
+            raise OperationalError(f"nothing was changed, because {alias} {obstacle}")
+    for number, alias in enumerate(order):
+        try:
+            done = nodes[alias].change_members(verb, address_in(alias), learner=learner, timeout=timeout)
+        except OperationalError as error:
+            rest = f". It is done in {', '.join(order[:number])}: repeat it to finish" if number else ""
+            raise OperationalError(f"{alias}: {error}{rest}") from error
+        yield f"{alias}: {done}"
+        # The followers go to the machine that the first group has chosen.
+        address = address or nodes[first].status()["leader"] or ""
+
+
+def _has(status: NodeStatus, address: str) -> bool:
+    return any(member["address"] == address for member in status["members"])
+
+
+def _obstacle(status: NodeStatus, verb: str, address: str) -> str | None:
+    """Return why the group would refuse the change, as far as this node can tell. Its leader checks again."""
+    if not has_leader(status):
+        return "has no reachable leader. Try again, or see manage.py raft status"
+    left = [member for member in status["members"] if votes(member) and member["address"] != address]
+    reachable = sum(member["reachable"] for member in left)
+    if verb == "remove" and reachable <= len(left) // 2:
+        return f"would be left with {len(left)} voters, of which {reachable} are reachable. Start the others first"
+    return None

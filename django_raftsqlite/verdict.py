@@ -1,0 +1,205 @@
+"""One verdict on all groups of a project, for ``raft status`` and the admin's page.
+
+During an upgrade, the status of a node may lack the newer keys.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+
+from .checks.caches import only_caches
+from .checks.certificates import SOON
+from .checks.node import BACKUP_AGE, CLOCKS_APART
+from .common.wording import catching_up, left_archive, seconds, size
+from .configuration.following import followed_by, port_offset, shifted
+from .node.status_types import ArchiveStatus, BackupStatus, MemberStatus, NodeStatus
+from .status import has_begun, has_leader, votes
+
+OLD_READER = 60.0
+LARGE_WAL = 64 * 1024 * 1024
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """Something that an operator should know; ``grave`` means that something does not work."""
+
+    text: str
+    grave: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """``summary`` is one line about all groups. ``findings`` has those of each alias, the grave ones first."""
+
+    summary: str
+    grave: bool
+    findings: Mapping[str, list[Finding]]
+
+
+def judge(groups: Mapping[str, NodeStatus | str], now: float | None = None) -> Verdict:
+    """Judge the groups by their status, or by the error of a node that does not answer. ``now`` is Unix time."""
+    now = time.time() if now is None else now
+    findings = {
+        alias: sorted(_of_group(alias, groups, now), key=lambda finding: not finding.grave) for alias in groups
+    }
+    grave = any(finding.grave for each in findings.values() for finding in each)
+    state = (
+        "Something does not work" if grave else "Something to look at" if any(findings.values()) else "All is well"
+    )
+    if len(groups) == 1:
+        return Verdict(f"{state}: {_brief(*groups.values())}.", grave, findings)
+    briefs = "; ".join(f"in {alias}, {_brief(status)}" for alias, status in groups.items())
+    return Verdict(f"{state}: {briefs}.", grave, findings)
+
+
+def _brief(status: NodeStatus | str) -> str:
+    if isinstance(status, str):
+        return "the node does not answer"
+    leader = f"{status['leader']} leads" if has_leader(status) else "there is no leader"
+    reachable = sum(member["reachable"] for member in status["members"])
+    return f"{leader}, {reachable} of {len(status['members'])} members are in reach"
+
+
+def _of_group(alias: str, groups: Mapping[str, NodeStatus | str], now: float) -> Iterator[Finding]:
+    status = groups[alias]
+    if isinstance(status, str):
+        yield Finding(status, grave=True)
+        return
+    yield from findings_of(status, now, needs_backup=not only_caches(alias))
+    follows = followed_by(alias)
+    first = groups.get(follows or "", "")
+    if not isinstance(first, str) and has_begun(status) and has_begun(first):
+        yield from _of_machines(alias, status, str(follows), first)
+
+
+def _of_machines(alias: str, status: NodeStatus, follows: str, first: NodeStatus) -> Iterator[Finding]:
+    """Name the machines that are in only one of the two groups, by their addresses in the first group."""
+    offset = port_offset(alias)
+    ours = {shifted(member["address"], -offset) for member in status["members"]}
+    theirs = {member["address"] for member in first["members"]}
+    for address in sorted(ours ^ theirs):
+        inside, outside = (alias, follows) if address in ours else (follows, alias)
+        yield Finding(
+            f"The machine {address} is a member of {inside}, but not of {outside}. Finish the change with "
+            f"`manage.py raft add {address}` or `manage.py raft remove {address}`."
+        )
+
+
+def findings_of(status: NodeStatus, now: float, *, needs_backup: bool = True) -> Iterator[Finding]:
+    """Yield everything that somebody should know, in plain words."""
+    yield from _of_this_node(status)
+    yield from _of_members(status)
+    if (snapshots := status.get("snapshots")) and snapshots.get("problem"):
+        yield Finding(str(snapshots["problem"]))
+    yield from _of_certificate(status, now)
+    yield from _of_archive(status.get("archive"), status.get("last_backup"))
+    applying = status.get("applying")
+    if applying:
+        what = applying["statement"] or "a transaction"
+        yield Finding(
+            f"One long statement has been running for {seconds(applying['seconds'])}, and writes wait: {what}"
+        )
+    oldest, wal = status.get("oldest_snapshot") or 0.0, status.get("wal_bytes") or 0
+    if oldest > OLD_READER and wal > LARGE_WAL:
+        yield Finding(
+            f"A reader that is {seconds(oldest)} old keeps the -wal file ({size(wal)}) from shrinking. The log of "
+            "its process names the statement."
+        )
+    if needs_backup:
+        yield from _of_backup(status.get("last_backup"), now)
+
+
+def _of_certificate(status: NodeStatus, now: float) -> Iterator[Finding]:
+    certificate = status.get("certificate")
+    if certificate is None:
+        return
+    if certificate["problem"]:
+        yield Finding(f"The certificate files have changed, but the old ones stay in use: {certificate['problem']}")
+    expires = certificate["expires"]
+    if expires is not None and expires < now:
+        yield Finding("This node's certificate has expired: it cannot open new connections to members.", grave=True)
+    elif expires is not None and expires < now + SOON.total_seconds():
+        yield Finding(f"The certificate that this node uses expires in {seconds(expires - now)}.")
+
+
+def _of_backup(last: BackupStatus | None, now: float) -> Iterator[Finding]:
+    if last is None:
+        yield Finding("No backup has been taken, as far as the members know.")
+    elif now - last["time"] > BACKUP_AGE:
+        yield Finding(f"The last backup is {seconds(now - last['time'])} old.")
+
+
+def _of_this_node(status: NodeStatus) -> Iterator[Finding]:
+    if status["role"] == "failed":
+        yield Finding(f"This node stopped itself: {status['reason']}", grave=True)
+    if status.get("suspect"):
+        yield Finding(
+            f"This node serves neither reads nor writes, since its content differs: {status['suspect']}", grave=True
+        )
+    if status.get("stuck"):
+        yield Finding(f"This node refuses writes, and keeps trying: {status['stuck']}", grave=True)
+    for reason in (status.get("differs") or {}).values():
+        yield Finding(str(reason), grave=True)
+    if not has_leader(status):
+        yield Finding("No leader is in reach: nothing can be written here.", grave=True)
+    elif not status.get("ready"):
+        yield Finding("This node has yet to catch up with its group.")
+
+
+def _of_archive(archive: ArchiveStatus | None, backup: BackupStatus | None) -> Iterator[Finding]:
+    if archive is None:
+        return
+    for problem in (archive["problem"], left_archive(archive, backup)):
+        if problem:
+            yield Finding(f"{str(problem)[:1].upper()}{str(problem)[1:]}")
+    if archive["gap"] is not None:
+        yield Finding(
+            f"The archive lacks what was committed before log index {archive['gap']}: take a backup, since moments "
+            "before the next one cannot all be restored."
+        )
+
+
+def _of_members(status: NodeStatus) -> Iterator[Finding]:
+    members = status["members"]
+    voters = [member for member in members if votes(member)]
+    away = [member["address"] for member in members if not member["reachable"]]
+    if away:
+        left = (len(voters) - 1) // 2 - sum(not member["reachable"] for member in voters)
+        none_left = " One more lost, and nothing can be written." if left == 0 else " No majority is left."
+        rest = "" if left > 0 or len(voters) == 1 else none_left
+        yield Finding(f"Not in reach: {', '.join(away)}.{rest}", grave=left < 0)
+    if status.get("waiting_to_join"):
+        yield Finding("This node waits to be admitted to its group.")
+    if status.get("problem"):
+        yield Finding(str(status["problem"]))
+    versions = {version for member in members if (version := member.get("sqlite"))}
+    if len(versions) > 1:
+        yield Finding(f"The members run different versions of SQLite: {', '.join(sorted(versions))}.")
+    for member in members:
+        yield from _of_member(member, own=member["address"] == status["node"])
+
+
+def _of_member(member: MemberStatus, *, own: bool) -> Iterator[Finding]:
+    address = member["address"]
+    if not own:
+        if member.get("failed"):
+            yield Finding(f"{address} stopped itself: {member['failed']}", grave=True)
+        if member.get("suspect"):
+            yield Finding(f"{address} serves nothing, since its content differs: {member['suspect']}", grave=True)
+        if member.get("stuck"):
+            yield Finding(f"{address} refuses writes, and keeps trying: {member['stuck']}", grave=True)
+    if (behind := member.get("catching_up")) is not None:
+        yield Finding(f"{address} is catching up: {catching_up(behind)}.")
+    offset = member.get("clock_offset") or 0.0
+    if abs(offset) > CLOCKS_APART:
+        yield Finding(f"The clock of {address} is {seconds(abs(offset))} {'ahead' if offset > 0 else 'behind'}.")
+    space = member.get("space") or {}
+    if "free" in space and space["free"] < 2 * space["database"]:
+        yield Finding(
+            f"The disk of {address} has {size(space['free'])} left; a copy needs {size(space['database'])}."
+        )
+    verified = member.get("verified")
+    if verified and verified.get("problem"):
+        yield Finding(f"{address} could not verify its content: {verified['problem']}")
