@@ -49,8 +49,8 @@ class SessionConsistencyMiddleware:
 
     If that takes longer than ``OPTIONS["timeout"]``, the query raises :class:`~django_raftsqlite.Unavailable`. Unless
     the view catches it, :meth:`unavailable` answers. It also answers if the group has no quorum, and if this node has
-    failed, is stuck or suspect, or was removed. It never answers a request that has, or may have, committed something,
-    since that request must not be repeated.
+    failed, is stuck or suspect, or was removed. It never answers a request that has, or may have, committed
+    something, since that request must not be repeated.
 
     A token that was altered is ignored. So is one of another group, or of a state that a restore has removed, as soon
     as the leader has confirmed that.

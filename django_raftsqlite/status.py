@@ -74,7 +74,7 @@ def has_begun(status: NodeStatus) -> bool:
 def awaits_founders(alias: str, status: NodeStatus) -> bool:
     """Return whether this is a follower that waits for the other machines to run it for the first time.
 
-    Such a node does not count for readiness: otherwise, the rolling deploy that adds it would stop at its first machine.
+    It does not count for readiness, or the rolling deploy that adds it would stop at its first machine.
     """
     founding = not has_begun(status) and not status.get("waiting_to_join") and status["role"] != "failed"
     return founding and followed_by(alias) is not None

@@ -34,6 +34,7 @@ GROUPS = {
         "end": "roll back a transaction that blocks the others",
         "unlock": "take a lock away from its holder",
         "retry": "make a stuck node try its next log entry again",
+        "abort": "abort a request that the reachable members cannot apply",
         "snapshot": "truncate this node's Raft log",
         "recover": "continue from this machine after most machines are lost",
     },

@@ -83,7 +83,7 @@ def _running() -> list[NodeSettings]:
 
 
 def _path() -> Path | None:
-    """Return the file beside the project's first database; None if the settings are wrong, which the checks report."""
+    """Return the file beside the project's first database; None if the settings are wrong."""
     with suppress(ImproperlyConfigured, TypeError, ValueError):
         for alias in aliases():
             if followed_by(alias) is None:  # which also merges the environment

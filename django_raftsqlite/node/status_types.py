@@ -133,7 +133,7 @@ class ArchiveStatus(TypedDict):
 
 
 class CertificateStatus(TypedDict):
-    """The certificate that this node uses. ``expires`` is Unix time; ``problem`` says why changed files are not used."""
+    """The certificate in use. ``expires`` is Unix time; ``problem`` says why changed files are not used."""
 
     expires: float | None
     problem: str | None

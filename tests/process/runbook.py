@@ -21,8 +21,10 @@ from .starter import Started, Starter
 PAGE = ROOT / "docs" / "runbook.md"
 SETTINGS = "tests.process.runbook_settings"
 PATIENCE = 90.0
+RENEWED_DAYS = 1000
 VOTING = {"leader", "follower", "candidate"}
-SERVICES = {"shop-node", "shop-web"}
+SERVICES = ("shop-node", "shop-web")
+"""The processes that stand for the service `shop` here: the node, and a child that writes."""
 ANSWERED = {("raft", "restore")}  # a person is asked, and types the name of the database; or --yes
 
 
@@ -123,8 +125,23 @@ class Machine:
     def __repr__(self) -> str:
         return f"<machine {self.index} {self.address}>"
 
-    def start(self, service: str) -> None:
+    def up(self) -> None:
         """``systemctl start``."""
+        for service in SERVICES:
+            self.start(service)
+
+    def down(self) -> None:
+        """``systemctl stop``."""
+        for service in reversed(SERVICES):
+            self.stop(service)
+
+    def reload(self) -> None:
+        """``systemctl reload``."""
+        self.stop("shop-web")
+        self.start("shop-web")
+
+    def start(self, service: str) -> None:
+        """Start one of the processes."""
         assert service not in self.running, f"{self}: {service} runs"
         words, options = ["manage", "raft", "node"], self.options
         if service == "shop-web":
@@ -136,7 +153,7 @@ class Machine:
         self.running[service] = self.starter.start(words, environment, self.folder, self.folder / f"{service}.log")
 
     def stop(self, service: str) -> None:
-        """``systemctl stop``."""
+        """Stop one of the processes."""
         started = self.running.pop(service, None)
         if started is not None:
             started.send_signal(signal.SIGTERM)
@@ -173,10 +190,6 @@ class Machine:
         except ValueError:
             return None
         return found
-
-    def leads(self) -> bool:
-        """Whether this one leads the group."""
-        return (self.status() or {}).get("leader") == self.address
 
     def tail(self) -> str:
         """The ends of its logs."""
@@ -277,40 +290,33 @@ class Crew:
 
     def _do(self, line: Line, at: Machine, expected: int | None) -> None:
         program, *words = line.words
-        words = [self._here(word, at) for word in words]
+        if "in the project" in line.note:  # the machines here have no generated files: only new code arrives
+            if program == "rsync" and words[-2] == ".":
+                at.starter = self.deployed
+            return
+        if program in {"shop-manage", "cp"}:
+            words = [self._here(word, at) for word in words]
         match program:
-            case "manage.py" if words[:2] == ["raft", "node"]:
-                at.start("shop-node")
-            case "manage.py" if words[:2] == ["raft", "transfer"]:
-                if at.leads():  # "only on the leader"
-                    status, printed = at.run(*words)
-                    assert status == 0 or not at.leads(), printed  # it may just have lost its office
-            case "manage.py" if words[:2] == ["raft", "status"] and "until" in line.note:
+            case "shop-manage" if words[:2] == ["raft", "status"] and "until" in line.note:
                 probe = self._probe(line, at)
                 wait_until(f"{at}: {line.note}", lambda: probe() and at.run(*words)[0] == 0, PATIENCE, every=0.2)
-            case "manage.py" if expected == 0 and words[:2] in (["raft", "status"], ["raft", "verify"]):
+            case "shop-manage" if expected == 0 and words[:2] in (["raft", "status"], ["raft", "verify"]):
                 # The leader, or a member, may be out of reach for a moment.
                 wait_until(f"{at}: {shlex.join(words)}", lambda: at.run(*words)[0] == 0, PATIENCE, every=0.2)
-            case "manage.py":
+            case "shop-manage":
                 answers = ["--yes"] if tuple(words[:2]) in ANSWERED else []
                 at.manage(*words, *answers, expected=expected)
             case "systemctl":
-                verb, *services = words
-                assert verb in {"start", "stop", "restart"} and set(services) <= SERVICES, line
-                for service in reversed(services) if verb == "restart" else services:
-                    if verb != "start":
-                        at.stop(service)
-                for service in services:
-                    if verb != "stop":
-                        at.start(service)
-            case "pip":
+                assert words[-1] == "shop", line
+                {"start": at.up, "stop": at.down, "disable": at.down, "reload": at.reload}[words[0]]()
+            case "sh":
+                assert words[0].endswith("/install.sh"), line
+                if not at.running:
+                    at.up()
+            case "/srv/shop/venv/bin/pip":
                 assert words[:2] == ["install", "--upgrade"]
                 assert not at.running
                 at.starter = self.upgraded
-            case "git":
-                assert words == ["pull"]
-                assert "shop-web" not in at.running
-                at.starter = self.deployed
             case "cp":
                 subprocess.run([program, *words], check=True)
             case "mkdir":
@@ -350,6 +356,8 @@ class Crew:
             status = at.status()
             return _sound(status) and status is not None and len(status["members"]) == 3
 
+        if until == "it shows the new expiry":
+            return lambda: (at.status() or {})["certificate"]["expires"] > time.time() + RENEWED_DAYS * 86400 - 3600
         if until.startswith("lag 0"):
             return lag_0
         if until.startswith("there are three members and a leader"):

@@ -21,6 +21,7 @@ from .cluster import ROOT, SECRET, TESTPROJECT, wait_until
 from .runbook import (
     PAGE,
     PATIENCE,
+    RENEWED_DAYS,
     SETTINGS,
     Crew,
     Machine,
@@ -113,53 +114,54 @@ class Writes:
 
 @pytest.mark.timeout(600)
 def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: Crew) -> None:
-    """All commands come from the page. The nodes are upgraded to another version of the package, with a protocol of
+    """The commands that run on machines come from the page. The nodes are upgraded to another version of the package, with a protocol of
     its own."""
     book, machines, writes = crew.book, crew.machines, Writes(crew)
     addresses = iter([f"127.0.0.1:{port}" for port in free_ports(20)])
     founders = [next(addresses) for _ in range(3)]
     crew.stands_for.update({f"10.0.0.{number}:7100": address for number, address in enumerate(founders, 1)})
-    crew.stands_for.update({"10.0.0.1": "127.0.0.1", "/srv/backups": str(crew.folder / "srv")})
+    crew.stands_for.update({"/var/tmp": str(crew.folder / "srv")})
     old = certify(crew, "authority")
     group: dict[str, Any] = {"secret": SECRET, "tls": old, "archive": {"storage": "backups", "interval": 0.5}}
 
     crew.begin("Install")
     for address in founders:
-        machine = crew.machine(address, peers=founders, **group)
-        crew.do(book.take("Install", 0), machine)
+        crew.machine(address, peers=founders, **group).start("shop-node")
     first, second, _ = machines
-    crew.do(book.take("Install", 1), first)
+    first.manage("raft", "status", "--wait", str(PATIENCE))
+    first.manage("migrate")
     for machine in machines:
-        crew.do(book.take("Install", 2), machine)
+        machine.start("shop-web")
     writes.wait_for_more()
     crew.do(book.take("What is going on"), first)
 
+    def add(member: Machine, address: str) -> None:
+        crew.stands_for["10.0.0.4:7100"] = address
+        new = crew.machine(address, join=[member.address], **group)
+        crew.do(book.take("Add a machine"), member, on_the_new_machine=new)
+
     for _ in range(2):
         crew.begin("Add a machine")
-        crew.stands_for["10.0.0.4:7100"] = address = next(addresses)
-        new = crew.machine(address, join=founders[:1], **group)
-        crew.do(book.take("Add a machine"), first, on_the_new_machine=new)
+        add(first, next(addresses))
 
     crew.begin("A machine is dead")
     second.kill()
-    crew.stands_for["10.0.0.5:7100"] = address = next(addresses)
-    new = crew.machine(address, join=founders[:1], **group)
-    crew.do(book.take("A machine is dead"), first, on_the_new_machine=new)
+    add(first, next(addresses))
+    crew.do(book.take("A machine is dead"), first)
 
     for leaving in [each for each in machines if each is not second][: None if THOROUGH else 1]:
         crew.begin("Move to a new address")
         crew.stands_for["10.0.0.1:7100"] = leaving.address
-        crew.stands_for["10.0.1.1:7100"] = address = next(addresses)
         staying = next(each for each in reversed(machines) if each.running and each is not leaving)
-        new = crew.machine(address, join=[staying.address], **group)
-        crew.do(book.take("Move to a new address"), staying, on_the_new_machine=new, on_the_old_machine=leaving)
+        add(staying, next(addresses))
+        crew.do(book.take("Move to a new address"), staying, on_the_old_machine=leaving)
 
     members = [machine for machine in machines if machine.running]
     assert len(members) == 5
     while not THOROUGH and len(members) > 3:
         leaving = members.pop()
         crew.stands_for["10.0.0.1:7100"] = leaving.address
-        crew.do(book.take("Move to a new address")[-3:], members[0], on_the_old_machine=leaving)
+        crew.do(book.take("Move to a new address"), members[0], on_the_old_machine=leaving)
 
     crew.begin("Upgrade")
     crew.do(book.take("Upgrade", 0), members[0])
@@ -178,7 +180,16 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
         crew.do(book.take("Deploy your own code with a migration", 1), machine)
     writes.wait_for_more()
 
-    crew.begin("Replace certificates and secrets")
+    crew.begin("Renew a certificate")
+    for name in ("certificate", "key"):
+        Path(old[name]).unlink()
+    folder = str(crew.folder / "authority")
+    crew.desk.manage("raft", "cert", "issue", "127.0.0.1", "--dir", folder, "--days", str(RENEWED_DAYS))
+    for machine in members:
+        crew.do(book.take("Renew a certificate"), machine)
+    writes.wait_for_more()
+
+    crew.begin("A new authority and secret")  # docs/security.md
     new_ones = certify(crew, "new-authority")
     both = {"authority": [old["authority"], new_ones["authority"]]}
     for change in (
@@ -189,7 +200,9 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
         group |= change
         for machine in in_turn(members):
             machine.options.update(change)
-            crew.do(book.take("Replace certificates and secrets", 1), machine)
+            machine.down()
+            machine.up()
+            machine.manage("raft", "status", "--wait", str(PATIENCE))
     writes.wait_for_more()
     writes.check(members[1])
 
@@ -238,14 +251,13 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
     saved = max(told, key=lambda machine: told[machine])
     other = next(machine for machine in reversed(members) if machine is not saved)
     other.kill()
-    crew.stands_for["10.0.0.6:7100"] = saved.address
-    crew.stands_for["10.0.0.7:7100"] = other.address
-    crew.stands_for["10.0.0.8:7100"] = address = next(addresses)
+    crew.stands_for["10.0.0.1:7100"] = saved.address
+    crew.stands_for["10.0.0.5:7100"] = other.address
+    crew.stands_for["10.0.0.6:7100"] = address = next(addresses)
     crew.do(book.take("No quorum", 1), saved)
-    lines = book.take("No quorum", 2)
     for each in (other.address, address):
-        crew.do(lines[:1], crew.machine(each, join=[saved.address], **group))
-    crew.do(lines[1:], saved)
+        add(saved, each)
+    crew.do(book.take("No quorum", 2), saved)
     writes.wait_for_more()
     check_recovered(writes, saved)
 
@@ -274,8 +286,8 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
     lines = book.take("All is lost")
     made = [crew.machine(each, peers=peers, **group) for each in peers]
     for machine in made:
-        crew.do(lines[:1], machine)
-    crew.do(lines[1:], made[0])
+        machine.start("shop-node")
+    crew.do(lines, made[0])
     assert rows_in(made[1].file) == rows_in(newest)
     crew.end()
 
@@ -285,6 +297,8 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
     for machine in made:
         shutil.copy(newest, machine.file)
         crew.do([put_aside, start], machine)
+        machine.kill()  # without its writer, so that the content can be compared
+        machine.start("shop-node")
     crew.do(load, made[0])
     made[0].manage("raft", "verify")
     assert rows_in(made[2].file) == rows_in(newest)
@@ -377,10 +391,10 @@ def report(crew: Crew, writes: Writes) -> None:
 
 
 def certify(crew: Crew, name: str) -> dict[str, str]:
-    """An authority of its own, and a certificate for this machine, as the page says: what ``tls`` takes."""
+    """An authority of its own, and a certificate for this machine: what ``tls`` takes."""
     folder = crew.folder / name
-    crew.stands_for["new-authority"] = str(folder)
-    crew.do(crew.book.take("Replace certificates and secrets", 0), crew.desk)
+    crew.desk.manage("raft", "cert", "init", "--dir", str(folder))
+    crew.desk.manage("raft", "cert", "issue", "127.0.0.1", "--dir", str(folder))
     return {
         "certificate": str(folder / "127.0.0.1.pem"),
         "key": str(folder / "127.0.0.1.key"),

@@ -28,7 +28,8 @@ def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "status",
-        help="show a verdict on all groups, and the details of a group and its followers; exit status 1 if one of those has no reachable leader",
+        help="show a verdict on all groups, and the details of a group and its followers; exit status 1 if "
+        "one of those has no reachable leader",
     )
     add_format(parser)
     parser.add_argument(

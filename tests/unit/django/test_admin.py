@@ -152,7 +152,7 @@ def test_a_node_that_does_not_answer_is_told_and_the_page_stays(
     monkeypatch.setattr(page, "node_status", fails)
     for url in (URL, f"{URL}default/live/"):
         text = text_of(people[BOSS].get(url))
-        assert "The node does not answer." in text
+        assert "Something does not work: the node does not answer." in text
         assert "nobody hosts it" in text
 
 

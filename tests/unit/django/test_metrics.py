@@ -45,6 +45,7 @@ def test_every_figure_is_exposed_with_a_value(database: Any) -> None:
     measured = {"raftsqlite_member_round_trip_seconds", "raftsqlite_member_clock_offset_seconds"}
     measured |= {f"raftsqlite_member_{name}" for name in ("copy_bytes", "copy_received_bytes", "catch_up_seconds")}
     measured |= {"raftsqlite_archive_behind_entries", "raftsqlite_archive_gap", "raftsqlite_archive_failing"}
+    measured |= {"raftsqlite_certificate_expiry_timestamp_seconds"}  # nor a certificate
     assert measured <= lacking <= {*measured, "raftsqlite_last_backup_timestamp_seconds"}
     assert found[UP][ALIAS] == 1
 
