@@ -38,7 +38,8 @@ GROUPS = {
         "snapshot": "truncate this node's Raft log",
         "recover": "continue from this machine after most machines are lost",
     },
-    "Jobs and keys": {
+    "Jobs and data": {
+        "analyze": "update the query planner's statistics",
         "worker": "run background tasks",
         "only": "run a program on one machine at a time",
         "once": "run a program on one machine, once in each period",

@@ -11,7 +11,7 @@ node uses :class:`~.driver.RaftDriver`.
 - Leadership: ``elections`` and ``handover``, with ``roundtrips`` for the election timeout.
 - What a leader keeps count of: the ``progress`` of each follower, and ``reads`` that must see all that is committed.
 - The network: ``transport`` has a ``session`` with each peer, which begins with a ``handshake`` and carries
-  ``frames``. ``inquiry`` lets a stopped node ask which members are running.
+  ``frames``. ``certificates`` keeps its TLS contexts current. ``inquiry`` lets a stopped node ask who is running.
 - One member made of these parts, without threads or sockets: ``replica``. ``peers`` and ``outbox`` face the other
   members, ``delivery`` faces the node. ``driver`` runs it on a ``thread`` with a loop, as ``config`` says.
 - pysyncobj itself: ``pinned``, ``consensus``, ``filter``, and its ``clock``.

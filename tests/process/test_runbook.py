@@ -114,8 +114,8 @@ class Writes:
 
 @pytest.mark.timeout(600)
 def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: Crew) -> None:
-    """The commands that run on machines come from the page. The nodes are upgraded to another version of the package, with a protocol of
-    its own."""
+    """The commands that run on machines come from the page. The nodes are upgraded to another version of the
+    package, with a protocol of its own."""
     book, machines, writes = crew.book, crew.machines, Writes(crew)
     addresses = iter([f"127.0.0.1:{port}" for port in free_ports(20)])
     founders = [next(addresses) for _ in range(3)]
