@@ -18,5 +18,5 @@ USER 10001
 VOLUME /srv/data
 EXPOSE 7100 8000
 
-# By itself, the web server hosts the node. compose.yaml and statefulset.yaml run "raft node" beside it.
-CMD ["gunicorn", "--bind", "0.0.0.0:8000", "--workers", "2", "--threads", "4", "project.wsgi"]
+# The node, and gunicorn as its child. Add "--workers", "1" after "serve" to run tasks.
+CMD ["python", "manage.py", "raft", "serve", "--grace", "25", "--", "gunicorn", "--bind", "0.0.0.0:8000", "--workers", "2", "--threads", "4", "--graceful-timeout", "20", "project.wsgi"]

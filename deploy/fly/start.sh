@@ -1,5 +1,5 @@
 #!/bin/sh
-# Starts the web server of this machine, which hosts its node. With arguments, it runs another command with the same
+# Starts the node and the web server of this machine. With arguments, it runs another command with the same
 # settings and as the same user: sh /srv/site/start.sh python manage.py raft status
 set -eu
 cd "$(dirname "$0")"
@@ -9,7 +9,8 @@ name() { echo "$1.process.$FLY_APP_NAME.internal:7100"; }
 
 RAFTSQLITE_DEFAULT=$(cat <<JSON
 {"NAME": "/srv/data/db.sqlite3",
- "OPTIONS": {"node": "$(name "$FLY_PROCESS_GROUP")",
+ "OPTIONS": {"host": false,
+             "node": "$(name "$FLY_PROCESS_GROUP")",
              "peers": ["$(name node1)", "$(name node2)", "$(name node3)"],
              "tls": {"certificate": "/run/raft/node.pem", "key": "/run/raft/node.key", "authority": "/run/raft/authority.pem"}}}
 JSON
@@ -20,6 +21,6 @@ if [ $# -eq 0 ]; then
   # A new volume, and the files that fly.toml writes, belong to root.
   chown site:site /srv/data
   chown -R site:site /run/raft
-  set -- gunicorn --bind "[::]:8000" --workers 2 --threads 4 --graceful-timeout 20 project.wsgi
+  set -- python manage.py raft serve --grace 25 -- gunicorn --bind "[::]:8000" --workers 2 --threads 4 --graceful-timeout 20 project.wsgi
 fi
 exec setpriv --reuid=site --regid=site --clear-groups "$@"

@@ -1,4 +1,4 @@
-# Three pods, each with a database node and a web server. Needs Kubernetes 1.29 or later. See docs/deployment.md.
+# Three pods, each with one container that runs "raft serve". Needs Kubernetes 1.29 or later. See docs/deployment.md.
 #
 # The Secret "raft" holds authority.pem and a certificate for each pod: raft-0.raft.NAMESPACE.svc.cluster.local.pem and .key,
 # and so on. "manage.py raft cert" makes them.
@@ -47,8 +47,8 @@ spec:
     metadata:
       labels: {app: site}
     spec:
-      # 5 s until no new requests come, 20 s for those under way, and 30 s for the node to hand over and close its files.
-      terminationGracePeriodSeconds: 55
+      # 5 s until no new requests come, 25 s for those under way, and 30 s for the node to hand over and close its files.
+      terminationGracePeriodSeconds: 60
       securityContext:
         runAsUser: 10001
         runAsGroup: 10001
@@ -61,35 +61,11 @@ spec:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: {app: site}
-      initContainers:
-        # "restartPolicy: Always" makes this a sidecar: it starts before the web server, and stops after it.
-        - name: node
-          restartPolicy: Always
-          image: registry.example.com/site:1
-          command: ["python", "manage.py", "raft", "node"]
-          ports:
-            - {containerPort: 7100, name: raft}
-          env: &environment
-            - name: POD
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - name: NAMESPACE
-              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-            # "host": false is for the web server and for commands; "raft node" hosts in any case. "expect" stays 3, also
-            # when you add pods later.
-            - name: RAFTSQLITE_DEFAULT
-              value: >-
-                {"NAME": "/srv/data/db.sqlite3", "OPTIONS": {"host": false, "node": "$(POD).raft.$(NAMESPACE).svc.cluster.local:7100",
-                "peers": "dns+srv://_raft._tcp.raft.$(NAMESPACE).svc.cluster.local?expect=3",
-                "tls": {"certificate": "/run/raft/$(POD).raft.$(NAMESPACE).svc.cluster.local.pem",
-                "key": "/run/raft/$(POD).raft.$(NAMESPACE).svc.cluster.local.key", "authority": "/run/raft/authority.pem"}}}
-          volumeMounts: &volumes
-            - {name: data, mountPath: /srv/data}
-            - {name: certificates, mountPath: /run/raft, readOnly: true}
       containers:
         - name: web
-          image: registry.example.com/site:1
-          command: ["gunicorn", "--bind", "0.0.0.0:8000", "--workers", "2", "--threads", "4", "--graceful-timeout", "20", "project.wsgi"]
+          image: registry.example.com/site:1  # built from deploy/docker/Dockerfile
           ports:
+            - {containerPort: 7100, name: raft}
             - {containerPort: 8000, name: http}
           lifecycle:
             # Requests still come for a moment after the pod is told to stop.
@@ -108,8 +84,22 @@ spec:
             initialDelaySeconds: 30
             periodSeconds: 10
             timeoutSeconds: 5
-          env: *environment
-          volumeMounts: *volumes
+          env:
+            - name: POD
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            # "host": false is for commands; "raft serve" hosts in any case. "expect" stays 3, also when
+            # you add pods later.
+            - name: RAFTSQLITE_DEFAULT
+              value: >-
+                {"NAME": "/srv/data/db.sqlite3", "OPTIONS": {"host": false, "node": "$(POD).raft.$(NAMESPACE).svc.cluster.local:7100",
+                "peers": "dns+srv://_raft._tcp.raft.$(NAMESPACE).svc.cluster.local?expect=3",
+                "tls": {"certificate": "/run/raft/$(POD).raft.$(NAMESPACE).svc.cluster.local.pem",
+                "key": "/run/raft/$(POD).raft.$(NAMESPACE).svc.cluster.local.key", "authority": "/run/raft/authority.pem"}}}
+          volumeMounts:
+            - {name: data, mountPath: /srv/data}
+            - {name: certificates, mountPath: /run/raft, readOnly: true}
       volumes:
         - name: certificates
           secret: {secretName: raft, defaultMode: 0440}

@@ -74,15 +74,25 @@ def read_manifest(place: Place, name: str) -> Manifest:
     return manifest
 
 
-def prune(place: Place, found: Iterable[Found], owner: Owner, keep: int, now: datetime | None = None) -> list[str]:
+def prune(
+    place: Place,
+    found: Iterable[Found],
+    owner: Owner,
+    keep: int,
+    now: datetime | None = None,
+    *,
+    schedule: str | None = None,
+) -> list[str]:
     """Remove the owner's oldest backups beyond ``keep``, and old unfinished ones. Returns their names.
 
-    ``found`` is the content of the place.
+    ``found`` is the content of the place. Only backups of that ``schedule`` are counted and removed, so the nightly
+    ones and those that people take never displace each other.
 
     The manifest is removed first, so that a half-removed backup does not count as one. Raises PlaceError.
     """
     found = list(found)
     kept = owner.removable(each.manifest for each in found if each.manifest is not None)
+    kept = [each for each in kept if each.schedule == schedule]
     gone = [each.file for each in kept[: max(len(kept) - keep, 0)]]
     for name in gone:
         place.delete(name + SUFFIX)

@@ -28,7 +28,7 @@ class Manifest:
     of ``term``; ``lineage``, ``digest`` and ``archive`` are hexadecimal, ``archive`` names the archive of the group's
     log, or is None where there was none. ``time`` is when it was read: ISO 8601, UTC. ``id`` names the backup, and
     ``database`` the database that it is of: by the id of its first backup, hexadecimal as well. Versions that did not
-    know of these two wrote neither.
+    know of these two wrote neither. ``schedule`` is "nightly" if ``raft serve`` took the backup, and otherwise None.
     """
 
     file: str
@@ -51,6 +51,7 @@ class Manifest:
     format: int = FORMAT
     id: str | None = None
     database: str | None = None
+    schedule: str | None = None
 
     @property
     def moment(self) -> datetime:
@@ -73,7 +74,7 @@ _TYPES: dict[str, tuple[type, ...]] = {
 }
 
 
-_ADDED = frozenset({"id", "database"})
+_ADDED = frozenset({"id", "database", "schedule"})
 _ID = re.compile("[0-9a-f]{32}")
 
 

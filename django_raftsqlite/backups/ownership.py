@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from ..node.api import NodeConfig
 from ..sqlite.connections import open_plainly
-from ..sqlite.tables import PREFIX, load_archive, load_backups, load_database, load_left
+from ..sqlite.tables import NO_LINEAGE, PREFIX, load_archive, load_backups, load_database, load_left
 from .manifest import Manifest
 
 
@@ -43,6 +43,7 @@ class Owner:
 
     These are their ids, its own id in them, and the current archive of its log, all hexadecimal. ``left`` has the
     archives that it left to a copy of itself. ``empty`` means that it has no tables except the package's own.
+    ``restored`` means that its content came from a file, by a restore or a load.
     """
 
     alias: str
@@ -51,6 +52,7 @@ class Owner:
     archive: str | None = None
     empty: bool = True
     left: Mapping[str, Left] = field(default_factory=dict)
+    restored: bool = False
 
     def whose(self, manifest: Manifest) -> OwnerDescription:
         """Return whose backup that is."""
@@ -116,6 +118,7 @@ def owner_of(config: NodeConfig, alias: str) -> Owner:
             None if archive is None else archive.name.hex(),
             empty,
             {name.hex(): Left(last, following.hex()) for name, (last, following) in load_left(connection).items()},
+            connection.execute("SELECT lineage FROM _raftsqlite_state").fetchall() != [(NO_LINEAGE,)],
         )
     finally:
         connection.close()

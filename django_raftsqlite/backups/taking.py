@@ -55,6 +55,7 @@ def take_backup(
     name: str | None = None,
     compress: bool = False,
     progress: Progress = SILENT,
+    schedule: str | None = None,
 ) -> Manifest:
     """Copy the database as it is now, and store it in ``place`` with its manifest.
 
@@ -75,7 +76,7 @@ def take_backup(
         )
 
     try:
-        manifest = _Taking(alias, config, place, name, compress, progress).take()
+        manifest = _Taking(alias, config, place, name, compress, progress, schedule).take()
     except BackupFailed as error:
         tell(None, error)
         raise
@@ -94,6 +95,7 @@ class _Taking:
     name: str | None
     compress: bool
     progress: Progress
+    schedule: str | None
 
     def take(self) -> Manifest:
         identity = secrets.token_hex(16)
@@ -192,6 +194,7 @@ class _Taking:
             sqlite=apsw.sqlite_lib_version(),
             id=identity,
             database=None if database is None else database.hex(),
+            schedule=self.schedule,
         )
 
     def _check(self, copy: Path) -> tuple[State, Archive | None, bytes | None]:

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import sys
-from argparse import ArgumentParser
-from collections.abc import Iterator
+from argparse import ArgumentParser, ArgumentTypeError
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
 import apsw
 from django.core.management.base import CommandError
 
-from ..backups.keeping import NoBackup
-from ..backups.ownership import Owner, owner_of
+from ..backups.archived_log import prune_archive
+from ..backups.keeping import NoBackup, find_backups, prune
+from ..backups.manifest import Manifest
+from ..backups.ownership import Owner, OwnerDescription, owner_of
 from ..backups.places import Folder, Place, PlaceError, storage_place
 from ..backups.progress import Progress
 from ..backups.restoring import TIMEOUT, Ready, RestoreFailed, is_empty
@@ -31,6 +33,13 @@ def add_replacing(parser: ArgumentParser) -> None:
     """Add the arguments that :func:`replace_content` reads."""
     parser.add_argument("--yes", action="store_true", help="do not ask")
     add_timeout(parser, TIMEOUT, "of any one step")
+
+
+def at_least_one(text: str) -> int:
+    """Parse the number of backups to keep, for argparse."""
+    if not text.isdecimal() or int(text) < 1:
+        raise ArgumentTypeError(f"{text!r} is not a number of 1 or more")
+    return int(text)
 
 
 @contextmanager
@@ -72,6 +81,34 @@ def destination(context: Context, *, reading: bool = False) -> tuple[Place, str 
     if reading or not path.parent.is_dir() or dest.endswith("/"):
         raise CommandError(f"there is no folder {path if reading or dest.endswith('/') else path.parent}")
     return Folder(path.parent, context.config.mode), path.name
+
+
+def remove_old(context: Context, place: Place, keep: int, *, schedule: str | None = None) -> None:
+    """Remove all but the newest ``keep`` backups of that schedule, and the archived log that no backup needs."""
+    found, owner = find_backups(place), owner_for(context)
+    removed = prune(place, found, owner, keep, schedule=schedule)
+    for name in removed:
+        context.inform(f"removed {name}")
+    left = [each.manifest for each in found if each.manifest is not None and each.name not in removed]
+    _tell_of_others(context, place, left, owner)
+    archive = context.config.archive
+    if archive is not None and str(archive.open()) == str(place) and (segments := prune_archive(left, place, owner)):
+        context.inform(f"removed {segments} segments of the log from before the oldest backup")
+
+
+def _tell_of_others(context: Context, place: Place, left: Sequence[Manifest], owner: Owner) -> None:
+    """Say which backups --keep leaves alone, if that may surprise."""
+    unknown = [each for each in left if owner.whose(each) is OwnerDescription.UNKNOWN and each.alias == context.alias]
+    if unknown:
+        context.inform(
+            f"{len(unknown)} more stay, since it is not known whose they are. Adopt those that are of this "
+            "database, and they are counted: raft backups --adopt NAME"
+        )
+    if any(owner.whose(each) is OwnerDescription.COPY for each in left):
+        context.inform(
+            f"a copy of this database keeps its backups in {place}, too, so what was taken before those stays. "
+            "Give the copy another place, and adopt what it leaves here"
+        )
 
 
 def replace_content(context: Context, ready: Ready, what: str) -> None:

@@ -27,6 +27,19 @@ class CertificateError(CommandError):
     """A certificate could not be made; nothing was written."""
 
 
+def require_cryptography() -> None:
+    """Raise CertificateError unless the extra is installed."""
+    try:
+        import cryptography  # noqa: F401, PLC0415 - an extra
+    except ImportError:
+        raise CertificateError("this needs cryptography: pip install 'django-raftsqlite[certs]'") from None
+
+
+def file_stem(host: str) -> str:
+    """Return the name of a host's files, without their suffix. An IPv6 address loses its colons."""
+    return host.replace(":", "-")
+
+
 def init_authority(folder: Path, name: str, days: int) -> str:
     """Make ``authority.pem`` and ``authority.key`` in a folder, which is made if need be. Replaces nothing."""
     from cryptography import x509  # noqa: PLC0415
@@ -70,7 +83,7 @@ def issue_certificate(folder: Path, hosts: list[str], days: int, out: Path) -> s
         )
         .add_extension(x509.SubjectAlternativeName([_general_name(each) for each in names]), critical=False)
     )
-    stem = names[0].replace(":", "-")  # of an IPv6 address
+    stem = file_stem(names[0])
     out.mkdir(parents=True, exist_ok=True, mode=0o700)
     _write_pair(out, stem, builder, key, signer)
     return f"{out / stem}.pem and {out / stem}.key go to the member on {' alias '.join(names)}, and nowhere else."

@@ -1,4 +1,4 @@
-"""One child process: its output line by line, and a clean end."""
+"""One child process, which has a process group of its own and does not outlive its parent."""
 
 from __future__ import annotations
 
@@ -11,8 +11,14 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import IO
 
 GUARD = Path(__file__).with_name("guard.py")
+
+WATCHDOG = 'read -r _; kill -s TERM "$1"; sleep 5; kill -s KILL -- "-$1"'
+"""Ends the process ``$1`` and its group when standard input closes, as it does when the parent is killed."""
+OOM_SCORE = 500
+"""Added to a service's share of the memory, in thousandths, when Linux chooses a process to kill (proc(5))."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +29,19 @@ class Program:
     arguments: tuple[str, ...]
     environment: Mapping[str, str] = field(default_factory=dict)
 
+    def start(self) -> Child:
+        """Start the program. Raises OSError."""
+        return Child(self)
+
+
+@dataclass(frozen=True, slots=True)
+class Service(Program):
+    """Any program: ``arguments`` begin with its name, and ``environment`` is the whole of its environment."""
+
+    def start(self) -> Child:
+        """Start the program. Raises OSError."""
+        return ServiceChild(self)
+
 
 class Child:
     """A program while it runs, in a process group of its own; it ends with this process, even after kill -9.
@@ -30,23 +49,29 @@ class Child:
     Owned by one thread. ``output`` is the non-blocking end of its standard output and error.
     """
 
+    STOP = signal.SIGINT
+    """As from Ctrl-C: runserver and a node then stop cleanly."""
+
     def __init__(self, program: Program) -> None:
         self.program = program
         self.started = time.monotonic()
         self.stopping = False
         self._unfinished = b""
-        self._process = subprocess.Popen(  # noqa: S603 - the project's own commands
-            [sys.executable, str(GUARD), *program.arguments],
+        self._process = self._spawn()
+        self.output: IO[bytes] | None = self._process.stdout
+        if self.output is not None:
+            os.set_blocking(self.output.fileno(), False)
+
+    def _spawn(self) -> subprocess.Popen[bytes]:
+        return subprocess.Popen(  # noqa: S603 - the project's own commands
+            [sys.executable, str(GUARD), *self.program.arguments],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
-            env={**os.environ, "PYTHONUNBUFFERED": "1", **program.environment},
+            env={**os.environ, "PYTHONUNBUFFERED": "1", **self.program.environment},
             # Ctrl-C in the terminal reaches the parent only, which then stops its children in its own way.
             start_new_session=True,
         )
-        assert self._process.stdout is not None
-        self.output = self._process.stdout
-        os.set_blocking(self.output.fileno(), False)
 
     @property
     def pid(self) -> int:
@@ -59,6 +84,8 @@ class Child:
 
     def read_lines(self) -> tuple[list[str], bool]:
         """The lines that are there now, and whether the output has ended. Never blocks."""
+        if self.output is None:
+            return [], True
         at_end = False
         while True:
             try:
@@ -76,24 +103,62 @@ class Child:
         return [line.decode(errors="replace").rstrip("\r") for line in lines], at_end
 
     def interrupt(self) -> None:
-        """Ask it to end, as Ctrl-C does: runserver and a node then stop cleanly."""
+        """Ask it to end. It is asked only once, since many servers take a second signal as an order to hurry."""
+        if not self.stopping and self.ended() is None:
+            self._process.send_signal(self.STOP)
         self.stopping = True
-        if self.ended() is None:
-            self._process.send_signal(signal.SIGINT)
 
     def kill(self) -> None:
         """End it and whatever it started."""
         self.stopping = True
         if self.ended() is None:
-            with suppress(PermissionError, ProcessLookupError):  # macOS, if it has ended this very moment
-                os.killpg(self._process.pid, signal.SIGKILL)
+            self._kill_group()
 
     def close(self) -> None:
         """Let go of the pipes; it must have ended."""
         self._process.wait()
-        self.output.close()
-        assert self._process.stdin is not None
-        self._process.stdin.close()
+        for pipe in (self.output, self._process.stdin):
+            if pipe is not None:
+                pipe.close()
+
+    def _kill_group(self) -> None:
+        with suppress(PermissionError, ProcessLookupError):  # macOS raises the first if only zombies are left
+            os.killpg(self._process.pid, signal.SIGKILL)
+
+
+class ServiceChild(Child):
+    """A :class:`Service` while it runs. It writes directly to this process's output, so ``output`` is None."""
+
+    STOP = signal.SIGTERM
+
+    def _spawn(self) -> subprocess.Popen[bytes]:
+        process = subprocess.Popen(  # noqa: S603 - the operator's own command
+            self.program.arguments, stdin=subprocess.DEVNULL, env=self.program.environment, start_new_session=True
+        )
+        # When memory runs out, Linux should kill a child rather than the nodes.
+        with suppress(OSError):
+            score = int(Path("/proc/self/oom_score_adj").read_text()) + OOM_SCORE
+            Path(f"/proc/{process.pid}/oom_score_adj").write_text(str(min(score, 1000)))
+        try:
+            self._watchdog = subprocess.Popen(  # noqa: S603
+                ["/bin/sh", "-c", WATCHDOG, "watchdog", str(process.pid)],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+                start_new_session=True,
+            )
+        except OSError:
+            process.kill()
+            process.wait()
+            raise
+        return process
+
+    def close(self) -> None:
+        """Kill what it left behind, such as the workers of a web server, which would keep the port."""
+        self._kill_group()
+        self._watchdog.kill()
+        self._watchdog.communicate()
+        super().close()
 
 
 def describe_exit(status: int) -> str:

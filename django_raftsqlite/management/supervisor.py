@@ -2,22 +2,17 @@
 
 from __future__ import annotations
 
-import os
-import selectors
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 
 from .child import Child, Program, describe_exit
+from .children import Children
 
 STOP_GRACE = 10.0
 RETURN_GRACE = 60.0
-SETTLED = 10.0
-FIRST_DELAY = 0.5
-LONGEST_DELAY = 8.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,113 +57,60 @@ class Supervisor:
         poll: float = 0.2,
     ) -> None:
         self._programs = {program.name: program for program in programs}
-        self._show, self._announce = show, announce
+        self._announce = announce
         self._restart = restart
         self._afterwards = deque(afterwards)
         self._done = done
         self._watch = _Watch(list(self._programs), probe, poll)
         self._poll = poll
-        self._selector = selectors.DefaultSelector()
-        self._children: dict[str, Child] = {}
-        self._delay: dict[str, float] = {}
-        self._due: dict[str, float] = {}
+        self._children = Children(show, announce)
         self._roll = _Roll()
         self._leader: tuple[str, int] | None = None
         self._stops = 0
         self._roll_asked = False
-        self._wake_read, self._wake_write = os.pipe()
-        os.set_blocking(self._wake_read, False)
-        os.set_blocking(self._wake_write, False)
-        self._selector.register(self._wake_read, selectors.EVENT_READ)
 
     def stop(self) -> None:
         """Stop every child and end :meth:`run`; a second call does not wait for them any longer."""
         self._stops += 1
-        self._wake()
+        self._children.wake()
 
     def roll(self) -> None:
         """Restart the children one after the other; during a roll: once more afterwards."""
         self._roll_asked = True
-        self._wake()
+        self._children.wake()
 
     def run(self) -> int:
         """Returns 0 after :meth:`stop`, 1 when every child has ended and none is restarted."""
         self._watch.start()
         try:
             for program in self._programs.values():
-                self._start(program)
+                self._children.start(program)
             while not self._stops:
-                if not self._children and not self._due:
+                if self._children.none_left:
                     self._announce("no node is left")
                     return 1
                 self._step()
             return 0
         finally:
-            self._stop_all()
+            self._children.close(STOP_GRACE, lambda: self._stops > 1)
             self._watch.stop()
-            self._selector.close()
-            os.close(self._wake_read)
-            os.close(self._wake_write)
-
-    def _wake(self) -> None:
-        # Full or closed: it is awake, or over.
-        with suppress(OSError):
-            os.write(self._wake_write, b"\0")
 
     def _step(self) -> None:
-        self._read_output(self._poll)
-        for name, child in list(self._children.items()):
-            status = child.ended()
-            if status is not None:
-                self._bury(name, status)
-        now = time.monotonic()
-        for name in [name for name, due in self._due.items() if due <= now]:
-            self._start(self._programs[name])
+        for child, status in self._children.wait(self._poll):
+            self._on_exit(child, status)
         self._announce_leader()
-        self._advance_roll(now)
+        self._advance_roll(time.monotonic())
 
-    def _start(self, program: Program) -> None:
-        self._due.pop(program.name, None)
-        child = Child(program)
-        self._children[program.name] = child
-        self._selector.register(child.output, selectors.EVENT_READ, child)
-
-    def _read_output(self, timeout: float) -> None:
-        for key, _ in self._selector.select(timeout):
-            if key.data is None:
-                with suppress(BlockingIOError):
-                    os.read(self._wake_read, 1024)
-            else:
-                self._pass_on(key.data)
-
-    def _pass_on(self, child: Child) -> None:
-        lines, at_end = child.read_lines()
-        for line in lines:
-            self._show(child.program.name, line)
-        if at_end:
-            with suppress(KeyError):
-                self._selector.unregister(child.output)
-
-    def _bury(self, name: str, status: int) -> None:
-        child = self._children.pop(name)
-        self._pass_on(child)
-        with suppress(KeyError):
-            self._selector.unregister(child.output)
-        child.close()
+    def _on_exit(self, child: Child, status: int) -> None:
+        name = child.program.name
         if name not in self._programs:
             self._go_on_after(name, status)
+        elif child.stopping:
             return
-        if child.stopping:
-            return
-        said = f"{name} (pid {child.pid}) {describe_exit(status)}"
-        if not self._restart:
-            self._announce(f"{said}; it is not restarted")
-            return
-        lived = time.monotonic() - child.started
-        delay = FIRST_DELAY if lived > SETTLED else self._delay.get(name, FIRST_DELAY)
-        self._delay[name] = min(delay * 2, LONGEST_DELAY)
-        self._due[name] = time.monotonic() + delay
-        self._announce(f"{said}; it is restarted in {delay:g} s")
+        elif self._restart:
+            self._children.restart_later(child, status)
+        else:
+            self._announce(f"{name} (pid {child.pid}) {describe_exit(status)}; it is not restarted")
 
     def _announce_leader(self) -> None:
         known = [(report.term, report.leader) for report in self._watch.reports().values() if report.leader]
@@ -186,7 +128,7 @@ class Supervisor:
 
     def _start_next_afterwards(self) -> None:
         if self._afterwards and not self._stops:
-            self._start(self._afterwards.popleft())
+            self._children.start(self._afterwards.popleft())
 
     def _go_on_after(self, name: str, status: int) -> None:
         if status == 0:
@@ -214,14 +156,13 @@ class Supervisor:
             self._announce(f"restarting {name}")
             roll.target = max((report.commit_index for report in self._watch.reports().values()), default=0)
             roll.deadline = now + STOP_GRACE
-            if (child := self._children.get(name)) is not None:
+            if (child := self._children.running.get(name)) is not None:
                 child.interrupt()
             roll.restarted = False
         elif not roll.restarted:
-            child = self._children.get(roll.current)
+            child = self._children.running.get(roll.current)
             if child is None:
-                self._delay.pop(roll.current, None)
-                self._start(self._programs[roll.current])
+                self._children.start_afresh(self._programs[roll.current])
                 roll.restarted, roll.deadline = True, now + RETURN_GRACE
             elif now > roll.deadline:
                 child.kill()
@@ -229,7 +170,7 @@ class Supervisor:
             self._await_return(roll.current, now)
 
     def _await_return(self, name: str, now: float) -> None:
-        child = self._children.get(name)
+        child = self._children.running.get(name)
         report = self._watch.reports().get(name)
         if child is None or now > self._roll.deadline:
             self._roll.abandon()
@@ -244,20 +185,6 @@ class Supervisor:
             and report.applied_index >= self._roll.target
         ):
             self._roll.current = None
-
-    def _stop_all(self) -> None:
-        for child in self._children.values():
-            child.interrupt()
-        deadline = time.monotonic() + STOP_GRACE
-        while self._children:
-            if self._stops > 1 or time.monotonic() > deadline:
-                for child in self._children.values():
-                    child.kill()
-            self._read_output(0.05)
-            for name, child in list(self._children.items()):
-                status = child.ended()
-                if status is not None:
-                    self._bury(name, status)
 
 
 class _Roll:

@@ -1,4 +1,4 @@
-"""deploy/haproxy and deploy/nginx, run in front of three servers that do what a site's members do on bad days."""
+"""The balancer files of ``raft init``, in front of three servers that do what a site's members do on bad days."""
 
 from __future__ import annotations
 
@@ -18,9 +18,10 @@ from pathlib import Path
 
 import pytest
 
+from django_raftsqlite.management.site_plan import Plan, Project
 from tests.support.ports import free_ports
 
-from .cluster import ROOT, wait_until
+from .cluster import wait_until
 
 KEY = b"dGhlIHNhbXBsZSBub25jZQ=="
 ACCEPT = base64.b64encode(hashlib.sha1(KEY + b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11").digest())
@@ -28,6 +29,11 @@ ACCEPT = base64.b64encode(hashlib.sha1(KEY + b"258EAFA5-E914-47DA-95CA-C5AB0DC85
 
 PROGRAMS = {"haproxy": "haproxy", "nginx": "nginx-light"}
 """The programs, and Debian's packages of them."""
+
+HOSTS = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
+FILES = Plan("shop", None, HOSTS, HOSTS).files(
+    Project("shop.settings", "shop.wsgi", has_tasks=False, followers={}, folders=(), domains=("shop.example.com",))
+)
 
 
 class Member:
@@ -112,16 +118,16 @@ class Site:
 
 
 def command_of(program: str, folder: Path, here: Callable[[str], str]) -> list[str]:
-    """Starts the balancer with its file from deploy/, with the addresses of ``here``."""
+    """Starts the balancer with its generated file, with the addresses of ``here``."""
     if program == "haproxy":
         config = folder / "haproxy.cfg"
-        text = here((ROOT / "deploy/haproxy/haproxy.cfg").read_text())
+        text = here(FILES["haproxy.cfg"])
         text = text.replace("/run/haproxy/admin.sock", str(folder / "admin.sock"))
         if os.geteuid():
             text = text.replace("    user haproxy\n    group haproxy\n", "")
         config.write_text(text)
         return ["haproxy", "-db", "-f", str(config)]
-    (folder / "site.conf").write_text(here((ROOT / "deploy/nginx/site.conf").read_text()))
+    (folder / "site.conf").write_text(here(FILES["nginx.conf"]))
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     temporary = "".join(f"{kind}_temp_path {folder}/{kind};\n" for kind in kinds)
     (folder / "nginx.conf").write_text(

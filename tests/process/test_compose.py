@@ -17,13 +17,14 @@ import yaml
 from django_raftsqlite.management.certificates import init_authority, issue_certificate
 from tests.support.ports import free_ports
 from tests.support.printing import Printing
+from tests.unit.test_deploy import commands
 
 from .cluster import ROOT, TESTPROJECT
 from .running import until
 
 NODES = ("node1", "node2", "node3")
 DEADLINE = 90.0
-PROGRAMS = {"python": [sys.executable], "gunicorn": [sys.executable, "-m", "gunicorn"]}
+PROGRAMS = {"python": [sys.executable]}
 
 
 class Service:
@@ -56,8 +57,8 @@ class Service:
         return text
 
     def run(self, command: list[str] | None = None) -> Printing:
-        """Its command, or another one in its place, as ``docker compose run`` has it."""
-        program, *words = command or self._service["command"]
+        """The image's command, or another one in its place, as ``docker compose exec`` has it."""
+        program, *words = command or commands()["image"]
         return Printing(
             [*PROGRAMS[program], *map(self._here, words)],
             folder=TESTPROJECT,
@@ -97,28 +98,16 @@ def test_the_services_of_the_compose_file_make_a_site(tmp_path: Path, started: l
     for node in NODES:
         issue_certificate(tmp_path / "raft", [node, "127.0.0.1"], 1, tmp_path / "raft")
 
-    def service(name: str) -> Service:
-        return Service(name, tmp_path, addresses)
+    services = [Service(node, tmp_path, addresses) for node in NODES]
+    started += [service.run() for service in services]
+    containers = list(started)
+    for service in services:
+        until(service.is_healthy, lambda: f"not healthy: {[container.lines for container in containers]}")
+    started.append(services[0].run(["python", "manage.py", "migrate"]))
+    assert started[-1].wait() == 0, started[-1].lines
 
-    def run(*arguments: Any) -> Printing:
-        started.append(service(arguments[0]).run(*arguments[1:]))
-        return started[-1]
+    assert ask(f"{services[0].url}/api/events/", {"text": "from node1"})["text"] == "from node1"
+    assert ask(f"{services[2].url}/api/events/?reads=leader") == {"events": ["from node1"]}
 
-    nodes = [run(node) for node in NODES]
-    for process in nodes:
-        process.wait_for("^hosting 127")
-    status = ["python", "manage.py", "raft", "status"]
-    until(lambda: run("node1", status).wait() == 0, lambda: f"no leader: {started[-1].lines}")
-    migrated = run("migrate")
-    assert migrated.wait() == 0, migrated.lines
-
-    webs = [service("web1"), service("web3")]
-    servers = [web.run() for web in webs]
-    started += servers
-    for web in webs:
-        until(web.is_healthy, lambda: f"not healthy: {[server.lines for server in servers]}")
-    assert ask(f"{webs[0].url}/api/events/", {"text": "from web1"})["text"] == "from web1"
-    assert ask(f"{webs[1].url}/api/events/?reads=leader") == {"events": ["from web1"]}
-
-    for process in (*servers, *nodes):
+    for process in containers:
         assert process.end(signal.SIGTERM) == 0, process.lines

@@ -6,7 +6,6 @@ import json
 import os
 import re
 import shlex
-import shutil
 import subprocess
 import sys
 import tomllib
@@ -19,16 +18,15 @@ import yaml
 
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.management.commands import raft
+from django_raftsqlite.management.served import NODE_STOP
 
 ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "deploy"
-STOPPING = 30
-"""Seconds that a node may need to end."""
 
 
 def compose() -> dict[str, Any]:
     services = yaml.safe_load((DEPLOY / "docker" / "compose.yaml").read_text())["services"]
-    assert len(services) == 7
+    assert len(services) == 3
     return dict(services)
 
 
@@ -40,7 +38,7 @@ def pod_template() -> dict[str, Any]:
 def containers(pod: str) -> list[dict[str, Any]]:
     """Those of a pod, their variables as Kubernetes fills them in."""
     template = pod_template()
-    found = [*template["initContainers"], *template["containers"]]
+    found = list(template["containers"])
     for container in found:
         for variable in container["env"]:
             value = variable.get("value", "")
@@ -76,27 +74,19 @@ def environments(folder: Path) -> Iterator[tuple[str, str]]:
     for group in tomllib.loads((DEPLOY / "fly" / "fly.toml").read_text())["processes"]:
         given = run_fly("start.sh", folder, group=group, chown="exit 0", setpriv='printf "%s" "$RAFTSQLITE_DEFAULT"')
         yield f"fly {group}", given
-    for line in (DEPLOY / "systemd" / "environment.example").read_text().splitlines():
-        if line.startswith("RAFTSQLITE_DEFAULT="):
-            yield "systemd", shlex.split(line)[0].partition("=")[2]
 
 
-def commands() -> Iterator[tuple[str, list[str]]]:
-    """What every process is started by, without the path of its interpreter."""
-    for name, service in compose().items():
-        yield f"compose {name}", service["command"]
-    for container in containers("raft-1"):
-        yield f"pod {container['name']}", container["command"]
-    for unit in sorted((DEPLOY / "systemd").glob("*.service")):
-        (line,) = re.findall(r"^ExecStart=(.*)$", unit.read_text(), re.MULTILINE)
-        program, *words = shlex.split(line)
-        yield unit.name, [Path(program).name, *words]
-    for file in ("docker/Dockerfile", "fly/Dockerfile"):
-        (line,) = re.findall(r"^CMD (.*)$", (DEPLOY / file).read_text(), re.MULTILINE)
-        yield file, json.loads(line)
-    script = (DEPLOY / "fly" / "start.sh").read_text()
-    (line,) = re.findall(r"^ *set -- (gunicorn .*)$", script, re.MULTILINE)
-    yield "start.sh", shlex.split(line)
+def commands() -> dict[str, list[str]]:
+    """What the image of deploy/docker and a machine of Fly.io run."""
+    (image,) = re.findall(r"^CMD (.*)$", (DEPLOY / "docker" / "Dockerfile").read_text(), re.MULTILINE)
+    (fly,) = re.findall(r"^ *set -- (.*)$", (DEPLOY / "fly" / "start.sh").read_text(), re.MULTILINE)
+    return {"image": json.loads(image), "fly": shlex.split(fly)}
+
+
+def options_of(where: str) -> Any:
+    words = commands()[where]
+    assert words[:4] == ["python", "manage.py", "raft", "serve"]
+    return raft.Command().create_parser("manage.py", "raft").parse_args(words[3:])
 
 
 def test_every_process_is_given_settings_without_a_fault(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -119,32 +109,17 @@ def test_every_process_is_given_settings_without_a_fault(tmp_path: Path, monkeyp
             assert (node.discovery.expect, node.address[:4]) == (3, "raft"), where
         assert node.tls is not None, where
         seen.append((where, node.address))
-    assert len(seen) == 7 + 4 + 3 + 1
+    assert len(seen) == 3 + 2 + 3
     assert len({address for where, address in seen if where.startswith("fly")}) == 3
     assert len({address for where, address in seen if where.startswith("compose node")}) == 3
 
 
-def test_every_command_is_one_that_exists() -> None:
-    seen = set()
-    for where, (program, *words) in commands():
-        seen.add(program)
-        if words[:2] == ["manage.py", "raft"]:
-            assert program == "python", where
-            raft.Command().create_parser("manage.py", "raft").parse_args(words[2:])
-        elif program == "sh":
-            assert (DEPLOY / "fly" / words[0]).is_file(), where
-        else:
-            assert program == "gunicorn" or words == ["manage.py", "migrate"], where
-    assert seen == {"python", "gunicorn", "sh"}
-
-
 @pytest.mark.slow
 def test_gunicorn_takes_each_of_its_command_lines(tmp_path: Path) -> None:
-    lines = sorted({tuple(words) for _, (program, *words) in commands() if program == "gunicorn"})
-    assert lines
-    for words in lines:
+    for where in commands():
+        program, *words = options_of(where).command
         done = subprocess.run(
-            [sys.executable, "-m", "gunicorn", "--check-config", *words],
+            [sys.executable, "-m", program, "--check-config", *words],
             cwd=ROOT / "testproject",
             env={**os.environ, "TESTPROJECT_DATA": str(tmp_path), "DJANGO_SETTINGS_MODULE": "project.settings"},
             capture_output=True,
@@ -155,33 +130,15 @@ def test_gunicorn_takes_each_of_its_command_lines(tmp_path: Path) -> None:
         assert done.returncode == 0, f"{words}: {done.stderr}"
 
 
-def test_what_shares_a_node_shares_its_volume() -> None:
-    services = compose()
-    for number in (1, 2, 3):
-        node, web = services[f"node{number}"], services[f"web{number}"]
-        assert node["volumes"] == web["volumes"]
-        assert f"data{number}:/srv/data" in node["volumes"]
-    first, second = containers("raft-0")
-    assert first["volumeMounts"] == second["volumeMounts"]
-
-
-def test_kubernetes_ends_the_web_server_before_the_node_and_gives_both_the_time() -> None:
-    """A sidecar, which is an init container that is always restarted, ends after the containers."""
-    template = pod_template()
-    (node,), (web,) = template["initContainers"], template["containers"]
-    assert node["command"][1:] == ["manage.py", "raft", "node"]
-    assert node["restartPolicy"] == "Always"
+def test_every_platform_gives_the_web_server_and_then_the_node_the_time_to_end() -> None:
+    image, fly = options_of("image"), options_of("fly")
+    for options in (image, fly):
+        assert int(options.command[options.command.index("--graceful-timeout") + 1]) < options.grace
+    assert {service["stop_grace_period"] for service in compose().values()} == {f"{image.grace + NODE_STOP:g}s"}
+    (web,) = pod_template()["containers"]
     until_no_requests_come = int(web["lifecycle"]["preStop"]["exec"]["command"][1])
-    requests = int(web["command"][web["command"].index("--graceful-timeout") + 1])
-    assert template["terminationGracePeriodSeconds"] == until_no_requests_come + requests + STOPPING
-
-
-def test_fly_gives_the_web_server_and_the_node_the_time_to_end() -> None:
-    """gunicorn drops its requests at SIGINT, which Fly.io sends by default."""
-    settings = tomllib.loads((DEPLOY / "fly" / "fly.toml").read_text())
-    words = dict(commands())["start.sh"]
-    assert settings["kill_signal"] == "SIGTERM"
-    assert settings["kill_timeout"] == int(words[words.index("--graceful-timeout") + 1]) + STOPPING
+    assert pod_template()["terminationGracePeriodSeconds"] == until_no_requests_come + image.grace + NODE_STOP
+    assert tomllib.loads((DEPLOY / "fly" / "fly.toml").read_text())["kill_timeout"] == fly.grace + NODE_STOP
 
 
 def test_a_release_goes_to_one_machine_of_fly_after_the_other(tmp_path: Path) -> None:
@@ -214,19 +171,3 @@ def test_members_are_found_before_they_are_ready_and_started_together() -> None:
     assert stateful["spec"]["replicas"] == 3
     assert stateful["spec"]["serviceName"] == headless["metadata"]["name"]
     assert stateful["spec"]["podManagementPolicy"] == "Parallel"
-
-
-@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd here")
-def test_systemd_takes_the_units(tmp_path: Path) -> None:
-    for unit in (DEPLOY / "systemd").glob("shop-*"):
-        text = unit.read_text().replace("/srv/shop/venv/bin/python", sys.executable)
-        (tmp_path / unit.name).write_text(text.replace("/srv/shop/venv/bin/gunicorn", sys.executable))
-    done = subprocess.run(
-        ["systemd-analyze", "verify", *map(str, tmp_path.iterdir())],
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
-    complaints = [line for line in done.stderr.splitlines() if "shop-" in line]
-    assert complaints == [], done.stderr

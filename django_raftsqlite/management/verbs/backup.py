@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import sys
 
-from ...backups.archived_log import prune_archive
-from ...backups.keeping import find_backups, prune
-from ...backups.manifest import Manifest
-from ...backups.ownership import Owner, OwnerDescription
-from ...backups.places import Place
+from django.core.management.base import CommandError
+
 from ...backups.taking import take_backup
+from .. import nightly
 from ..arguments import Verbs, add_database
-from ..backups import add_storage, backup_errors, destination, owner_for, progress_for
+from ..backups import add_storage, at_least_one, backup_errors, destination, progress_for, remove_old
 from ..context import Context
 
 
@@ -24,9 +22,16 @@ def add(verbs: Verbs) -> None:
     parser.add_argument("--compress", action="store_true", help="with gzip")
     parser.add_argument(
         "--keep",
-        type=_at_least_one,
+        type=at_least_one,
         metavar="N",
-        help="afterwards, remove all but the newest N of this database",
+        help="afterwards, remove all but the newest N of this database; nightly backups are counted separately",
+    )
+    parser.add_argument(
+        "--nightly",
+        type=nightly.time_of_day,
+        metavar="HH:MM",
+        help="do what raft serve does every night: back up each group that has an archive, unless a machine has done "
+        f"so since that time, and keep {nightly.KEEP} such backups or --keep",
     )
     add_storage(parser)
     add_database(parser)
@@ -35,6 +40,9 @@ def add(verbs: Verbs) -> None:
 @backup_errors()
 def run(context: Context) -> None:
     """Take a backup, then remove the old ones that ``--keep`` does not keep."""
+    if context.options["nightly"] is not None:
+        _run_nightly(context)
+        return
     place, name = destination(context)
     manifest = take_backup(
         context.alias,
@@ -46,41 +54,15 @@ def run(context: Context) -> None:
     )
     context.inform(f"{manifest.file} in {place}: log index {manifest.index}, {manifest.size / 2**20:.1f} MiB")
     if context.options["keep"] is not None:
-        found, owner = find_backups(place), owner_for(context)
-        removed = prune(place, found, owner, context.options["keep"])
-        for name in removed:
-            context.inform(f"removed {name}")
-        left = [each.manifest for each in found if each.manifest is not None and each.name not in removed]
-        _tell_of_others(context, place, left, owner)
-        _prune_archive(context, place, left, owner)
+        remove_old(context, place, context.options["keep"])
 
 
-def _at_least_one(text: str) -> int:
-    number = int(text)
-    if number < 1:
-        raise ValueError
-    return number
-
-
-def _tell_of_others(context: Context, place: Place, left: Sequence[Manifest], owner: Owner) -> None:
-    """Say which backups --keep leaves alone, if that may surprise."""
-    unknown = [each for each in left if owner.whose(each) is OwnerDescription.UNKNOWN and each.alias == context.alias]
-    if unknown:
-        context.inform(
-            f"{len(unknown)} more stay, since it is not known whose they are. Adopt those that are of this "
-            "database, and they are counted: raft backups --adopt NAME"
-        )
-    if any(owner.whose(each) is OwnerDescription.COPY for each in left):
-        context.inform(
-            f"a copy of this database keeps its backups in {place}, too, so what was taken before those stays. "
-            "Give the copy another place, and adopt what it leaves here"
-        )
-
-
-def _prune_archive(context: Context, place: Place, left: Sequence[Manifest], owner: Owner) -> None:
-    """Remove the segments that no backup in the same storage needs."""
-    archive = context.config.archive
-    if archive is not None and context.options["storage"] is not None and str(archive.open()) == str(place):
-        removed = prune_archive(left, archive.open(), owner)
-        if removed:
-            context.inform(f"removed {removed} segments of the log from before the oldest backup")
+def _run_nightly(context: Context) -> None:
+    options = context.options
+    if options["dest"] is not None or options["storage"] is not None:
+        raise CommandError("--nightly uses the storage of each group's archive: leave out DEST and --storage")
+    if not nightly.archived_aliases():
+        raise CommandError('--nightly has nothing to back up: no database has OPTIONS["archive"]')
+    if not nightly.take_due_backups(context, options["nightly"], options["keep"] or nightly.KEEP):
+        context.inform("the first nightly backup waits until the database has tables")
+        sys.exit(nightly.NOT_YET)

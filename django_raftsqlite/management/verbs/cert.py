@@ -5,7 +5,14 @@ from __future__ import annotations
 from pathlib import Path
 
 from ..arguments import Verbs
-from ..certificates import AUTHORITY_DAYS, MEMBER_DAYS, CertificateError, init_authority, issue_certificate
+from ..certificates import (
+    AUTHORITY_DAYS,
+    MEMBER_DAYS,
+    CertificateError,
+    init_authority,
+    issue_certificate,
+    require_cryptography,
+)
 from ..context import Context
 
 
@@ -35,10 +42,7 @@ def add(verbs: Verbs) -> None:
 def run(context: Context) -> None:
     """Create the files. This reads no settings, since those may name files that do not exist yet."""
     options = context.options
-    try:
-        import cryptography  # noqa: F401, PLC0415 - an extra
-    except ImportError:
-        raise CertificateError("this needs cryptography: pip install 'django-raftsqlite[certs]'") from None
+    require_cryptography()
     folder, days = Path(options["dir"]), options["days"]
     if not 1 <= days <= AUTHORITY_DAYS * 10:
         raise CertificateError(f"--days {days} is not from 1 to {AUTHORITY_DAYS * 10}")

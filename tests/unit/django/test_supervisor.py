@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from django_raftsqlite.management import children
 from django_raftsqlite.management import supervisor as module
 from django_raftsqlite.management.child import Child, Program, describe_exit
 from django_raftsqlite.management.supervisor import Report, Supervisor
@@ -111,7 +112,7 @@ class Cluster:
 
 @pytest.fixture
 def make(tmp_path: Path, monkeypatch: Any) -> Iterator[Callable[..., Cluster]]:
-    monkeypatch.setattr(module, "FIRST_DELAY", 0.05)
+    monkeypatch.setattr(children, "FIRST_DELAY", 0.05)
     clusters: list[Cluster] = []
 
     def made(**options: Any) -> Cluster:

@@ -1,0 +1,216 @@
+"""``manage.py raft serve`` runs a machine: the nodes of all groups, the web server, the workers and the backups."""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+import shutil
+import signal
+import sys
+import time
+from argparse import SUPPRESS
+from collections.abc import Callable, Mapping
+from contextlib import closing
+from datetime import UTC, datetime
+from pathlib import Path
+from types import FrameType
+from typing import Any
+
+from django.apps import apps
+from django.conf import settings
+from django.core.management.base import CommandError
+from django.core.servers.basehttp import get_internal_wsgi_application
+from django.utils.autoreload import get_child_arguments
+
+from ...configuration.environment import environment_variable, merge, read_environment
+from ...status import aliases
+from .. import nightly
+from ..arguments import Verbs, add_settings
+from ..backups import at_least_one
+from ..child import Service
+from ..context import Context, configuration_of
+from ..control import ControlFile, reload_running
+from ..fingerprint import differences, fingerprint
+from ..hosting import POLL, Hosting
+from ..served import GRACE, RESTART, Backup, Services
+
+MOST_WORKERS = 256
+RELOAD_TIMEOUT = 3600.0
+"""Seconds. The running process has shorter deadlines of its own."""
+
+
+def add(verbs: Verbs) -> None:
+    """Add the verb and its arguments."""
+    parser = verbs.add_parser(
+        "serve", help="run this machine: the nodes of all groups, the web server, workers and nightly backups"
+    )
+    parser.add_argument("command", nargs="*", metavar="COMMAND", help="the web server and its arguments, after --")
+    parser.add_argument("--workers", type=int, default=0, metavar="N", help="how many raft worker to run; default: 0")
+    parser.add_argument(
+        "--grace",
+        type=float,
+        default=GRACE,
+        metavar="SECONDS",
+        help=f"how long a child may take to end after SIGTERM; default: {GRACE:g}",
+    )
+    parser.add_argument(
+        "--backup-at",
+        type=lambda text: None if text == "never" else nightly.time_of_day(text),
+        default="03:00",
+        metavar="HH:MM",
+        help="when to back up the groups that have an archive, in TIME_ZONE, or never; default: %(default)s",
+    )
+    parser.add_argument(
+        "--keep",
+        type=at_least_one,
+        default=nightly.KEEP,
+        metavar="N",
+        help="how many nightly backups to keep; default: %(default)s",
+    )
+    parser.add_argument(
+        "--reload",
+        action="store_true",
+        help="make the running raft serve restart its children with the new code, and fail if it cannot",
+    )
+    # A running raft serve passes this to the code that is to replace it, so every later release must accept it.
+    parser.add_argument("--compare-with", type=json.loads, help=SUPPRESS)
+    add_settings(parser)
+
+
+def run(context: Context) -> None:
+    """Serve until SIGTERM or SIGINT, and reload on SIGHUP."""
+    if not aliases():
+        raise CommandError('no database in DATABASES has the ENGINE "django_raftsqlite"')
+    if context.options["compare_with"] is not None:
+        _check_new_code(context, context.options["compare_with"])
+    elif context.options["reload"]:
+        reload_running(configuration_of(aliases()[0]).node, RELOAD_TIMEOUT)
+        context.inform("the children were restarted with the new code")
+    else:
+        _serve(context)
+
+
+def _check_new_code(context: Context, running: Mapping[str, str]) -> None:
+    if changed := differences(running, fingerprint()):
+        raise CommandError(f"changed since the nodes were started: {', '.join(changed)}", returncode=RESTART)
+    context.command.check()
+    if settings.WSGI_APPLICATION:
+        get_internal_wsgi_application()
+
+
+class _Signals:
+    """Counts the signals. Process 1 gets only those for which it has a handler."""
+
+    def __init__(self) -> None:
+        self.stops: list[int] = []
+        self.services: Services | None = None
+        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGCHLD):
+            signal.signal(number, self._on_signal)
+
+    def _on_signal(self, number: int, _frame: FrameType | None) -> None:
+        if number in (signal.SIGTERM, signal.SIGINT):
+            self.stops.append(number)
+        if self.services is not None:
+            (self.services.reload if number == signal.SIGHUP else self.services.wake)()
+
+    def hurry(self) -> bool:
+        """Return whether Ctrl-C was pressed a second time."""
+        return signal.SIGINT in self.stops[1:]
+
+
+def _serve(context: Context) -> None:
+    signals = _Signals()
+    environment = _environment(context.options)
+    lasting = _lasting(context.options, environment)
+    check = Service("check", (*_raft(), "serve", "--compare-with", json.dumps(fingerprint())), environment)
+    with (
+        closing(ControlFile(configuration_of(aliases()[0]).node)) as control,
+        Hosting(aliases(), context.write) as hosting,
+    ):
+        hosting.check()
+        services = signals.services = Services(
+            lasting,
+            check=check,
+            backup=_backup(context.options, environment),
+            grace=context.options["grace"],
+            announce=context.write,
+            reloaded=_reporter(context, control),
+        )
+        try:
+            services.start()
+            context.notify(f"READY=1\nSTATUS={hosting.summary}")
+            due = time.monotonic() + POLL
+            while not signals.stops:
+                services.step(max(due - time.monotonic(), 0.0))
+                if time.monotonic() >= due:
+                    hosting.check()
+                    due = time.monotonic() + POLL
+        finally:
+            context.notify("STOPPING=1")
+            services.close(signals.hurry)
+    context.write(f"stopped hosting {', '.join(hosting.addresses)}")
+
+
+def _reporter(context: Context, control: ControlFile) -> Callable[[float, str | None], None]:
+    def report(began: float, problem: str | None) -> None:
+        text = "reloaded" if problem is None else f"not reloaded, because {problem}"
+        context.write(text)
+        context.notify(f"STATUS={text}")
+        control.note_reload(began, problem)
+
+    return report
+
+
+def _environment(options: Mapping[str, Any]) -> dict[str, str]:
+    """Return the children's environment, in which they never host and find the programs of this virtualenv."""
+    environment = {"PYTHONUNBUFFERED": "1", **os.environ}
+    environment.pop("NOTIFY_SOCKET", None)
+    environment["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{os.environ.get('PATH', os.defpath)}"
+    if options.get("pythonpath"):
+        environment["PYTHONPATH"] = os.pathsep.join(filter(None, [options["pythonpath"], os.getenv("PYTHONPATH")]))
+    for alias in aliases():
+        database = dict(read_environment(alias))
+        merge(database, {"OPTIONS": {"host": False}})
+        environment[environment_variable(alias)] = json.dumps(database)
+    return environment
+
+
+def _lasting(options: Mapping[str, Any], environment: Mapping[str, str]) -> list[Service]:
+    command, workers = options["command"], options["workers"]
+    if not 0 <= workers <= MOST_WORKERS:
+        raise CommandError(f"--workers must be from 0 to {MOST_WORKERS}")
+    if not 0 < options["grace"] < math.inf:
+        raise CommandError("--grace must be a number of seconds above 0")
+    if not command and not workers:
+        raise CommandError(
+            "write the web server's command after --, such as: manage.py raft serve -- gunicorn shop.wsgi. "
+            "To host the nodes alone, use manage.py raft node."
+        )
+    if command and shutil.which(command[0], path=environment["PATH"]) is None:
+        hint = "write the command without quotes" if " " in command[0] else "install it, or write its path"
+        raise CommandError(f"there is no program {command[0]!r} that this user may run: {hint}")
+    if workers and not apps.is_installed("django_tasks_db"):
+        raise CommandError('--workers needs django-tasks-db: install it, and add "django_tasks_db" to INSTALLED_APPS')
+    web = [Service("web", tuple(command), environment)] if command else []
+    return web + [Service(f"worker {number + 1}", (*_raft(), "worker"), environment) for number in range(workers)]
+
+
+def _backup(options: Mapping[str, Any], environment: Mapping[str, str]) -> Backup | None:
+    at = options["backup_at"]
+    if at is None or not nightly.archived_aliases():
+        return None
+    arguments = (*_raft(), "backup", "--nightly", f"{at:%H:%M}", "--keep", str(options["keep"]))
+
+    def next_due() -> float:
+        return nightly.period(at, datetime.now(UTC))[1].timestamp()
+
+    return Backup(Service("backup", arguments, environment), next_due)
+
+
+def _raft() -> list[str]:
+    """Return the command line that started this process, up to the word ``raft``."""
+    arguments = [str(argument) for argument in get_child_arguments()]
+    if "raft" not in arguments:  # call_command() in a script
+        return [sys.executable, "-m", "django", "raft"]
+    return arguments[: arguments.index("raft") + 1]

@@ -1,0 +1,152 @@
+"""``systemctl`` for the hosts of :mod:`.hosts`: it reads a unit's file, and runs the service as that file says.
+
+systemd itself would create control groups on the machine that runs the tests. A directive that this program does not
+know is an error. It runs as a script, with the standard library alone.
+"""
+
+from __future__ import annotations
+
+import os
+import pwd
+import select
+import shlex
+import signal
+import socket
+import subprocess
+import sys
+import time
+from contextlib import suppress
+from pathlib import Path
+
+ONLY = {
+    "Type": "notify",
+    "Restart": "always",
+    "KillMode": "mixed",
+    "OOMPolicy": "continue",
+    "NoNewPrivileges": "yes",
+    "PrivateTmp": "yes",
+    "ProtectSystem": "strict",
+}
+"""Directives of which one value is supported. OOMPolicy has no effect here."""
+READ = {
+    *("User", "Group", "UMask", "WorkingDirectory", "EnvironmentFile", "Environment", "RuntimeDirectory"),
+    *("ExecStart", "ExecReload", "RestartSec", "RestartPreventExitStatus", "TimeoutStartSec", "TimeoutStopSec"),
+    "ReadWritePaths",
+}
+
+
+class Unit:
+    def __init__(self, name: str) -> None:
+        self.name = name
+        section = (
+            Path(f"/etc/systemd/system/{name}.service").read_text().partition("[Service]\n")[2].partition("\n[")[0]
+        )
+        self.given = dict(line.split("=", 1) for line in section.splitlines() if line and line[0] != "#")
+        assert {key: value for key, value in self.given.items() if key not in READ} == ONLY, self.given
+        self.main, self.manager = Path(f"/run/{name}.main"), Path(f"/run/{name}.manager")
+        self.notify = f"/run/{name}.notify"
+
+    def spawn(self, directive: str, **more: str) -> subprocess.Popen[bytes]:
+        """Start a command as the unit's user, where it can write only what the unit allows."""
+        given, user = self.given, pwd.getpwnam(self.given["User"])
+        runtime = Path("/run", given["RuntimeDirectory"])
+        runtime.mkdir(exist_ok=True)
+        os.chown(runtime, user.pw_uid, user.pw_gid)
+        lines = [given["Environment"], *Path(given["EnvironmentFile"]).read_text().splitlines()]
+        variables = dict(word.split("=", 1) for line in lines for word in shlex.split(line, comments=True))
+        paths = [each for each in shlex.split(given["ReadWritePaths"]) if each[0] != "-" or Path(each[1:]).exists()]
+        writable = [shlex.quote(each.removeprefix("-")) for each in (*paths, str(runtime), "/tmp", "/var/tmp")]
+        script = [
+            *(f"mount --rbind {path} {path}" for path in writable),
+            *(f"mount -o remount,bind,ro {path}" for path in ("/", "/etc", "/usr", "/mnt/backups", "/hosts")),
+            f"cd {given['WorkingDirectory']}; umask {given['UMask']}",
+            f"exec setpriv --no-new-privs --reuid={given['User']} --regid={given['Group']} --init-groups "
+            + shlex.join(shlex.split(given[directive])),
+        ]
+        environment = {"PATH": os.environ["PATH"], "LANG": "C.UTF-8", "HOME": user.pw_dir, **variables, **more}
+        return subprocess.Popen(["unshare", "--mount", "sh", "-ec", "\n".join(script)], env=environment)
+
+    def start(self) -> None:
+        if self.manager.exists():
+            return
+        Path(self.notify).unlink(missing_ok=True)
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as listener:
+            listener.bind(self.notify)
+            Path(self.notify).chmod(0o666)
+            failed, failure = os.pipe()
+            self.manager.touch()
+            if os.fork() == 0:
+                self._manage(failure)
+            ready = select.select([listener, failed], [], [], float(self.given["TimeoutStartSec"]))[0]
+            if listener not in ready or not listener.recv(4096).startswith(b"READY=1"):
+                sys.exit(f"{self.name} has failed to start")
+
+    def _manage(self, failure: int) -> None:
+        os.setsid()
+        os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+        journal = os.open(f"/hosts/{socket.gethostname()}.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+        os.dup2(journal, 1)
+        os.dup2(journal, 2)
+        while True:
+            process = self.spawn("ExecStart", NOTIFY_SOCKET=self.notify)
+            self.main.write_text(str(process.pid))
+            status = process.wait()
+            print(f"systemctl: exit status {status}", flush=True)
+            with suppress(BrokenPipeError):
+                os.write(failure, b"!")
+            if not self.main.exists() or str(status) in self.given["RestartPreventExitStatus"].split():
+                break
+            time.sleep(float(self.given["RestartSec"]))
+            if not self.main.exists():
+                break
+        self.manager.unlink()
+        os._exit(0)
+
+    def stop(self) -> None:
+        if not self.manager.exists():
+            return
+        pid, deadline = int(self.main.read_text()), time.monotonic() + float(self.given["TimeoutStopSec"])
+        self.main.unlink()
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGTERM)
+        while self.manager.exists():
+            if time.monotonic() > deadline:
+                sys.exit(f"{self.name} did not stop in time")
+            time.sleep(0.05)
+
+    def restart(self) -> None:
+        self.stop()
+        self.start()
+
+    def reload(self) -> None:
+        sys.exit(self.spawn("ExecReload").wait(float(self.given["TimeoutStartSec"])))
+
+
+def restart_haproxy() -> None:
+    """Its unit is the distribution's, and not under test."""
+    Path("/run/haproxy").mkdir(exist_ok=True)
+    pid = Path("/run/haproxy.pid")
+    old = ["-sf", *pid.read_text().split()] if pid.exists() else []
+    subprocess.run(["haproxy", "-D", "-f", "/etc/haproxy/haproxy.cfg", "-p", pid, *old], check=True)
+
+
+def main(words: list[str]) -> None:
+    match words:
+        case ["daemon-reload"]:
+            pass
+        case ["restart" | "reload", "haproxy"]:
+            restart_haproxy()
+        case ["start", name] | ["enable", "--now", name]:
+            Unit(name).start()
+        case ["stop", name] | ["disable", "--now", name]:
+            Unit(name).stop()
+        case ["restart", name]:
+            Unit(name).restart()
+        case ["reload", name]:
+            Unit(name).reload()
+        case _:
+            sys.exit(f"systemctl {shlex.join(words)} is not supported here")
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])

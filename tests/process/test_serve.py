@@ -1,0 +1,204 @@
+"""``manage.py raft serve`` as a real process, on one machine with two groups."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import psutil
+import pytest
+
+from tests.support.printing import Printing
+from tests.support.processes import alive
+
+from .cluster import ROOT, wait_until
+
+SETTINGS = """
+from pathlib import Path
+
+SECRET_KEY = "x" * 50
+INSTALLED_APPS = ["django_raftsqlite"]
+DATABASES = {
+    "default": {"ENGINE": "django_raftsqlite", "NAME": Path("db.sqlite3"), "OPTIONS": {"functions": "sql.register"}},
+    "other": {"ENGINE": "django_raftsqlite", "NAME": "other.sqlite3"},
+}
+"""
+WEB = """
+import os, signal, subprocess, sys, time
+
+import django
+
+django.setup()
+from django.db import connections
+
+
+def stop(number, frame):
+    for connection in connections.all():
+        connection.cursor().execute("CREATE TABLE IF NOT EXISTS stops(pid)").execute("INSERT INTO stops VALUES (1)")
+    print("wrote after", signal.Signals(number).name)
+    stopping.append(number)
+
+
+stopping = []
+signal.signal(signal.SIGTERM, signal.SIG_IGN if "stubborn" in sys.argv else stop)
+for connection in connections.all():
+    connection.ensure_connection()
+worker = subprocess.Popen(["sleep", "600"])
+print("web", "old", os.getpid(), worker.pid)
+while not stopping:
+    time.sleep(0.02)
+"""
+
+
+class Site:
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.started: list[Printing] = []
+        (folder / "conf.py").write_text(SETTINGS)
+        (folder / "web.py").write_text(WEB)
+        (folder / "sql.py").write_text("from maths import f\ndef register(db): db.create_function('f', 1, f)\n")
+        (folder / "maths.py").write_text("def f(x): return 2 * x\n")
+
+    def raft(self, *words: str, before: Sequence[str] = ()) -> Printing:
+        environment = {"DJANGO_SETTINGS_MODULE": "conf", "PYTHONPATH": str(ROOT), "PYTHONDONTWRITEBYTECODE": "1"}
+        command = [*before, sys.executable, "-m", "django", "raft", *words]
+        self.started.append(Printing(command, folder=self.folder, environment=environment, deadline=60))
+        return self.started[-1]
+
+    def edit(self, name: str, old: str, new: str) -> None:
+        path = self.folder / name
+        assert old in path.read_text()
+        path.write_text(path.read_text().replace(old, new))
+
+    def hosts(self) -> set[int]:
+        asked = [self.raft("status", "--format", "json", "--database", alias) for alias in ("default", "other")]
+        assert [each.wait() for each in asked] == [0, 0], [each.lines for each in asked]
+        return {json.loads("\n".join(each.lines))["host"]["pid"] for each in asked}
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    site = Site(tmp_path)
+    yield site
+    for process in site.started:
+        process.close()
+
+
+def web_of(serve: Printing, since: int = 0) -> tuple[int, int]:
+    """The ids of the web server that starts next, and of the process that it starts."""
+    _, _, web, worker = serve.wait_for(r"^web \w+ \d+ \d+", since=since).split()
+    return int(web), int(worker)
+
+
+def test_a_dead_child_is_restarted_and_a_stop_ends_the_children_before_the_nodes(site: Site) -> None:
+    serve = site.raft("serve", "--", "python", "web.py")
+    web, worker = web_of(serve)
+    if sys.platform == "linux":
+        own, childs = (int(Path(f"/proc/{pid}/oom_score_adj").read_text()) for pid in (serve.pid, web))
+        assert childs > own or own == 1000
+    second = site.raft("serve", "--", "python", "web.py")
+    assert second.wait() == 1
+    assert f"already running for {site.folder / 'db.sqlite3'}, as process {serve.pid}" in second.lines[-1]
+
+    since = len(serve.lines)
+    os.kill(web, signal.SIGKILL)
+    assert web_of(serve, since)[0] != web
+    assert f"web (pid {web}) was ended by SIGKILL; it is restarted in 0.5 s" in serve.lines
+    assert not alive(worker)
+
+    assert serve.end(signal.SIGTERM) == 0
+    assert serve.lines[-2:] == ["wrote after SIGTERM", "stopped hosting localhost, localhost"]
+    assert serve.lines.count("wrote after SIGTERM") == 1
+
+
+def test_a_reload_replaces_the_children_unless_the_new_code_cannot_share_the_nodes(site: Site) -> None:
+    serve = site.raft("serve", "--", "python", "web.py")
+    old, _ = web_of(serve)
+    site.edit("web.py", '"old"', '"new"')
+    for name, before, after, reason in [
+        ("maths.py", "2 * x", "3 * x", "started: the SQL functions"),
+        ("conf.py", "other.sqlite3", "third.sqlite3", "started: DATABASES"),
+        ("conf.py", "SECRET_KEY =", "SECRET_KEY = =", "the new code does not load"),
+    ]:
+        since = len(serve.lines)
+        site.edit(name, before, after)
+        os.kill(serve.pid, signal.SIGHUP)
+        serve.wait_for("^not reloaded", since=since)
+        assert reason in "\n".join(serve.lines[since:])
+        assert alive(old)
+        if name == "maths.py":
+            refused = site.raft("serve", "--reload")
+            assert refused.wait() == 1
+            assert "restart the service" in refused.lines[-1]
+        site.edit(name, after, before)
+
+    assert site.raft("serve", "--reload").wait() == 0
+    assert not alive(old)
+    serve.wait_for("^web new")
+    assert site.hosts() == {serve.pid}
+    assert sum(line.startswith("hosting") for line in serve.lines) == 2
+
+
+def test_a_child_that_ignores_the_stop_is_killed_after_the_grace_period(site: Site) -> None:
+    serve = site.raft("serve", "--grace", "0.2", "--", "python", "web.py", "stubborn")
+    children = web_of(serve)
+    assert serve.end(signal.SIGTERM) == 0
+    wait_until("both have ended", lambda: not any(map(alive, children)))
+
+
+def test_the_children_neither_outlive_a_killed_serve_nor_take_its_nodes(site: Site) -> None:
+    serve = site.raft("serve", "--", "python", "web.py", "stubborn")
+    children = web_of(serve)
+    os.kill(serve.pid, signal.SIGKILL)
+    again = site.raft("node")
+    again.wait_for("^hosting")
+    wait_until("both have ended", lambda: not any(map(alive, children)))
+    assert not any("waiting to take over" in line for line in again.lines)
+
+
+def test_as_process_1_it_reaps_orphans_and_obeys_sigterm(site: Site) -> None:
+    unshare = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"]
+    if shutil.which("unshare") is None or subprocess.run([*unshare, "true"], check=False).returncode:
+        pytest.skip("this user may not create a namespace of processes")
+    outside = site.raft("serve", "--", "sh", "-c", "(true &); echo orphaned; exec sleep 600", before=unshare)
+    outside.wait_for("^orphaned")
+    (serve,) = psutil.Process(outside.pid).children()
+    wait_until("only the child and its watchdog are left", lambda: len(serve.children()) == 2)
+    serve.terminate()
+    assert outside.wait() == 0
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        ((), "write the web server's command after --"),
+        (("--", "gunicorn shop.wsgi"), "no program 'gunicorn shop.wsgi' .* without quotes"),
+        (("--workers", "1", "--", "sleep", "1"), "needs django-tasks-db"),
+        (("--reload",), "is not running"),
+    ],
+)
+def test_bad_arguments_are_refused_before_anything_is_created(site: Site, words: list[str], message: str) -> None:
+    refused = site.raft("serve", *words)
+    assert refused.wait() == 1
+    assert re.search(message, refused.lines[-1])
+    assert list(site.folder.glob("*.sqlite3*")) == []
+
+
+def test_a_port_in_use_is_named_and_no_child_is_started(site: Site) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        address = f"127.0.0.1:{taken.getsockname()[1]}"
+        members = f'"node": "{address}", "peers": ["{address}"], "secret": "{"s" * 16}", '
+        site.edit("conf.py", '"functions"', members + '"functions"')
+        refused = site.raft("serve", "--", "echo", "started")
+        assert refused.wait() == 1
+    assert address in refused.lines[-1]
+    assert "in use" in refused.lines[-1]
+    assert "started" not in refused.lines

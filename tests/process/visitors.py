@@ -1,0 +1,90 @@
+"""Visitors of the tutorial's site, who use Django's admin over HTTP from the workstation's network."""
+
+from __future__ import annotations
+
+import http.client
+import itertools
+import threading
+import urllib.parse
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from http.cookies import SimpleCookie
+
+from .hosts import Hosts
+
+USER, PASSWORD = "admin", "only for this test"
+
+
+class Browser:
+    """Keeps its cookies. One thread at a time uses it."""
+
+    def __init__(self, hosts: Hosts, address: str) -> None:
+        self.address = address
+        self._cookies = SimpleCookie()
+        self._thread = ThreadPoolExecutor(1, initializer=hosts.enter_network)
+
+    def ask(self, path: str, form: Mapping[str, str] | None = None) -> tuple[int, str]:
+        """Return the status, and the redirect's target or the page. The status is 0 without an answer."""
+        return self._thread.submit(self._ask, path, form).result()
+
+    def log_in(self) -> bool:
+        """Log in anew, and return whether that worked."""
+        self._cookies.clear()
+        form = {"username": USER, "password": PASSWORD, "next": "/admin/"}
+        return (
+            self.ask("/admin/login/")[0] == 200 and self.ask("/admin/login/", form)[0] == 302 and self.is_logged_in()
+        )
+
+    def is_logged_in(self) -> bool:
+        return "Site administration" in self.ask("/admin/")[1]
+
+    def close(self) -> None:
+        self._thread.shutdown()
+
+    def _ask(self, path: str, form: Mapping[str, str] | None) -> tuple[int, str]:
+        cookies = {name: morsel.value for name, morsel in self._cookies.items()}
+        headers = {"Host": "shop.example.com", "Cookie": "; ".join(map("=".join, cookies.items()))}
+        body = None
+        if form is not None:
+            body = urllib.parse.urlencode({**form, "csrfmiddlewaretoken": cookies.get("csrftoken", "")})
+            headers["Content-Type"] = "application/x-www-form-urlencoded"
+        connection = http.client.HTTPConnection(self.address, timeout=20)
+        try:
+            connection.request("GET" if form is None else "POST", path, body, headers)
+            response = connection.getresponse()
+            for line in response.headers.get_all("Set-Cookie", []):
+                self._cookies.load(line)
+            return response.status, response.headers.get("Location") or response.read().decode()
+        except (OSError, http.client.HTTPException):
+            return 0, ""
+        finally:
+            connection.close()
+
+
+class Writer:
+    """A thread that adds groups in the admin. ``acknowledged`` has the names of those that the site confirmed."""
+
+    def __init__(self, browser: Browser) -> None:
+        self.acknowledged: list[str] = []
+        self.turn = threading.Lock()
+        """Whoever holds it keeps the writer from writing."""
+        self._browser = browser
+        self._over = threading.Event()
+        self._thread = threading.Thread(target=self._write)
+        self._thread.start()
+
+    def close(self) -> None:
+        self._over.set()
+        self._thread.join()
+
+    def _write(self) -> None:
+        for number in itertools.count():
+            with self.turn:
+                name = f"group{number}"
+                status, target = self._browser.ask("/admin/auth/group/add/", {"name": name})
+                if (status, target) == (302, "/admin/auth/group/"):
+                    self.acknowledged.append(name)
+                elif status in (302, 403):
+                    self._browser.log_in()
+            if self._over.wait(0.3):
+                return
