@@ -17,6 +17,11 @@ Verbs: TypeAlias = "_SubParsersAction[ArgumentParser]"
 def add_database(parser: ArgumentParser) -> None:
     """Add ``--database``, and the options with which Django finds the settings."""
     parser.add_argument("--database", default=DEFAULT_DB_ALIAS, metavar="ALIAS", help=f"default: {DEFAULT_DB_ALIAS}")
+    add_settings(parser)
+
+
+def add_settings(parser: ArgumentParser) -> None:
+    """Add the options with which Django finds the settings."""
     # Django takes these anywhere on the line; a sub-parser must not stumble over them.
     for option in ("--settings", "--pythonpath"):
         parser.add_argument(option, default=SUPPRESS, help=SUPPRESS)
