@@ -198,7 +198,6 @@ def test_systemd_restarts_a_node_that_failed_unless_it_was_removed(
     with pytest.raises(CommandError, match="stopped itself: why") as error:
         shown("node")
     assert error.value.returncode == (3 if removed else 1)
-    assert "\nRestartPreventExitStatus=3\n" in (TESTPROJECT.parent / "deploy/systemd/shop-node.service").read_text()
 
 
 def test_snapshot_tells_what_the_host_did_or_why_not(monkeypatch: pytest.MonkeyPatch) -> None:

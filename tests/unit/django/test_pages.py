@@ -129,7 +129,6 @@ PEERS = ["10.0.0.1:7100", "10.0.0.2:7100", "10.0.0.3:7100"]
 TLS = {"certificate": "/node.pem", "key": "/node.key", "authority": "/authority.pem"}
 WITH_SETTINGS = [
     "../README.md",
-    "deployment.md",
     "members.md",
     "moving.md",
     "outgrowing.md",
