@@ -81,6 +81,7 @@ class Connection:
         self.run = self._executor.run
         self.run_many = self._executor.run_many
         self.plain_statement = self._executor.plain_statement
+        self.write_observers = self._executor.write_observers  # each is called with the SQL of every write
         self.schema = self._readers.schema
         self.forget_schema = self._readers.forget_schema
         self.isolation_level = isolation_level
@@ -178,6 +179,11 @@ class Connection:
         """What names the open transaction's hold on the write lease; None if it has not written."""
         session = None if self._executor.transaction is None else self._executor.transaction.session
         return None if session is None else session.claim
+
+    def keep_turn(self) -> None:
+        """Let the open transaction, if there is one, take the write lease at its next statement and never lose it."""
+        if self._executor.transaction is not None:
+            self._executor.transaction.keep_turn()
 
     @property
     def has_read(self) -> bool:

@@ -62,6 +62,7 @@ class Executor:
         self.isolation_level: str | None = None
         self.local_functions: frozenset[str] = frozenset()
         self.trace: Callable[[str], object] | None = None
+        self.write_observers: list[Callable[[str], object]] = []
         self.fences: Sequence[Fence] = ()
         self.counting = Counting()
         self._node = node
@@ -235,6 +236,8 @@ class Executor:
         return answer
 
     def _write(self, sql: str, parameters: Any, classified: Classified) -> Answer:
+        for observer in self.write_observers:
+            observer(sql)
         refuse_unlike(self._node, borrowed_by(sql, parameters), self.timeout)
         if self.transaction is None and self.isolation_level is not None and classified.dml:
             self._begin(self.isolation_level or self._transaction_mode)

@@ -114,6 +114,11 @@ class Transaction:
                 f"this transaction was rolled back already ({why}); end it with ROLLBACK and retry it whole"
             ) from self.lost
 
+    def keep_turn(self) -> None:
+        """Take the write lease at the next statement, and keep it until the end, however long that takes."""
+        self.immediate = True
+        self._allowance = Allowance(may_idle=True)
+
     # ---- reads in the snapshot
 
     def open_snapshot(self, reader: Reader) -> None:

@@ -174,10 +174,12 @@ class Allowance(NamedTuple):
 
     ``wanted``: while others wait for it, unless the statement is sure to end or the schema was changed before it.
     ``at_most``: whoever waits; not infinite for a write in autocommit that is only tried there.
+    ``may_idle``: the transaction keeps its turn between statements, whatever ``lease_timeout`` says.
     """
 
     wanted: float = inf
     at_most: float = inf
+    may_idle: bool = False
 
 
 UNLIMITED = Allowance()

@@ -423,9 +423,10 @@ class HostedNode(Calls):
         turn, limit = self._turns.holder, self.config.lease_timeout
         if turn is None or limit is None or turn.busy or self._lane.turn is not turn or now - turn.used < limit:
             return
-        self._turns.take_away(
-            turn, f"it was idle for {now - turn.used:.1f} s while others waited for the write lease"
-        )
+        if not turn.allowance.may_idle:
+            self._turns.take_away(
+                turn, f"it was idle for {now - turn.used:.1f} s while others waited for the write lease"
+            )
 
     # The apply thread ---------------------------------------------------------------------------------------
 
