@@ -1,17 +1,33 @@
-"""Schema changes are Django's own: DDL is replicated as it is written."""
+"""The schema editor: Django's own, which here avoids table rebuilds and keeps its place among the writers."""
 
 from __future__ import annotations
 
-from django.db import OperationalError
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from typing import Any
+
+from django.db import OperationalError, transaction
+from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.backends.sqlite3.schema import DatabaseSchemaEditor as SQLiteDatabaseSchemaEditor
+
+from .migrating.foreign_keys import WrittenTables
+from .migrating.in_place import InPlace
+
+_RECORDED_TWICE = """
+SELECT app, name FROM django_migrations AS newest
+WHERE id = (SELECT max(id) FROM django_migrations)
+AND EXISTS (SELECT 1 FROM django_migrations WHERE id < newest.id AND app = newest.app AND name = newest.name)
+"""
 
 
 class DatabaseSchemaEditor(SQLiteDatabaseSchemaEditor):
-    """Django's SQLite schema editor.
+    """Django's SQLite schema editor for a database that others write to meanwhile.
 
     It remakes tables with ``PRAGMA foreign_keys = OFF``, which the driver sends along with the transaction, so that
-    the replay does not fire the foreign keys' actions either.
+    the replay does not fire the foreign keys' actions either. ``written`` is None unless statements are executed.
     """
+
+    written: WrittenTables | None = None
 
     def __enter__(self):
         behind = getattr(self.connection, "behind", None)
@@ -20,4 +36,95 @@ class DatabaseSchemaEditor(SQLiteDatabaseSchemaEditor):
                 "Nothing is migrated, since this node may not know which migrations the group has applied: "
                 f"{behind}. Run migrate again when `manage.py raft status` shows a leader."
             )
-        return super().__enter__()
+        if self.collect_sql:
+            return super().__enter__()
+        self.connection.ensure_connection()
+        with self.connection.wrap_database_errors:
+            self.written = WrittenTables(self.connection.connection)
+        try:
+            super().__enter__()
+        except BaseException:
+            self.written.close()
+            raise
+        self.connection.connection.keep_turn()
+        return self
+
+    def __exit__(self, exc_type, exc_value, traceback):
+        # Unlike Django's, this ends the transaction if a check fails, and checks nothing after another error.
+        with ExitStack() as stack:
+            stack.callback(self._enable_foreign_keys)
+            if self.written is not None:
+                stack.callback(self.written.close)
+            try:
+                if exc_type is None:
+                    self.run_deferred_sql()
+                    self._check()
+            except BaseException as error:
+                BaseDatabaseSchemaEditor.__exit__(self, type(error), error, error.__traceback__)
+                raise
+            BaseDatabaseSchemaEditor.__exit__(self, exc_type, exc_value, traceback)
+
+    def _enable_foreign_keys(self) -> None:
+        if not self.connection.in_atomic_block:  # within a transaction, the pragma has no effect
+            self.connection.enable_constraint_checking()
+
+    def _check(self) -> None:
+        """Raise IntegrityError for a broken foreign key, and OperationalError for a migration that ran twice."""
+        written = self.written
+        if written is None:
+            return
+        with self.connection.wrap_database_errors:
+            tables = written.to_check() if written.driver is self.connection.connection else None
+        if tables != []:
+            self.connection.check_constraints(tables)
+        if self.atomic_migration and written.recorded_migration:
+            for app, name in self.look_up(_RECORDED_TWICE):
+                raise OperationalError(
+                    f"Another process has applied {app}.{name} meanwhile, so this attempt is rolled back. Run "
+                    'migrate again. With "django_raftsqlite" first in INSTALLED_APPS, one migrate waits for the other.'
+                )
+
+    # ---- changes in place
+
+    def add_field(self, model, field):
+        if not InPlace(self).add_field(model, field):
+            super().add_field(model, field)
+
+    def _alter_field(self, model, old_field, new_field, *args, **kwargs):
+        if not InPlace(self).alter_field(model, old_field, new_field):
+            super()._alter_field(model, old_field, new_field, *args, **kwargs)  # type: ignore[misc]
+
+    def add_constraint(self, model, constraint):
+        if not InPlace(self).add_constraint(model, constraint):
+            super().add_constraint(model, constraint)
+
+    def remove_constraint(self, model, constraint):
+        if not InPlace(self).remove_constraint(model, constraint):
+            super().remove_constraint(model, constraint)
+
+    def _remake_table(self, *args, **kwargs):
+        # Otherwise, what others write between the copy and the DROP TABLE would be lost.
+        with self.one_transaction():
+            super()._remake_table(*args, **kwargs)  # type: ignore[misc]
+
+    def run_deferred_sql(self) -> None:
+        """Run the statements that would otherwise wait for the end of the migration."""
+        for sql in self.deferred_sql:
+            self.execute(sql, None)
+        self.deferred_sql = []
+
+    def look_up(self, sql: str, *parameters: str) -> list[Any]:
+        """Return the rows of a query about the schema. Django neither logs nor counts it."""
+        self.connection.ensure_connection()
+        with self.connection.wrap_database_errors:
+            return self.connection.connection.execute(sql, parameters).fetchall()
+
+    @contextmanager
+    def one_transaction(self) -> Iterator[None]:
+        """Make the block all or nothing, even if the migration is not atomic."""
+        if self.collect_sql or self.connection.in_atomic_block:
+            yield
+            return
+        with transaction.atomic(self.connection.alias):
+            self.connection.connection.keep_turn()
+            yield

@@ -1,0 +1,156 @@
+"""``manage.py migrate`` for a group: every machine may run it at once. One works, and the others wait for it."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from contextvars import ContextVar
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from django.apps import apps
+from django.core.management import find_commands, load_command_class
+from django.core.management.base import CommandError
+from django.core.management.commands.migrate import Command as DjangoCommand
+from django.db import DEFAULT_DB_ALIAS, Error, NotSupportedError, connections, transaction
+
+from ...configuration import TEST
+from ...errors import HostLost, LockTimeout, Unavailable
+from ...gateway.connections import has_node
+from ...locks import Held, lock
+from ...statistics import analyze
+
+LOCK = "django_raftsqlite.migrate"
+LEASE = 10.0
+"""Seconds. If the process that migrates is killed, the next one begins after about one and a half times as long."""
+WAIT = 3600.0
+QUIET = 2.0
+"""Seconds after which the command says that it is waiting."""
+
+_migrating: ContextVar[frozenset[str]] = ContextVar("migrating", default=frozenset())
+"""The aliases whose lock the caller holds. A migration or a receiver of its signals may call this command."""
+
+
+def _overridden_command() -> type:
+    """Return the command that would run without this one: that of a later application, or Django's."""
+    configs = list(apps.get_app_configs())
+    names = [config.name for config in configs]
+    for config in configs[names.index("django_raftsqlite") + 1 :] if "django_raftsqlite" in names else ():
+        if "migrate" in find_commands(str(Path(config.path, "management"))):
+            return type(load_command_class(config.name, "migrate"))
+    return DjangoCommand
+
+
+if TYPE_CHECKING:
+    Overridden = DjangoCommand
+else:
+    Overridden = _overridden_command()
+
+
+class Command(Overridden):
+    """Migrates under a lock of the group, then updates the planner's statistics.
+
+    A migration and its row in ``django_migrations`` are committed together, and only while the lock is held.
+    Django commits them separately if the migration has deferred SQL, or is reversed.
+    """
+
+    _connection: Any = None
+    _held: Held | None = None
+    _no_leader: str | None = None
+
+    def add_arguments(self, parser: Any) -> None:
+        super().add_arguments(parser)
+        parser.add_argument(
+            "--lock-wait",
+            type=float,
+            default=WAIT,
+            metavar="SECONDS",
+            help=f"How long to wait while another process migrates this database. Defaults to {WAIT:g}.",
+        )
+
+    def handle(self, *args: Any, **options: Any) -> Any:
+        alias = options.get("database") or DEFAULT_DB_ALIAS
+        connection = connections[alias]
+        only_looks = options.get("plan") or options.get("check_unapplied")
+        nested = connection.in_atomic_block or alias in _migrating.get()
+        if only_looks or nested or not has_node(connection) or connection.settings_dict.get(TEST):
+            return super().handle(*args, **options)
+        self._connection, self._held, self._no_leader = connection, None, None
+        self._transaction = ExitStack()
+        verbose = bool(options.get("verbosity", 1))
+        with ExitStack() as stack:
+            stack.callback(setattr, self, "_connection", None)
+            stack.callback(_migrating.reset, _migrating.set(_migrating.get() | {alias}))
+            self._lock(stack, options.get("lock_wait", WAIT), verbose=verbose)
+            with self._transaction:
+                output = super().handle(*args, **options)
+            if self._no_leader is None:
+                self._analyze(verbose=verbose)
+        return output
+
+    def migration_progress_callback(self, action: str, migration: Any = None, fake: bool = False) -> None:
+        if self._connection is not None and action in {"apply_success", "unapply_success"}:
+            self._transaction.close()
+        super().migration_progress_callback(action, migration, fake)
+        if self._connection is not None and action in {"apply_start", "unapply_start"}:
+            self._transaction.enter_context(self._one_migration(atomic=migration.atomic))
+
+    def _lock(self, stack: ExitStack, wait: float, *, verbose: bool) -> None:
+        """Hold the lock until ``stack`` ends. Without a leader, the command may still find nothing to do."""
+        connection = self._connection
+        try:
+            wanted = lock(LOCK, lease=LEASE, wait=wait, using=connection.alias)
+        except ValueError:
+            raise CommandError(f"--lock-wait must be a finite number of seconds, 0 or more, not {wait}") from None
+        connection.prepare_database()
+        self._no_leader = connection.behind
+        if self._no_leader is not None:
+            return
+        notice = threading.Timer(QUIET, self._say, ["Waiting for another migrate, or for a long transaction."])
+        if verbose:
+            notice.start()
+        try:
+            self._held = stack.enter_context(wanted)
+        except LockTimeout as error:
+            raise CommandError(
+                f"Another migrate is still running after {wait:g} s: {error}. Try again, or raise --lock-wait."
+            ) from error
+        except (Unavailable, HostLost) as error:
+            self._no_leader = str(error)
+        except NotSupportedError:
+            self.stderr.write("A member's release has no locks yet, so run migrate on one machine only.")
+        finally:
+            notice.cancel()
+
+    @contextmanager
+    def _one_migration(self, *, atomic: bool) -> Iterator[None]:
+        connection, held = self._connection, self._held
+        if self._no_leader is not None:
+            raise Unavailable(
+                f"Nothing is migrated, since another machine may be migrating: {self._no_leader}. "
+                "Run migrate again when `manage.py raft status` shows a leader."
+            )
+        if not atomic:
+            if held is not None:
+                held.check()
+            yield
+            return
+        # The schema editor needs foreign keys off, and cannot turn them off within a transaction.
+        block = transaction.atomic(connection.alias) if held is None else held.atomic()
+        with connection.constraint_checks_disabled(), block:
+            connection.connection.keep_turn()
+            yield
+
+    def _analyze(self, *, verbose: bool) -> None:
+        try:
+            tables = analyze(self._connection.alias)
+        except Error as error:
+            self.stderr.write(f"The planner's statistics were not updated: {error}. Run `manage.py raft analyze`.")
+        else:
+            if tables and verbose:
+                self._say(f"Analyzed {', '.join(tables)}.")
+
+    def _say(self, text: str) -> None:
+        self.stdout.write(text)
+        self.stdout.flush()

@@ -1,0 +1,1 @@
+"""What the schema editor and `migrate` do differently from Django's SQLite backend."""

@@ -1,0 +1,210 @@
+"""Changes columns and check constraints with ALTER TABLE, where Django would rebuild the table.
+
+See https://sqlite.org/lang_altertable.html. Every SQLite that this package supports has these statements.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from itertools import pairwise
+from typing import Any
+
+from django.db import IntegrityError
+from django.db.backends.base.schema import BaseDatabaseSchemaEditor
+from django.db.models import CheckConstraint, Value
+
+from ..sqlite.text import tokens
+
+
+class InPlace:
+    """The changes that a schema editor can make without a rebuild.
+
+    Each public method returns whether it made the change. If it did not, the editor goes Django's way.
+    """
+
+    def __init__(self, editor: Any) -> None:
+        self._editor = editor
+        self._quote = editor.quote_name
+
+    def add_field(self, model: Any, field: Any) -> bool:
+        """Add a column that has a default or is NOT NULL."""
+        editor = self._editor
+        if field.primary_key or field.unique or field.generated or self._type(field) is None:
+            return False
+        if field.has_db_default():
+            if not isinstance(field._db_default_expression, Value):
+                return False
+            default = None
+        else:
+            default = editor.effective_default(field)
+            if field.null and default is None:
+                return False  # Django adds such a column in place, too
+        if field.db_type_suffix(editor.connection) or not self._may_skip_rebuild(model, without=field):
+            return False
+        with editor.one_transaction():
+            definition = f"{self._type(field)} {self._column(model, field)}".rstrip()
+            if field.has_db_default():
+                definition += " NULL" if field.null else " NOT NULL"
+            self._alter(model, f"ADD COLUMN {self._quote(field.column)} {definition}", _name(model, field))
+            if default is not None:
+                self._fill(model, field, editor.prepare_default(default))
+            if not field.null and not field.has_db_default():
+                self._set_not_null(model, field)
+            for statement in editor._field_indexes_sql(model, field):
+                editor.execute(statement, None)
+        return True
+
+    def alter_field(self, model: Any, old: Any, new: Any) -> bool:
+        """Change ``null``, ``db_index``, or something that SQLite does not enforce, such as ``max_length``."""
+        editor = self._editor
+        if old.generated or new.generated or self._fixed_parts(model, old) != self._fixed_parts(model, new):
+            return False
+        if not self._may_skip_rebuild(model, instead=old):
+            return False
+        before, after = self._indexes(model, old), self._indexes(model, new)
+        with editor.one_transaction():
+            for name in before.keys() - after.keys():
+                editor.execute(f"DROP INDEX {self._quote(name)}", None)
+            if old.null and not new.null:
+                if new.has_db_default():
+                    self._fill(model, new, editor.db_default_sql(new)[0])
+                elif (default := editor.effective_default(new)) is not None:
+                    self._fill(model, new, editor.prepare_default(default))
+                self._set_not_null(model, new)
+            elif new.null and not old.null:
+                self._alter(model, f"ALTER COLUMN {self._quote(new.column)} DROP NOT NULL", _name(model, new))
+            for name in after.keys() - before.keys():
+                editor.execute(after[name], None)
+        return True
+
+    def add_constraint(self, model: Any, constraint: Any) -> bool:
+        """Add a check constraint."""
+        if not self._may_change_check(model, constraint, exists=False):
+            return False
+        with self._editor.one_transaction(), _naming(f"CHECK constraint failed: {constraint.name}", model):
+            BaseDatabaseSchemaEditor.add_constraint(self._editor, model, constraint)
+        return True
+
+    def remove_constraint(self, model: Any, constraint: Any) -> bool:
+        """Remove a check constraint."""
+        if not self._may_change_check(model, constraint, exists=True):
+            return False
+        self._editor.execute(constraint.remove_sql(model, self._editor), None)
+        return True
+
+    # ---- statements
+
+    def _alter(self, model: Any, change: str, column: str, kind: str = "CHECK") -> None:
+        with _naming(f"{kind} constraint failed: {column}", model):
+            self._editor.execute(f"ALTER TABLE {self._quote(model._meta.db_table)} {change}", None)
+
+    def _set_not_null(self, model: Any, field: Any) -> None:
+        self._alter(model, f"ALTER COLUMN {self._quote(field.column)} SET NOT NULL", _name(model, field), "NOT NULL")
+
+    def _fill(self, model: Any, field: Any, value: str) -> None:
+        """Replace the column's NULLs, which can break no foreign key except the column's own."""
+        table, column, written = self._quote(model._meta.db_table), self._quote(field.column), self._editor.written
+        scope: AbstractContextManager[None] = (
+            written.ignoring() if written and not field.remote_field else nullcontext()
+        )
+        with scope:
+            self._editor.execute(f"UPDATE {table} SET {column} = {value} WHERE {column} IS NULL", None)
+
+    def _column(self, model: Any, field: Any) -> str:
+        """Return a column's collation, default, check and foreign key as SQL."""
+        editor = self._editor
+        parameters, parts = field.db_parameters(editor.connection), []
+        if parameters.get("collation"):
+            parts.append(editor._collate_sql(parameters["collation"]))
+        if field.has_db_default():
+            parts.append(f"DEFAULT {editor.db_default_sql(field)[0]}")
+        if parameters["check"]:
+            parts.append(editor.sql_check_constraint % parameters)
+        if field.remote_field and field.db_constraint:
+            target = field.remote_field.model._meta
+            on_delete = getattr(editor, "_create_on_delete_sql", None)  # since Django 6.1
+            parts.append(
+                editor.sql_create_inline_fk
+                % {
+                    "to_table": self._quote(target.db_table),
+                    "to_column": self._quote(target.get_field(field.remote_field.field_name).column),
+                    "on_delete_db": on_delete(model, field) if on_delete else "",
+                }
+            )
+        return " ".join(parts)
+
+    def _fixed_parts(self, model: Any, field: Any) -> tuple[object, ...]:
+        """Return what only a rebuild can change about a column."""
+        # SQLite ignores the length: https://sqlite.org/datatype3.html#affinity_name_examples
+        kind = re.sub(r"^varchar\(\d+\)$", "varchar", self._type(field))
+        suffix = field.db_type_suffix(self._editor.connection)
+        return field.column, kind, suffix, field.primary_key, field.unique, self._column(model, field)
+
+    def _type(self, field: Any) -> Any:
+        return field.db_parameters(self._editor.connection)["type"]
+
+    def _indexes(self, model: Any, field: Any) -> dict[str, Any]:
+        return {_index_name(each): each for each in self._editor._field_indexes_sql(model, field)}
+
+    # ---- conditions
+
+    def _may_change_check(self, model: Any, constraint: Any, *, exists: bool) -> bool:
+        if type(constraint) is not CheckConstraint or not self._may_skip_rebuild(model):
+            return False
+        if self._editor.collect_sql:
+            return True
+        ((sql,),) = self._objects(model, "table", "sql")
+        names = {name.name for word, name in pairwise(tokens(sql)) if word.text.upper() == "CONSTRAINT"}
+        return (constraint.name in names) == exists
+
+    def _may_skip_rebuild(self, model: Any, *, without: Any = None, instead: Any = None) -> bool:
+        """Return whether the table is as a rebuild would leave it, apart from the change itself.
+
+        A rebuild drops triggers and whatever else the model does not declare, and gives indexes the names that follow
+        from the present columns. Later migrations may rely on that. ``without`` is a field that the table does not
+        have yet, and ``instead`` one that replaces the model's field of that name.
+        """
+        editor, meta = self._editor, model._meta
+        editor.run_deferred_sql()  # as a rebuild does
+        if self._objects(model, "trigger", "name"):
+            return False
+        if editor.collect_sql:
+            return True  # for sqlmigrate, the table may be in any state
+        fields = {field.name: field for field in meta.local_concrete_fields if self._type(field)}
+        if without is not None:
+            fields.pop(without.name, None)
+        if instead is not None:
+            fields[instead.name] = instead
+        columns = editor.look_up('SELECT name, "notnull" FROM pragma_table_xinfo(?)', meta.db_table)
+        if set(columns) != {(field.column, not field.null and not field.generated) for field in fields.values()}:
+            return False
+        declared = {name for field in fields.values() for name in self._indexes(model, field)}
+        declared |= {index.name for index in meta.indexes}
+        for names in meta.unique_together:
+            declared.add(_index_name(editor._create_unique_sql(model, [meta.get_field(name) for name in names])))
+        present = {name for (name,) in self._objects(model, "index", "name")}
+        return declared <= present <= declared | {constraint.name for constraint in meta.constraints}
+
+    def _objects(self, model: Any, kind: str, column: str) -> list[Any]:
+        query = f"SELECT {column} FROM sqlite_schema WHERE type = ? AND tbl_name = ? COLLATE NOCASE AND sql NOT NULL"
+        rows: list[Any] = self._editor.look_up(query, kind, model._meta.db_table)
+        return rows
+
+
+def _index_name(statement: Any) -> str:
+    return str(statement.parts["name"]).strip('"')
+
+
+def _name(model: Any, field: Any) -> str:
+    return f"{model._meta.db_table}.{field.column}"
+
+
+@contextmanager
+def _naming(message: str, model: Any) -> Iterator[None]:
+    """Say which constraint the existing rows violate. ALTER TABLE only says "constraint failed"."""
+    try:
+        yield
+    except IntegrityError as error:
+        raise IntegrityError(f"{message} (in existing rows of {model._meta.db_table})") from error
