@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from itertools import pairwise
 from typing import Any
 
-from django.db import IntegrityError
+from django.db import IntegrityError, OperationalError
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.models import CheckConstraint, Value
 
@@ -206,5 +206,7 @@ def _naming(message: str, model: Any) -> Iterator[None]:
     """Say which constraint the existing rows violate. ALTER TABLE only says "constraint failed"."""
     try:
         yield
-    except IntegrityError as error:
+    except (IntegrityError, OperationalError) as error:  # ADD COLUMN raises the latter
+        if not str(error).endswith("constraint failed"):
+            raise
         raise IntegrityError(f"{message} (in existing rows of {model._meta.db_table})") from error

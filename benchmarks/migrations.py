@@ -1,0 +1,80 @@
+"""The longest pause of writers during a migration on three nodes, with Django's schema editor and with ours.
+
+``python -m benchmarks.migrations [--rows 1000000]``
+"""
+
+from __future__ import annotations
+
+import argparse
+import subprocess
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+
+from rich.console import Console
+from rich.table import Table
+
+from tests.process.cluster import Cluster, ClusterNode
+from tests.process.migrating import Project, finish, prices
+
+PATIENCE = 3600.0
+CHANGES = {
+    "a new column with db_default": 'migrations.AddField("price", "tax", models.IntegerField(db_default=19))',
+    "a changed max_length": 'migrations.AlterField("price", "name", models.CharField(max_length=40, null=True))',
+    "null=False": 'migrations.AlterField("price", "name", models.CharField(max_length=40, default=""))',
+}
+DJANGOS_EDITOR = """
+from django.db import connection
+from django.db.backends.sqlite3.schema import DatabaseSchemaEditor
+connection.SchemaEditorClass = DatabaseSchemaEditor
+"""
+
+
+def main() -> None:
+    """Print the pauses side by side."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--rows", type=int, default=1_000_000, help="rows of the table")
+    rows = parser.parse_args().rows
+    before, after = pauses(rows, DJANGOS_EDITOR), pauses(rows, "")
+    table = Table("change", "rebuilt", "in place", "ratio", title=f"Longest write in seconds, {rows:,} rows")
+    for name, old, new in zip(CHANGES, before, after, strict=True):
+        table.add_row(name, f"{old:.3f}", f"{new:.3f}", f"{old / new:.1f}")
+    Console(width=100).print(table)
+
+
+def pauses(rows: int, code: str) -> list[float]:
+    """Return the longest write during each change. ``code`` is put into each migration."""
+    with tempfile.TemporaryDirectory(prefix="migrations-") as folder, closing(Project(Path(folder))) as project:
+        cluster = Cluster(Path(folder, "cluster"), timeout=PATIENCE / 6, election_timeout=3)
+        try:
+            cluster.start(migrate=False)
+            project.add(f'migrations.RunSQL("{prices(rows)}")')
+            finish(project.start(cluster[0], "migrate"), timeout=PATIENCE)
+            found = []
+            for operation in CHANGES.values():
+                cluster.converge(PATIENCE)
+                project.add(operation, code)
+                command = project.start(cluster[0], "migrate")
+                with ThreadPoolExecutor() as pool:
+                    found.append(max(pool.map(longest_write, cluster, [command] * 3)))
+                finish(command)
+            return found
+        finally:
+            cluster.destroy()
+
+
+def longest_write(node: ClusterNode, command: subprocess.Popen[str]) -> float:
+    """Insert a row every 10 ms until the command has ended, and return the seconds of the slowest insert."""
+    longest = 0.0
+    while command.poll() is None:
+        began = time.monotonic()
+        node.call("sql", wait=PATIENCE, query="INSERT INTO store_price (name, amount) VALUES ('new', 1)")
+        longest = max(longest, time.monotonic() - began)
+        time.sleep(0.01)
+    return longest
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,117 @@
+"""`migrate` on a live group: on all machines at once, under writes, killed, and beside older releases."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from .cluster import ClusterNode, RemoteError, check_files, wait_until
+from .conftest import NewCluster
+from .migrating import Project, finish, prices
+
+FIXTURES = Path(__file__).parents[1] / "fixtures"
+
+PAUSE = """
+import os, pathlib, time
+def cents(apps, editor):
+    rows = apps.get_model("store", "Price").objects
+    last = rows.latest("id").id
+    pathlib.Path(f"paused-{os.getpid()}").touch()
+    while not pathlib.Path("go").exists():
+        time.sleep(0.02)
+    rows.filter(id__lte=last).update(amount=models.F("amount") * 100)
+"""
+CENTS = (
+    'migrations.AddField("price", "tag", models.IntegerField(null=True, db_index=True)), migrations.RunPython(cents)'
+)
+
+
+@pytest.fixture
+def project(tmp_path: Path) -> Iterator[Project]:
+    with closing(Project(tmp_path / "project")) as made:
+        yield made
+
+
+def rows(node: ClusterNode, query: str) -> list:
+    return node.call("sql", query=query)
+
+
+def paused(project: Project) -> set[int]:
+    return {int(path.name.removeprefix("paused-")) for path in project.folder.glob("paused-*")}
+
+
+def test_three_machines_migrate_at_once_and_the_one_that_works_is_killed(new_cluster: NewCluster, project) -> None:
+    cluster = new_cluster(election_timeout=3)
+    cluster.start(migrate=False)
+    project.add(f'migrations.RunSQL("{prices(1000)}")')
+    project.add(CENTS, PAUSE)
+    commands = [project.start(node, "migrate") for node in cluster]
+    (first,) = wait_until("one machine migrates", lambda: paused(project))
+    (killed,) = (each for each in commands if each.pid == first)
+    others = [each for each in commands if each is not killed]
+    for each in others:
+        assert each.stdout.readline().startswith("Waiting for another migrate")
+    killed.kill()
+    (project.folder / "go").touch()
+    printed = [finish(each) for each in others]
+    assert sorted("No migrations to apply" in text for text in printed) == [False, True]
+    assert sum("Analyzed store_price." in text for text in printed) == 1
+    cluster.converge()
+    for node in cluster:
+        assert rows(node, "SELECT amount, count(*) FROM store_price GROUP BY 1") == [[500, 1000]]
+        assert rows(node, "SELECT count(*) FROM django_migrations") == [[3]]
+        assert rows(node, "SELECT stat FROM sqlite_stat1 WHERE idx LIKE '%amount%'") == [["1000 1000"]]
+    check_files(cluster.nodes)
+
+
+def test_a_migration_keeps_its_place_however_long_its_python_pauses(new_cluster: NewCluster, project) -> None:
+    cluster = new_cluster(election_timeout=3, lease_timeout=0.2)
+    cluster.start(migrate=False)
+    project.add(f'migrations.RunSQL("{prices(1)}")')
+    project.add("migrations.RunPython(cents)", PAUSE)
+    writer = cluster[1].attach(timeout=2)
+    writer.call("sql", query="CREATE TABLE other (a)")
+    command = project.start(cluster[0], "migrate")
+    wait_until("the migration has read", lambda: paused(project))
+    with pytest.raises(RemoteError, match="database is locked"):
+        writer.call("sql", query="INSERT INTO other VALUES (1)")
+    assert "store.0003_step" in finish(project.start(cluster[2], "migrate", "--plan"))
+    (project.folder / "go").touch()
+    finish(command)
+    assert rows(cluster[0], "SELECT amount FROM store_price") == [[500]]
+
+
+@pytest.mark.parametrize("release", ["format1", "format3"])
+def test_members_of_an_older_release_apply_changes_in_place(new_cluster: NewCluster, project, release: str) -> None:
+    cluster = new_cluster(election_timeout=1, timeout=30)
+    (wheel,) = (FIXTURES / release).glob("*.whl")
+    older = [project.start(node, "raft", "node", release=wheel) for node in cluster.nodes[1:]]
+    cluster[0].start()
+    project.add(f'migrations.RunSQL("{prices(1000)}")')
+    project.add(
+        """
+        migrations.AddField("price", "tax", models.IntegerField(db_default=19)),
+        migrations.AddField("price", "stock", models.IntegerField(default=3)),
+        migrations.AlterField("price", "name", models.CharField(max_length=30, default="")),
+        migrations.AlterField("price", "amount", models.IntegerField(null=True)),
+        migrations.AddConstraint("price", models.CheckConstraint(name="a", condition=models.Q(tax__gt=0))),
+        migrations.AddConstraint("price", models.CheckConstraint(name="b", condition=models.Q(tax__lt=99))),
+        migrations.RemoveConstraint("price", "a"),
+        migrations.RunSQL("UPDATE store_price SET tax = tax + 1 WHERE id < 5"),
+        """
+    )
+    printed = finish(project.start(cluster[0], "migrate"))
+    assert ("has no locks yet" in printed) == (release == "format1")
+
+    def in_step() -> bool:
+        status = cluster[0].status()
+        return {(each["applied"], each["digest"]) for each in status["members"]} == {
+            (status["applied_index"], status["digest"])
+        }
+
+    wait_until("the older members have applied everything", in_step)
+    assert [each.poll() for each in older] == [None, None]
+    check_files(cluster.nodes)

@@ -1,0 +1,243 @@
+"""Migrations avoid table rebuilds, leave what Django's own would leave, and check the keys that they may break."""
+
+from __future__ import annotations
+
+import random
+from datetime import date
+from decimal import Decimal
+from itertools import count
+
+import pytest
+from django.db import IntegrityError, OperationalError, connection, connections, migrations, models
+from django.db.backends.sqlite3.base import DatabaseWrapper as BuiltIn
+from django.db.migrations.recorder import MigrationRecorder
+from django.db.migrations.state import ProjectState
+from django.db.models import Q
+from django.test.utils import CaptureQueriesContext
+
+from tests.django_suite.schema_picture import Rebuilds, picture
+from tests.support.seeds import choose_seed
+
+TABLES = ["place_row", "place_owner", "place_other"]
+
+
+def sql(text: str, on=connection) -> list:
+    with on.cursor() as cursor:
+        return cursor.execute(text).fetchall()
+
+
+def migrate(state: ProjectState, *operations, on=connection, atomic: bool = True) -> ProjectState:
+    migration = migrations.Migration("test", "place")
+    migration.operations, migration.atomic = list(operations), atomic
+    with on.schema_editor(atomic=atomic) as editor:
+        return migration.apply(state.clone(), editor)
+
+
+def begin(on) -> ProjectState:
+    key = ("id", models.AutoField(primary_key=True))
+    row = [
+        ("name", models.CharField(max_length=10, null=True)),
+        ("owner", models.ForeignKey("place.Owner", models.CASCADE)),
+    ]
+    return migrate(
+        ProjectState(),
+        migrations.CreateModel("Owner", [key]),
+        migrations.CreateModel("Other", [key]),
+        migrations.CreateModel("Row", [key, *row]),
+        migrations.RunSQL("INSERT INTO place_owner VALUES (1), (2)"),
+        migrations.RunSQL("INSERT INTO place_row (name, owner_id) VALUES ('a', 1), (NULL, 2)"),
+        on=on,
+    )
+
+
+@pytest.fixture
+def state(database):
+    yield begin(connection)
+    for table in TABLES:
+        sql(f"DROP TABLE IF EXISTS {table}")
+
+
+@pytest.fixture
+def built_in(tmp_path):
+    settings = {**connection.settings_dict, "NAME": str(tmp_path / "db.sqlite3")}
+    connections["built_in"] = other = BuiltIn(
+        {**settings, "OPTIONS": {"init_command": "PRAGMA synchronous = 0"}}, "built_in"
+    )
+    yield other
+    other.close()
+    del connections["built_in"]
+
+
+KINDS = [
+    (models.IntegerField, {}, [0, -7]),
+    (models.PositiveIntegerField, {}, [3]),
+    (models.FloatField, {}, [1.5, 2.0]),
+    (models.BooleanField, {}, [True, False]),
+    (models.DecimalField, {"max_digits": 5, "decimal_places": 2}, [Decimal("1.50"), Decimal("2.00")]),
+    (models.CharField, {"max_length": 5}, ["", "it's", "007"]),
+    (models.CharField, {"max_length": 50}, ["5 % off"]),
+    (models.CharField, {"max_length": 50, "db_collation": "nocase"}, ["A"]),
+    (models.DateField, {}, [date(2026, 1, 2)]),
+    (models.JSONField, {}, [{"a": [1]}]),
+    (models.BinaryField, {}, [b"\0\1"]),
+    (models.ForeignKey, {"to": "place.Owner", "on_delete": models.CASCADE, "related_name": "+"}, [1, 2, 99]),
+]
+
+
+def random_field(rng: random.Random, like=None):
+    kind, options, values = rng.choice([each for each in KINDS if like is None or each[0] is type(like)])
+    options = {**options, "null": rng.random() < 0.5, "db_index": rng.random() < 0.4}
+    if default := rng.choice(["default", "default", "db_default", None]):
+        options[default] = rng.choice(values)
+    return kind(**options)
+
+
+def random_operation(rng: random.Random, state: ProjectState, number: int):
+    model = state.models["place", "row"]
+    names = sorted(model.fields.keys() - {"id", "owner"})
+    free = sorted({f"f{each}" for each in range(5)} - model.fields.keys())
+    checks = [each.name for each in model.options.get("constraints", [])]
+    choices = [migrations.AddConstraint("row", check(f"c{number}", Q(id__gt=rng.choice([0, 0, 1]))))]
+    choices += [migrations.RemoveConstraint("row", name) for name in checks[:1]]
+    if free:
+        choices += [migrations.AddField("row", rng.choice(free), random_field(rng))] * 3
+    if names:
+        name = rng.choice(names)
+        choices += [migrations.AlterField("row", name, random_field(rng, model.fields[name]))] * 4
+        choices += [migrations.RemoveField("row", name)]
+        choices += [migrations.RenameField("row", name, new) for new in free[:1]]
+    return rng.choice(choices)
+
+
+def check(name: str, condition: Q) -> models.CheckConstraint:
+    return models.CheckConstraint(name=name, condition=condition)
+
+
+@pytest.mark.slow
+def test_random_migrations_leave_the_same_schema_and_rows_as_on_the_built_in_backend(state, built_in) -> None:
+    rng, numbers, ours, theirs = random.Random(choose_seed()), count(), Rebuilds(), Rebuilds()
+    begin(built_in)
+
+    def outcome(on, operations, rebuilds):
+        try:
+            with on.execute_wrapper(rebuilds):
+                migrate(state, *operations, on=on)
+            failure = None
+        except (IntegrityError, OperationalError) as error:
+            failure = type(error)
+            if on.in_atomic_block:  # Django's editor leaves its transaction open when its check fails
+                on.close()
+                on.connect()
+        found = picture(on, "place_row")
+        values = ", ".join(f'quote("{name}")' for name in sorted(found["columns"]))
+        return failure, found, sql(f"SELECT {values} FROM place_row ORDER BY id", on)
+
+    for _ in range(100):
+        operations, after = [], state.clone()
+        for _ in range(rng.randint(1, 3)):
+            operations.append(random_operation(rng, after, next(numbers)))
+            operations[-1].state_forwards("place", after)
+        expected = outcome(built_in, operations, theirs)
+        assert outcome(connection, operations, ours) == expected, operations
+        state = state if expected[0] else after
+    assert ours.count < theirs.count
+
+
+@pytest.mark.parametrize(
+    ("operation", "reads_rows"),
+    [
+        (migrations.AddField("row", "new", models.IntegerField(db_default=5)), False),
+        (migrations.AlterField("row", "name", models.CharField(max_length=99, null=True, default="x")), False),
+        (migrations.AlterField("row", "owner", models.ForeignKey("place.Owner", models.CASCADE, null=True)), False),
+        (migrations.AddField("row", "new", models.IntegerField(default=5, db_index=True)), True),
+        (migrations.AlterField("row", "name", models.CharField(max_length=10, default="x")), True),
+        (migrations.AddConstraint("row", check("named", Q(name__gt=""))), True),
+    ],
+)
+def test_a_common_change_rebuilds_no_table_and_checks_no_foreign_key(state, operation, reads_rows: bool) -> None:
+    with CaptureQueriesContext(connection) as queries:
+        migrate(state, operation)
+    text = "\n".join(query["sql"] for query in queries)
+    assert "new__" not in text
+    assert "foreign_key_check" not in text
+    assert any(word in text for word in ("UPDATE", "CHECK", "INDEX")) == reads_rows
+
+
+@pytest.mark.parametrize("atomic", [True, False])
+@pytest.mark.parametrize(
+    ("operation", "message"),
+    [
+        (migrations.AddField("row", "new", models.IntegerField()), "NOT NULL constraint failed: place_row.new"),
+        (migrations.AlterField("row", "name", models.CharField(max_length=10)), "NOT NULL .* place_row.name"),
+        (migrations.AddField("row", "new", models.PositiveIntegerField(db_default=-1)), "CHECK .* place_row.new"),
+        (migrations.AddConstraint("row", check("late", Q(id__gt=1))), "CHECK constraint failed: late .* place_row"),
+        (migrations.AddField("row", "new", models.IntegerField(default=1, unique=True)), "UNIQUE"),
+    ],
+)
+def test_rows_that_do_not_fit_are_reported_and_nothing_is_half_done(state, operation, message, atomic) -> None:
+    before = sql("SELECT sql FROM sqlite_schema")
+    with pytest.raises(IntegrityError, match=message):
+        migrate(state, operation, atomic=atomic)
+    assert sql("SELECT sql FROM sqlite_schema") == before
+
+
+@pytest.mark.parametrize(
+    "extra",
+    [
+        "CREATE TRIGGER extra AFTER UPDATE ON place_row BEGIN INSERT INTO place_other VALUES (NULL); END",
+        "CREATE INDEX extra ON place_row (name)",
+    ],
+)
+def test_a_migration_may_create_again_what_a_rebuild_would_have_dropped(state, extra: str) -> None:
+    change = migrations.AlterField("row", "name", models.CharField(max_length=10, default="x"))
+    migrate(state, migrations.RunSQL([extra]), change, migrations.RunSQL([extra]))
+    assert sql("SELECT * FROM place_other") == []
+
+
+TRIGGER = "CREATE TRIGGER place_t AFTER INSERT ON place_other BEGIN DELETE FROM place_owner; END"
+
+
+@pytest.mark.parametrize(
+    ("before", "statements"),
+    [
+        (None, ["UPDATE OR IGNORE main.[PLACE_ROW] SET owner_id = 9"]),
+        (None, ["/* parents */ WITH gone AS (SELECT 1) DELETE FROM place_owner WHERE id IN gone"]),
+        (None, ["REPLACE INTO 'place_row' (owner_id) VALUES (9)"]),
+        (None, ["DROP TABLE IF EXISTS place_owner"]),
+        (None, ["ALTER TABLE place_row ADD more integer DEFAULT 9 REFERENCES place_owner (id)"]),
+        (None, ["DELETE FROM place_owner", "ALTER TABLE place_owner RENAME TO place_renamed"]),
+        (None, [TRIGGER, "INSERT INTO place_other VALUES (1)"]),
+        (TRIGGER, ["INSERT INTO place_other VALUES (1)", "DROP TABLE place_other"]),
+    ],
+)
+def test_a_broken_foreign_key_is_found_however_it_was_written(state, before, statements) -> None:
+    if before:
+        sql(before)
+    with pytest.raises(IntegrityError, match="invalid foreign key"):
+        migrate(state, migrations.RunPython(lambda *_: [connection.connection.execute(each) for each in statements]))
+    assert not connection.in_atomic_block
+    assert sql("PRAGMA foreign_keys") == [(1,)]
+    assert sql("PRAGMA foreign_key_check") == []
+
+
+def test_only_the_written_tables_and_those_that_refer_to_them_are_checked(state) -> None:
+    for table, checked in [("place_other", []), ("place_owner", ['PRAGMA foreign_key_check("place_row")'])]:
+        with CaptureQueriesContext(connection) as queries:
+            migrate(state, migrations.RunSQL(f"INSERT INTO {table} VALUES (7)"))
+        assert [query["sql"] for query in queries if "foreign_key_check" in query["sql"]] == checked
+
+
+def test_without_the_lock_a_migration_that_another_process_has_applied_is_rolled_back(state) -> None:
+    recorder = MigrationRecorder(connection)
+
+    def apply(*_) -> None:
+        sql("INSERT INTO place_other VALUES (NULL)")
+        recorder.record_applied("place", "0002")
+
+    try:
+        migrate(state, migrations.RunPython(apply))
+        with pytest.raises(OperationalError, match=r"Another process has applied place\.0002"):
+            migrate(state, migrations.RunPython(apply))
+    finally:
+        recorder.record_unapplied("place", "0002")
+    assert sql("SELECT count(*) FROM place_other") == [(1,)]
