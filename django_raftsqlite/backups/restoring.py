@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -83,13 +84,24 @@ def _check_space(status: Mapping[str, Any], size: int) -> None:
 
 
 @contextmanager
+def restore_errors() -> Iterator[None]:
+    """Turn all that can go wrong with a backup, an archive or a disk into RestoreFailed."""
+    try:
+        yield
+    except (UnfitFile, NoBackup, NoMoment, PlaceError, NoSpace, OSError, Error, apsw.Error) as error:
+        raise RestoreFailed(str(error)) from error
+
+
+def fetch_backup(place: Place, manifest: Manifest, progress: Progress, target: Path) -> None:
+    """Write a backup's database to ``target``. Raises NoBackup, PlaceError and OSError."""
+    with progress.step(f"fetching {manifest.file} from {place}", manifest.size) as told:
+        fetch(place, manifest, target, told)
+
+
+@contextmanager
 def from_backup(config: NodeConfig, place: Place, manifest: Manifest, progress: Progress = SILENT) -> Iterator[Ready]:
     """Fetch a backup and check it. Raises RestoreFailed."""
-
-    def get(target: Path) -> None:
-        with progress.step(f"fetching {manifest.file} from {place}", manifest.size) as told:
-            fetch(place, manifest, target, told)
-
+    get = partial(fetch_backup, place, manifest, progress)
     with _prepared(config, get, progress, manifest.database_size) as ready:
         yield ready
 
@@ -123,7 +135,7 @@ def from_file(config: NodeConfig, path: Path, progress: Progress = SILENT) -> It
 def _prepared(
     config: NodeConfig, source: Path | Callable[[Path], object], progress: Progress, size: int
 ) -> Iterator[Ready]:
-    try:
+    with restore_errors():
         node = open_node(config)
         layout = _layout_of(node)
         with scratch_folder(config) as folder:
@@ -139,8 +151,6 @@ def _prepared(
             if callable(source):
                 fetched.unlink()
             yield Ready(config, folder / "prepared.sqlite3", progress)
-    except (UnfitFile, NoBackup, NoMoment, PlaceError, NoSpace, OSError, Error, apsw.Error) as error:
-        raise RestoreFailed(str(error)) from error
 
 
 def _layout_of(node: ProcessNode) -> Layout:

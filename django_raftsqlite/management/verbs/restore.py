@@ -1,30 +1,34 @@
-"""``manage.py raft restore`` replaces the group's content by a backup, or by the state of a past moment."""
+"""``manage.py raft restore`` puts a backup, or the state of a past moment, into the group or into a new file."""
 
 from __future__ import annotations
 
-import shlex
 from argparse import ArgumentTypeError
 from collections.abc import Sequence
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 
 from django.core.management.base import CommandError
+from django.utils.timezone import get_default_timezone
 
+from ...backups.exporting import check_target, export, latest_migrations
 from ...backups.keeping import Found, choose, find_backups
-from ...backups.manifest import SUFFIX, Manifest
-from ...backups.moments import Kept, Target, parse_moment
-from ...backups.places import Folder, Place, storage_place
-from ...backups.restoring import from_backup, from_moment
-from ...sqlite.recognition import find_unlike
+from ...backups.manifest import Manifest
+from ...backups.moments import Kept, Reached, Target, replay
+from ...backups.ownership import Owner
+from ...backups.restoring import fetch_backup, from_backup, from_moment
+from ...backups.times import parse_moment
 from ..arguments import Verbs, add_database
 from ..backups import add_replacing, add_storage, backup_errors, owner_for, progress_for, replace_content
 from ..context import Context
+from ..sources import archive_beside, source, source_or_archive
 
 
 def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
     parser = verbs.add_parser(
-        "restore", help="replace the whole group's content by a backup; everything written since is lost"
+        "restore",
+        help="replace the whole group's content by a backup, losing everything written since; or write it to a file",
     )
     parser.add_argument(
         "source", nargs="?", metavar="SOURCE", help="a backup's file, a folder (its newest), or with --storage a name"
@@ -34,9 +38,10 @@ def add(verbs: Verbs) -> None:
         "--to",
         type=_moment,
         metavar="TIME",
-        help="the state of that moment, from a backup and the archive, such as 2026-11-20T14:03:00Z",
+        help='the state of that moment, from a backup and the archive, such as 2026-11-20T14:03:00Z or "10 min ago"',
     )
     moment.add_argument("--to-index", type=int, metavar="N", help="the state after that log entry")
+    parser.add_argument("--into", metavar="FILE", help="write a new SQLite file, and leave the group alone")
     add_storage(parser)
     add_replacing(parser)
     add_database(parser)
@@ -45,24 +50,85 @@ def add(verbs: Verbs) -> None:
 @backup_errors()
 def run(context: Context) -> None:
     """Restore the backup or the moment that the arguments name."""
+    into = None if context.options["into"] is None else Path(context.options["into"]).expanduser()
+    if into is not None:
+        if context.options["yes"]:
+            raise CommandError("leave --yes out: if a script lost its --into, --yes would replace the live database")
+        check_target(context.config, into)
     if context.options["to"] is not None or context.options["to_index"] is not None:
-        _restore_moment(context, Target(context.options["to_index"], context.options["to"]))
-        return
-    place, name = _source(context)
-    found, owner = find_backups(place), owner_for(context)
-    manifest = choose(found, place, owner, name)
-    if name is None:
-        _tell_of_newer(context, found, manifest)
-    what = f"{manifest.file}, taken {manifest.time} at log index {manifest.index}"
-    with from_backup(context.config, place, manifest, progress_for(context)) as ready:
-        replace_content(context, ready, what)
+        _restore_moment(context, Target(context.options["to_index"], context.options["to"]), into)
+    else:
+        _restore_backup(context, into)
 
 
 def _moment(text: str) -> datetime:
     try:
-        return parse_moment(text)
+        return parse_moment(text, get_default_timezone())
     except ValueError as error:
         raise ArgumentTypeError(str(error)) from error
+
+
+def _restore_backup(context: Context, into: Path | None) -> None:
+    place, name = source(context)
+    found, progress = find_backups(place), progress_for(context)
+    manifest = choose(found, place, _owner(context, found, into), name)
+    if name is None:
+        _tell_of_newer(context, found, manifest)
+    what = f"{manifest.file}, taken {manifest.time} at log index {manifest.index}"
+    if into is not None:
+        export(context.config, partial(fetch_backup, place, manifest, progress), into, progress)
+        _tell_of_file(context, into, what)
+        return
+    with from_backup(context.config, place, manifest, progress) as ready:
+        replace_content(context, ready, what)
+
+
+def _restore_moment(context: Context, target: Target, into: Path | None) -> None:
+    if target.time is not None and target.time > datetime.now(UTC):
+        raise CommandError(f"{target} is yet to come")
+    kept, progress = _kept(context, into), progress_for(context)
+    if into is not None:
+        get = partial(replay, context.config, kept, target, progress=progress)
+        _tell_of_file(context, into, _described(export(context.config, get, into, progress)))
+        return
+    with from_moment(context.config, kept, target, progress) as (ready, reached):
+        progress.say(_described(reached))
+        replace_content(context, ready, _described(reached))
+
+
+def _kept(context: Context, into: Path | None) -> Kept:
+    """Return the backups and the archive from which a moment can be restored."""
+    configured = context.config.archive
+    if configured is None and into is None:
+        raise CommandError('OPTIONS["archive"] is not set: there is no log to take a moment from')
+    place, name = source_or_archive(context)
+    archive = configured.open() if configured is not None and into is None else archive_beside(context, place)
+    if archive is None:
+        raise CommandError(f'{place} has no folder "log", and OPTIONS["archive"] is not set: there is no archive')
+    found = find_backups(place)
+    owner = _owner(context, found, into)
+    if name is not None:  # a backup that is named may be of any database
+        return Kept(place, [choose(found, place, owner, name)], archive)
+    return Kept(place, owner.restorable(_manifests(found)), archive, owner.left)
+
+
+def _owner(context: Context, found: Sequence[Found], into: Path | None) -> Owner:
+    """Return whose backups count. For a file, a developer's own database must not hide those of production."""
+    owner = owner_for(context)
+    return owner if into is None or owner.restorable(_manifests(found)) else Owner(context.alias)
+
+
+def _manifests(found: Sequence[Found]) -> list[Manifest]:
+    return [each.manifest for each in found if each.manifest is not None]
+
+
+def _described(reached: Reached) -> str:
+    what = f"the state after log index {reached.index}"
+    if reached.time is not None:
+        what += f", whose last entry was written at {reached.time.isoformat(timespec='milliseconds')}"
+    if not reached.complete:
+        what += " (the archive ends there: what was written later, up to that moment, is not in it)"
+    return what
 
 
 def _tell_of_newer(context: Context, found: Sequence[Found], chosen: Manifest) -> None:
@@ -74,46 +140,9 @@ def _tell_of_newer(context: Context, found: Sequence[Found], chosen: Manifest) -
             )
 
 
-def _restore_moment(context: Context, target: Target) -> None:
-    archive = context.config.archive
-    if archive is None:
-        raise CommandError('OPTIONS["archive"] is not set: there is no log to take a moment from')
-    if target.time is not None and target.time > datetime.now(UTC):
-        raise CommandError(f"{target} is yet to come")
-    kept = archive.open()
-    place, name = kept, None
-    if context.options["source"] is not None or context.options["storage"] is not None:
-        place, name = _source(context)
-    found, owner = find_backups(place), owner_for(context)
-    if name is None:
-        bases = owner.restorable(each.manifest for each in found if each.manifest is not None)
-        source = Kept(place, bases, kept, owner.left)
-    else:  # a backup that is named may be of any database
-        source = Kept(place, [choose(found, place, owner, name)], kept)
-    progress = progress_for(context)
-    with from_moment(context.config, source, target, progress) as (ready, reached):
-        what = f"the state after log index {reached.index}"
-        if reached.time is not None:
-            what += f", whose last entry was written at {reached.time.isoformat(timespec='milliseconds')}"
-        if not reached.complete:
-            what += " (the archive ends there: what was written later, up to that moment, is not in it)"
-        progress.say(what)
-        replace_content(context, ready, what)
-
-
-def _source(context: Context) -> tuple[Place, str | None]:
-    """Return the place to read from, and the file's name (None for the newest)."""
-    source, storage = context.options["source"], context.options["storage"]
-    if storage is not None:
-        return storage_place(storage, context.alias), source
-    if source is None:
-        raise CommandError("write what to restore: a SOURCE, or --storage with one of STORAGES")
-    path = Path(source).absolute()
-    if path.is_dir():
-        return Folder(path), None
-    if path.is_file() and not path.with_name(path.name + SUFFIX).exists() and find_unlike(path) is None:
-        raise CommandError(
-            f"{path} is a SQLite database without a manifest, so `raft backup` did not write it. To replace "
-            f"the group's content with it: manage.py raft load {shlex.quote(source)}"
-        )
-    return Folder(path.parent), path.name
+def _tell_of_file(context: Context, path: Path, what: str) -> None:
+    context.inform(f"{path} holds {what}. The group was not changed.")
+    if migrations := latest_migrations(path):
+        context.inform(f"Its latest migrations: {', '.join(migrations)}")
+    settings = {"ENGINE": "django.db.backends.sqlite3", "NAME": f"{path.absolute().as_uri()}?mode=ro"}
+    context.inform(f"To read it with Django: DATABASES['past'] = {settings}")

@@ -1,0 +1,156 @@
+"""A drill restores the backups and the archive into a scratch folder, to prove that a real restore would work."""
+
+from __future__ import annotations
+
+import tempfile
+import time
+from contextlib import AbstractContextManager, closing, suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from pathlib import Path
+
+from ..common import files, wording
+from ..node.api import NodeConfig
+from ..sqlite.connections import open_plainly
+from ..sqlite.tables import State, load_state
+from .archived_log import Log
+from .exporting import export
+from .keeping import choose, find_backups
+from .manifest import SUFFIX, Manifest
+from .moments import Kept, Reached, Target, replay
+from .ownership import Owner, OwnerDescription
+from .places import Place
+from .progress import SILENT, Progress
+from .restoring import RestoreFailed, fetch_backup, restore_errors
+from .taking import scratch_folder
+
+UPLOAD = 2.0
+"""Seconds that an upload may take, on top of the archive's two intervals."""
+LOOK_EVERY = 0.5
+
+
+@dataclass(frozen=True, slots=True)
+class Passed:
+    """A drill that passed. ``reached`` is None without an archive; ``seconds`` is how long the newest state took."""
+
+    backup: Manifest
+    reached: Reached | None
+    seconds: float
+
+
+@dataclass(frozen=True, slots=True)
+class Drill:
+    """A drill of the ``owner``'s backups in ``place``, and of the ``archive`` if there is one. It opens no node."""
+
+    config: NodeConfig
+    owner: Owner
+    place: Place
+    archive: Place | None
+    progress: Progress = SILENT
+
+    def run(self, max_age: timedelta) -> Passed:
+        """Restore the newest state, and replay the archive between the two newest backups. Raises RestoreFailed."""
+        with restore_errors(), self._scratch() as folder:
+            names, found = set(self.place.names()), find_backups(self.place)
+            newest = choose(found, self.place, self.owner, None)
+            self._check_age(newest, max_age)
+            for each in found:
+                if each.manifest is None and each.name + SUFFIX in names:  # the manifest is written last
+                    raise RestoreFailed(f"{each.name} in {self.place} cannot be restored: {each.problem}")
+            get = partial(fetch_backup, self.place, newest, self.progress)
+            if self.archive is None:
+                began = time.monotonic()
+                export(self.config, get, Path(folder, "newest.sqlite3"), self.progress)
+                return Passed(newest, None, time.monotonic() - began)
+            name, held = self._present(newest)
+            wanted = max(newest.index, 0 if held is None else held.applied_index)
+            end = self._wait_for(Log(self.archive, name), wanted)
+            own = self.owner.restorable(each.manifest for each in found if each.manifest is not None)
+            earlier = [each for each in own if each.archive == newest.archive and each.index < newest.index]
+            if earlier and end >= newest.index:
+                self._compare(earlier[-1], newest, Path(folder))
+            began = time.monotonic()
+            reached, state = self._restore(newest, max(end, newest.index), Path(folder))
+            # A node that stops writes a last entry, which changes no content and is archived after its next start.
+            if end < wanted and (end < newest.index or held is None or held.base != state.base):
+                raise RestoreFailed(
+                    f"the archive in {self.archive} has stopped at log index {end}, and lacks the entries up to "
+                    f"{wanted}. `manage.py raft status` says what is wrong with it"
+                )
+            return Passed(newest, reached, time.monotonic() - began)
+
+    def _scratch(self) -> AbstractContextManager[Path | str]:
+        if self.config.folder.is_dir():
+            return scratch_folder(self.config)
+        return tempfile.TemporaryDirectory(prefix="raftsqlite-drill-")
+
+    def _check_age(self, newest: Manifest, max_age: timedelta) -> None:
+        age = datetime.now(UTC) - newest.moment
+        if age > max_age:
+            raise RestoreFailed(
+                f"the newest backup, {newest.file}, is {wording.seconds(age.total_seconds())} old, and --max-age "
+                f"allows {wording.seconds(max_age.total_seconds())}. Take one: manage.py raft backup"
+            )
+
+    def _present(self, newest: Manifest) -> tuple[str, State | None]:
+        """Return the archive in which the backup's log ends, and the state of its database if that is here."""
+        name, owner = newest.archive, self.owner
+        while name in owner.left:
+            name = owner.left[name].next
+        here = owner.whose(newest) is OwnerDescription.OWN or name == owner.archive
+        if name is None or (here and name != owner.archive):
+            raise RestoreFailed(
+                f"the newest backup, {newest.file}, was taken before the present archive was begun, so no later "
+                "moment can be restored. Take one: manage.py raft backup"
+            )
+        return name, _state_of(self.config.name) if here else None
+
+    def _wait_for(self, log: Log, index: int) -> int:
+        """Return the archive's last index, as soon as it has ``index`` or should have had it."""
+        deadline = time.monotonic() + UPLOAD + (2 * self.config.archive.interval if self.config.archive else 0)
+        while (end := max((each.last for each in log.segments()), default=0)) < index and time.monotonic() < deadline:
+            time.sleep(LOOK_EVERY)
+        return end
+
+    def _compare(self, earlier: Manifest, newest: Manifest, folder: Path) -> None:
+        """Check that the archive leads from one backup to the next. Only few entries may follow the newest one."""
+        try:
+            reached, _ = self._restore(earlier, newest.index, folder)
+        except RestoreFailed as error:
+            raise RestoreFailed(f"the moments from {earlier.file} to {newest.file} are lost: {error}") from error
+        if reached.digest != newest.digest:
+            raise RestoreFailed(f"the archive leads from {earlier.file} to another state than {newest.file} has")
+
+    def _restore(self, base: Manifest, index: int, folder: Path) -> tuple[Reached, State]:
+        assert self.archive is not None
+        kept, path = Kept(self.place, [base], self.archive, self.owner.left), folder / "restored.sqlite3"
+
+        def get(target: Path) -> tuple[Reached, State]:
+            return replay(self.config, kept, Target(index), target, self.progress), _state_of(target)
+
+        result = export(self.config, get, path, self.progress)
+        path.unlink()
+        return result
+
+
+def _state_of(path: Path) -> State:
+    with closing(open_plainly(path)) as reader:
+        return load_state(reader)
+
+
+def note_drill(config: NodeConfig, *, passed: bool) -> None:
+    """Note the time of a drill for the metrics, if this machine has a node. Raises OSError."""
+    if config.folder.is_dir():
+        files.put(_note(config.name, passed), repr(time.time()), durable=False, mode=config.mode, shared=True)
+
+
+def last_drill(name: Path | str, *, passed: bool) -> float | None:
+    """Return the Unix time of this machine's last drill with that outcome, for the database file ``name``."""
+    with suppress(OSError, ValueError):
+        return float(_note(name, passed).read_text())
+    return None
+
+
+def _note(name: Path | str, passed: bool) -> Path:
+    return Path(f"{name}.raft", "drill-passed" if passed else "drill-failed")

@@ -1,0 +1,74 @@
+"""Writes a backup, or the state of a past moment, to a plain SQLite file. No node is opened for that."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+from typing import Any, TypeVar
+
+import apsw
+
+from ..common import files
+from ..common.unhooked import UnhookedConnection
+from ..node.api import NodeConfig
+from ..sqlite.connections import open_plainly
+from ..sqlite.copying import layout_of, need_space
+from ..sqlite.restoring import prepare
+from ..sqlite.tables import PREFIX
+from ..sqlite.text import quoted
+from .progress import SILENT, Progress
+from .restoring import RestoreFailed, restore_errors
+
+T = TypeVar("T")
+
+MODE = 0o600
+
+
+def check_target(config: NodeConfig, target: Path) -> None:
+    """Raise RestoreFailed unless ``target`` is a new file in an existing folder."""
+    if target.resolve() == config.name.resolve():
+        raise RestoreFailed(f"{target} is the NAME of the database itself: choose another file")
+    # SQLite would apply a journal that it finds beside the new file.
+    for path in (target, Path(f"{target}-wal"), Path(f"{target}-journal")):
+        if os.path.lexists(path):
+            raise RestoreFailed(f"{path} exists, and is never overwritten: choose the name of a new file")
+    if not target.parent.is_dir():
+        raise RestoreFailed(f"there is no folder {target.parent}")
+
+
+def export(config: NodeConfig, get: Callable[[Path], T], target: Path, progress: Progress = SILENT) -> T:
+    """Check the database that ``get`` writes, as a restore does, and keep it as ``target``. Return what ``get`` did.
+
+    The work is done in a temporary folder beside ``target``. Raises RestoreFailed.
+    """
+    check_target(config, target)
+    with restore_errors(), tempfile.TemporaryDirectory(prefix=".raftsqlite-", dir=target.parent) as folder:
+        fetched, prepared = Path(folder, "fetched.sqlite3"), Path(folder, "prepared.sqlite3")
+        result = get(fetched)
+        need_space(Path(folder), fetched.stat().st_size)
+        progress.say("checking it (PRAGMA integrity_check)")
+        with closing(open_plainly(fetched)) as reader:
+            layout = layout_of(reader)
+        prepare(fetched, prepared, layout, config.registrars, MODE)
+        with closing(UnhookedConnection(str(prepared))) as writer:  # it notes the lock tokens for a restore
+            for (name,) in writer.execute("SELECT name FROM sqlite_schema WHERE type = 'table'").fetchall():
+                if str(name).startswith(PREFIX):
+                    writer.execute(f"DROP TABLE {quoted(str(name))}")
+        os.close(files.create(target, MODE))  # fails if somebody has taken the name meanwhile
+        prepared.replace(target)
+        files.sync(target.parent)
+    return result
+
+
+def latest_migrations(path: Path) -> list[str]:
+    """Return the last applied migration of each application in a database file, such as "shop.0007_stock"."""
+    query = "SELECT app, name, max(id) FROM django_migrations GROUP BY app ORDER BY app"
+    with closing(open_plainly(path)) as reader:
+        try:
+            rows: Any = reader.execute(query).fetchall()
+        except apsw.SQLError:  # it was never migrated
+            return []
+    return [f"{app}.{name}" for app, name, _ in rows]

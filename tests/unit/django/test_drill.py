@@ -1,0 +1,249 @@
+"""A past moment as a file, the drill, and moments as people type them."""
+
+from __future__ import annotations
+
+import shutil
+import sqlite3
+from contextlib import closing
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from zoneinfo import ZoneInfo
+
+import pytest
+from django.core.management.base import CommandError
+
+from django_raftsqlite.backups import drill
+from django_raftsqlite.backups.drill import last_drill
+from django_raftsqlite.backups.places import Folder
+from django_raftsqlite.backups.times import parse_duration, parse_moment
+from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
+from django_raftsqlite.node.registry import close_node, open_node
+from tests.support.nodes import eventually, read, write
+
+from .test_backups import command
+
+ROWS = "SELECT * FROM t ORDER BY id"
+
+
+def config_in(folder: Path) -> NodeConfig:
+    kept = Folder(folder / "storage" / "raftsqlite" / "default")
+    archive = ArchiveConfig(lambda: kept, 0.1, 10**6)
+    return NodeConfig(folder / "db.sqlite3", "localhost", ("localhost",), durable=False, archive=archive)
+
+
+@dataclass
+class Site:
+    """A stopped node with two backups, an archive, and the rows that it had at some log indexes."""
+
+    folder: Path
+    states: dict[int, list]
+
+    @property
+    def config(self) -> NodeConfig:
+        return config_in(self.folder)
+
+    @property
+    def kept(self) -> Path:
+        return self.folder / "storage" / "raftsqlite" / "default"
+
+    def backups(self) -> list[Path]:
+        return sorted(self.kept.glob("*.sqlite3"), key=lambda path: int(path.name.split("-")[2]))
+
+    def segments(self) -> list[Path]:
+        return sorted(path for path in (self.kept / "log").rglob("*") if path.is_file())
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory: pytest.TempPathFactory) -> Site:
+    site = Site(tmp_path_factory.mktemp("site"), {})
+    site.kept.mkdir(parents=True)
+    config = site.config
+    node = open_node(config)
+    try:
+        write(node, "CREATE TABLE t (id INTEGER PRIMARY KEY, x)")
+        write(node, "CREATE TABLE django_migrations AS SELECT 1 AS id, 'shop' AS app, '0007_stock' AS name")
+        eventually(lambda: node.status()["archive"]["name"], "the archive is begun")
+        for step in range(6):
+            if step in {0, 3}:
+                command(config, "backup", str(site.kept))
+            write(node, "INSERT INTO t (x) VALUES (randomblob(8)), (random())")
+            write(node, "DELETE FROM t WHERE id = ?", step)
+            site.states[node.status()["applied_index"]] = read(node, ROWS)
+            eventually(lambda: node.status()["archive"]["behind"] == 0, "everything is archived")
+    finally:
+        close_node(config.name)
+    return site
+
+
+@pytest.fixture
+def site(original: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
+    monkeypatch.setattr(drill, "UPLOAD", 0.0)
+    monkeypatch.setattr(drill, "LOOK_EVERY", 0.05)
+    return Site(shutil.copytree(original.folder, tmp_path / "site"), original.states)
+
+
+def laptop(tmp_path: Path) -> NodeConfig:
+    """Settings without an archive, whose database's folder does not exist."""
+    return replace(config_in(tmp_path / "nowhere"), archive=None)
+
+
+def rows_of(path: Path, query: str = ROWS) -> list:
+    with closing(sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True)) as connection:
+        return connection.execute(query).fetchall()
+
+
+def flip(path: Path) -> None:
+    data = bytearray(path.read_bytes())
+    data[len(data) // 2] ^= 1
+    path.write_bytes(data)
+
+
+def test_the_file_has_the_content_of_its_index_and_needs_only_a_copy_of_the_storage(
+    site: Site, tmp_path: Path
+) -> None:
+    out = tmp_path / "out"
+    out.mkdir()
+    for index, rows in site.states.items():
+        path = out / f"{index}.sqlite3"
+        storage = str(site.folder / "storage")
+        said = command(laptop(tmp_path), "restore", storage, "--to-index", str(index), "--into", str(path))
+        assert rows_of(path) == rows
+        assert rows_of(path, "SELECT name FROM sqlite_schema") == [("t",), ("django_migrations",)]
+        assert path.stat().st_mode & 0o777 == 0o600
+        assert "shop.0007_stock" in said
+    assert len(list(out.iterdir())) == len(site.states)
+    assert not (tmp_path / "nowhere").exists()
+
+
+def test_a_backup_and_a_typed_moment_go_into_files_and_the_node_stays_as_it_is(site: Site, tmp_path: Path) -> None:
+    before = site.config.name.read_bytes()
+    command(site.config, "restore", str(site.kept), "--into", str(tmp_path / "backup"))
+    command(site.config, "restore", "--to", "0 s ago", "--into", str(tmp_path / "now"))
+    states = list(site.states.values())
+    assert (rows_of(tmp_path / "backup"), rows_of(tmp_path / "now")) == (states[2], states[-1])
+    assert site.config.name.read_bytes() == before
+
+
+def test_a_developers_own_database_does_not_hide_the_backups(site: Site, tmp_path: Path) -> None:
+    config = replace(config_in(tmp_path), archive=None)
+    with closing(sqlite3.connect(config.name)) as own:
+        own.execute("CREATE TABLE mine (a)")
+    command(config, "restore", str(site.kept), "--into", str(tmp_path / "past"))
+    assert rows_of(tmp_path / "past") == list(site.states.values())[2]
+
+
+def test_no_file_is_overwritten_or_left_behind_and_yes_is_refused(site: Site, tmp_path: Path) -> None:
+    out = tmp_path / "out"
+    out.mkdir()
+    (out / "mine").write_text("mine")
+    flip(site.backups()[-1])
+    for arguments, message in [
+        ([str(out / "mine")], "never overwritten"),
+        ([str(site.config.name)], "the NAME of the database itself"),
+        ([str(out / "no" / "file")], "there is no folder"),
+        ([str(out / "new"), "--yes"], "leave --yes out"),
+        ([str(out / "new")], "is damaged"),
+    ]:
+        with pytest.raises(CommandError, match=message):
+            command(site.config, "restore", str(site.kept), "--into", *arguments)
+    assert {path.name: path.read_text() for path in out.iterdir()} == {"mine": "mine"}
+
+
+def test_a_drill_passes_beside_a_node_and_without_one(site: Site, tmp_path: Path) -> None:
+    reached = f"the archive up to log index {max(site.states)} took"
+    assert reached in command(site.config, "drill")
+    assert reached in command(laptop(tmp_path), "drill", str(site.kept))
+    assert last_drill(site.config.name, passed=True) is not None
+    assert last_drill(site.config.name, passed=False) is None
+    assert list(site.config.folder.glob("backup-*")) == []
+
+
+def test_without_an_archive_a_drill_checks_the_newest_backup(site: Site) -> None:
+    shutil.rmtree(site.kept / "log")
+    config = replace(site.config, archive=None)
+    assert f"The drill passed: {site.backups()[-1].name} took" in command(config, "drill", str(site.kept))
+    flip(site.backups()[-1])
+    with pytest.raises(CommandError, match="is damaged"):
+        command(config, "drill", str(site.kept))
+
+
+@pytest.mark.parametrize(
+    ("damage", "message"),
+    [
+        pytest.param(lambda site: flip(site.backups()[-1]), "is damaged", id="the newest backup"),
+        pytest.param(lambda site: flip(site.backups()[0]), "is damaged", id="the backup before"),
+        pytest.param(lambda site: site.backups()[-1].unlink(), "its data is gone", id="a missing backup"),
+        pytest.param(lambda site: Path(f"{site.backups()[-1]}.json").write_text("{"), "not JSON", id="a manifest"),
+        pytest.param(lambda site: flip(site.segments()[-1]), "the archive ends", id="the last segment"),
+        pytest.param(lambda site: flip(site.segments()[-2]), "the archive lacks", id="another segment"),
+        pytest.param(lambda site: site.segments()[-5].unlink(), "are lost: the archive lacks", id="an earlier gap"),
+        pytest.param(lambda site: site.segments()[-1].unlink(), "has stopped at log index", id="a stopped archive"),
+    ],
+)
+def test_a_drill_fails_for_damage(site: Site, damage, message: str) -> None:
+    damage(site)
+    with pytest.raises(CommandError, match=f"the drill failed: .*{message}") as caught:
+        command(site.config, "drill")
+    assert caught.value.returncode == 1
+    assert last_drill(site.config.name, passed=True) is None
+    assert last_drill(site.config.name, passed=False) is not None
+
+
+def test_a_drill_fails_for_an_old_backup(site: Site) -> None:
+    with pytest.raises(CommandError, match="--max-age allows"):
+        command(site.config, "drill", "--max-age", "0s")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "2026-12-24T08:00:00Z",
+        "20261224T080000Z",
+        " 2026-12-24t08:00:00z ",
+        "2026-12-24 8:00Z",
+        "2026-12-24 08:00:00.000 UTC",
+        "2026/12/24 9:00 +1",
+        "2026-12-24 09:00:00 +0100",
+        "2026-12-24 3:00 am UTC-05:00",
+        "2026-12-24 09:00 Europe/Berlin",
+        "Thu Dec 24 08:00:00 UTC 2026",
+        "Thu Dec 24 09:00:00 AM CET 2026",
+        "Thu 24 Dec 2026 05:00:00 PM +09",
+        "Thu 24 Dec 08:00:00 GMT 2026",
+        "Thu, 24 Dec 2026 13:30:00 +0530",
+        "December 24, 2026, 8:00 UTC",
+    ],
+)
+def test_a_moment_is_read_as_people_type_it(text: str) -> None:
+    assert parse_moment(text, ZoneInfo("Europe/Berlin")) == datetime(2026, 12, 24, 8, tzinfo=UTC)
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ("2026-12-24 18:00", "no offset or time zone"),
+        ("2026-12-24", "no time of day"),
+        ("yesterday", "no time of day"),
+        ("8:00Z", "needs a date"),
+        ("01/02/2026 8:00Z", "needs a date"),
+        ("2026-12-24 18:00 CST", "CST is neither"),
+        ("2026-12-24 18:00 CEST", "CEST is neither"),
+        ("2026-10-25 02:30 Europe/Berlin", "twice"),
+        ("2026-03-29 02:30 Europe/Berlin", "skipped"),
+        ("2026-12-24 18:00 Europe/Atlantis", "no time zone"),
+        ("2026-12-24 18:00 PM UTC", "from 1 to 12"),
+        ("2026-02-30 18:00 UTC", "day"),
+        ("3 months ago", "not a length of time"),
+        ("5 ms ago", "not a length of time"),
+    ],
+)
+def test_an_unclear_moment_is_refused_with_an_example(text: str, reason: str) -> None:
+    with pytest.raises(ValueError, match=f"{reason}.*such as 2026-11-20T14:03:00Z"):
+        parse_moment(text, ZoneInfo("Europe/Berlin"))
+
+
+def test_a_moment_may_be_counted_back_from_now() -> None:
+    assert [parse_duration(text) for text in ("7200s", "120 mins", "2h", "2 Hours")] == [timedelta(hours=2)] * 4
+    before = datetime.now(UTC)
+    assert before <= parse_moment("10 minutes ago") + timedelta(minutes=10) <= datetime.now(UTC)
