@@ -124,6 +124,22 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the certificate of {{ $labels.alias }} expires in {{ $value | humanizeDuration }}"
           description: "Replace its files; the node reads them without a restart. If you already have, manage.py raft status says why they are not used."
+      - alert: RaftDrillFailed
+        expr: |
+          max by (alias) (raftsqlite_drill_failed_timestamp_seconds)
+            unless max by (alias) (raftsqlite_drill_passed_timestamp_seconds) > max by (alias) (raftsqlite_drill_failed_timestamp_seconds)
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The last restore drill of {{ $labels.alias }} failed"
+          description: "A restore would fail, too. Run manage.py raft drill to see why."
+      - alert: RaftNoDrill
+        expr: time() - max by (alias) (raftsqlite_drill_passed_timestamp_seconds) > 8 * 86400
+        for: 1h
+        labels: { severity: ticket }
+        annotations:
+          summary: "No restore drill of {{ $labels.alias }} has passed for eight days"
+          description: "Check the timer that runs manage.py raft drill."
       - alert: RaftNotArchived
         expr: raftsqlite_archive_gap > 0 or raftsqlite_archive_failing > 0 or delta(raftsqlite_archive_behind_entries[15m]) > 0
         for: 15m

@@ -25,6 +25,7 @@ from prometheus_client.core import (
 from prometheus_client.exposition import CONTENT_TYPE_LATEST
 from prometheus_client.registry import Collector as BaseCollector
 
+from .backups.drill import last_drill
 from .node.status_types import MemberStatus, NodeFigures, NodeStatus
 from .status import aliases, has_leader, node_figures, node_status, votes
 
@@ -255,6 +256,16 @@ FIGURES: tuple[Figure, ...] = (
         "certificate_expiry_timestamp_seconds",
         "Unix time at which the certificate that this node uses expires; missing without TLS.",
         lambda s: certificate["expires"] if (certificate := s.get("certificate")) else None,
+    ),
+    _gauge(
+        "drill_passed_timestamp_seconds",
+        "Unix time of the last `raft drill` that passed on this machine; missing if none did.",
+        lambda s: last_drill(s["name"], passed=True),
+    ),
+    _gauge(
+        "drill_failed_timestamp_seconds",
+        "Unix time of the last `raft drill` that failed on this machine; missing if none did.",
+        lambda s: last_drill(s["name"], passed=False),
     ),
     _gauge(
         "archive_behind_entries",

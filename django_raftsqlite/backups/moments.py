@@ -179,11 +179,3 @@ def _apply(config: NodeConfig, log: Log, base: Manifest, end: int | None, path: 
         raise NoMoment(f"the log entry behind {machine.applied_index} cannot be applied: {error}") from error
     finally:
         machine.close()
-
-
-def parse_moment(text: str) -> datetime:
-    """Parse a time in ISO 8601 with its offset, such as 2026-11-20T14:03:00Z. Raises ValueError."""
-    moment = datetime.fromisoformat(text)
-    if moment.tzinfo is None:
-        raise ValueError(f"{text} has no offset: write 2026-11-20T14:03:00Z for UTC, or +01:00 at the end")
-    return moment

@@ -18,6 +18,7 @@ from ..verbs import (
     backup,
     backups,
     cert,
+    drill,
     end,
     http,
     init,
@@ -80,6 +81,7 @@ VERBS: dict[str, Verb] = {
     "backup": backup,
     "backups": backups,
     "restore": restore,
+    "drill": drill,
     "load": load,
 }
 """The verbs, in the order of ``--help`` and of docs/commands.md."""

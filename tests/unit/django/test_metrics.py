@@ -46,6 +46,7 @@ def test_every_figure_is_exposed_with_a_value(database: Any) -> None:
     measured |= {f"raftsqlite_member_{name}" for name in ("copy_bytes", "copy_received_bytes", "catch_up_seconds")}
     measured |= {"raftsqlite_archive_behind_entries", "raftsqlite_archive_gap", "raftsqlite_archive_failing"}
     measured |= {"raftsqlite_certificate_expiry_timestamp_seconds"}  # nor a certificate
+    measured |= {f"raftsqlite_drill_{outcome}_timestamp_seconds" for outcome in ("passed", "failed")}
     assert measured <= lacking <= {*measured, "raftsqlite_last_backup_timestamp_seconds"}
     assert found[UP][ALIAS] == 1
 
