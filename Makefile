@@ -13,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # Two runs of pip must not write to one environment.
 .NOTPARALLEL:
-.PHONY: install demo test test-slow test-fast lock versions runbook pictures lint docs package bench bench-snapshots bench-rewrites bench-processor bench-starts bench-backups simulate soak django-slice django-suite django-baseline third-party http-clients storages clean
+.PHONY: install demo test test-slow test-fast lock versions runbook pictures lint docs package bench bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-backups simulate soak django-slice django-suite django-baseline third-party http-clients storages clean
 
 # The second is for what newer versions of pip build packages with.
 LOCKED := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
@@ -91,6 +91,9 @@ bench-snapshots: $(INSTALLED)  ## A node that was away catches up under load: ME
 bench-rewrites: $(INSTALLED)  ## Peak memory of a node while a whole table is rewritten: MEBIBYTES="100 1024".
 	$(BIN)/python -m benchmarks.rewrites --mebibytes $(or $(MEBIBYTES),100 1024)
 
+bench-migrations: $(INSTALLED)  ## The longest pause of writers during migrations, with table rebuilds and in place: ROWS=1000000.
+	$(BIN)/python -m benchmarks.migrations --rows $(or $(ROWS),1000000)
+
 bench-processor: $(INSTALLED)  ## Processor time of all nodes for each write.
 	$(BIN)/python -m benchmarks.processor
 
@@ -126,6 +129,9 @@ bench-backups: $(INSTALLED)  ## Peak memory of a backup and of its restore: MEBI
 
 http-clients: $(INSTALLED)  ## The test suites of rqlite's clients that PyPI has, against the HTTP API of three nodes. Needs the ports 4001, 4003, 4005 and 1234.
 	$(BIN)/python -m tests.http_clients
+
+schemas: $(INSTALLED)  ## The migrations of Wagtail and contrib: the same schema as on sqlite3, with a quarter of the table rebuilds at most.
+	$(BIN)/python -m tests.django_suite.schemas
 
 third-party: $(INSTALLED)  ## The tests of Django REST framework, django-filter and four task packages, on sqlite3 and on this backend. Needs Python 3.12, too.
 	$(BIN)/python -m tests.django_suite.third_party
