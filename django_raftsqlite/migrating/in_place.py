@@ -12,7 +12,7 @@ from itertools import pairwise
 from typing import Any
 
 from django.db import IntegrityError, OperationalError
-from django.db.backends.base.schema import BaseDatabaseSchemaEditor
+from django.db.backends.base.schema import BaseDatabaseSchemaEditor, _related_non_m2m_objects  # type: ignore[attr-defined]
 from django.db.models import CheckConstraint, Value
 
 from ..sqlite.text import tokens
@@ -61,6 +61,8 @@ class InPlace:
         editor = self._editor
         if old.generated or new.generated or self._fixed_parts(model, old) != self._fixed_parts(model, new):
             return False
+        if self._type(old) != self._type(new) and any(_related_non_m2m_objects(old, new)):
+            return False  # a key and the columns that refer to it keep the same declared type
         if not self._may_skip_rebuild(model, instead=old):
             return False
         before, after = self._indexes(model, old), self._indexes(model, new)
