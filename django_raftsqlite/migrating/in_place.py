@@ -61,7 +61,7 @@ class InPlace:
         editor = self._editor
         if old.generated or new.generated or self._fixed_parts(model, old) != self._fixed_parts(model, new):
             return False
-        if self._type(old) != self._type(new) and any(_related_non_m2m_objects(old, new)):
+        if new.unique and self._type(old) != self._type(new) and any(_related_non_m2m_objects(old, new)):
             return False  # a key and the columns that refer to it keep the same declared type
         if not self._may_skip_rebuild(model, instead=old):
             return False
