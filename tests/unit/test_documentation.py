@@ -265,7 +265,8 @@ def said(page: str) -> Iterator[list[str]]:
     for block in re.findall(r"```\w*\n(.*?)```", (ROOT / page).read_text(), re.DOTALL):
         for line in block.replace("\\\n", " ").splitlines():
             match = re.search(
-                r"(?:manage\.py|shop-manage) ((?:raft|runcluster)\b.*)", line.partition("  #")[0].partition("    # ")[0]
+                r"(?:manage\.py|shop-manage) ((?:raft|runcluster)\b.*)",
+                line.partition("  #")[0].partition("    # ")[0],
             )
             if match:
                 yield shlex.split(match[1], comments=True)

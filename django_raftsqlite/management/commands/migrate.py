@@ -16,7 +16,7 @@ from django.core.management.commands.migrate import Command as DjangoCommand
 from django.db import DEFAULT_DB_ALIAS, Error, NotSupportedError, connections, transaction
 
 from ...configuration import TEST
-from ...errors import HostLost, LockTimeout, Unavailable
+from ...errors import CommitOutcomeUnknown, HostLost, LeaseTimeout, LockTimeout, Unavailable
 from ...gateway.connections import has_node
 from ...locks import Held, lock
 from ...statistics import analyze
@@ -112,9 +112,9 @@ class Command(Overridden):
             notice.start()
         try:
             self._held = stack.enter_context(wanted)
-        except LockTimeout as error:
+        except (LockTimeout, LeaseTimeout, CommitOutcomeUnknown) as error:
             raise CommandError(
-                f"Another migrate is still running after {wait:g} s: {error}. Try again, or raise --lock-wait."
+                f"Nothing was migrated after a wait of {wait:g} s: {error}. Try again, or raise --lock-wait."
             ) from error
         except (Unavailable, HostLost) as error:
             self._no_leader = str(error)

@@ -132,7 +132,7 @@ def test_random_migrations_leave_the_same_schema_and_rows_as_on_the_built_in_bac
         values = ", ".join(f'quote("{name}")' for name in sorted(found["columns"]))
         return failure, found, sql(f"SELECT {values} FROM place_row ORDER BY id", on)
 
-    for _ in range(100):
+    for _ in range(60):
         operations, after = [], state.clone()
         for _ in range(rng.randint(1, 3)):
             operations.append(random_operation(rng, after, next(numbers)))

@@ -1,0 +1,95 @@
+"""The command `migrate` changes the database only while it holds the group's lock."""
+
+from __future__ import annotations
+
+import pytest
+from django.apps import apps
+from django.core.management import CommandError, call_command
+from django.core.management.commands.migrate import Command as DjangoCommand
+from django.db import OperationalError, connection
+from django.db.migrations.recorder import MigrationRecorder
+from django.db.models.signals import pre_migrate
+
+from django_raftsqlite import exceptions
+from django_raftsqlite.errors import LockLost
+from django_raftsqlite.locks import lock
+from django_raftsqlite.management.commands import migrate
+from django_raftsqlite.node.process import ProcessNode
+
+
+@pytest.fixture(autouse=True)
+def _as_in_production(database, monkeypatch):
+    monkeypatch.setattr(migrate, "TEST", "no such setting")
+    yield
+    call_command("migrate", "ledger", verbosity=0)
+
+
+def unapply(*arguments: str) -> None:
+    call_command("migrate", "ledger", "0001", *arguments, verbosity=0)
+
+
+def is_applied() -> bool:
+    recorded = ("ledger", "0002_lists") in MigrationRecorder(connection).applied_migrations()
+    assert recorded == ("ledger_entry" in connection.introspection.table_names())
+    return recorded
+
+
+def test_it_waits_for_the_lock_but_not_to_show_a_plan() -> None:
+    with lock(migrate.LOCK):
+        with pytest.raises(CommandError, match="raise --lock-wait"):
+            unapply("--lock-wait", "0")
+        unapply("--plan", "--lock-wait", "0")
+    assert is_applied()
+
+
+def test_a_migration_and_its_record_are_committed_together(monkeypatch) -> None:
+    """Django records a migration that has deferred SQL after its COMMIT, and likewise one that is reversed."""
+    for method, target, applied in [("record_unapplied", "0001", True), ("record_applied", "0002", False)]:
+        with monkeypatch.context() as patched, pytest.raises(ZeroDivisionError):
+            patched.setattr(MigrationRecorder, method, lambda *_: 1 // 0)
+            call_command("migrate", "ledger", target, verbosity=0)
+        assert is_applied() == applied
+        assert connection.cursor().execute("PRAGMA foreign_keys").fetchall() == [(1,)]
+        unapply("--lock-wait", "0")
+
+
+def test_nothing_is_committed_after_the_lock_was_lost() -> None:
+    def take_away(sender, **_) -> None:
+        if sender.label == "ledger":
+            call_command("raft", "unlock", migrate.LOCK, verbosity=0)
+
+    pre_migrate.connect(take_away)
+    try:
+        with pytest.raises(LockLost):
+            unapply()
+    finally:
+        pre_migrate.disconnect(take_away)
+    assert is_applied()
+
+
+@pytest.mark.parametrize("failing", ["read_barrier", "ask_lock"])
+def test_without_a_leader_it_can_only_find_that_there_is_nothing_to_do(monkeypatch, failing: str) -> None:
+    def fail(*_arguments, **_keywords) -> None:
+        raise exceptions.Unavailable("no quorum, says the test", "no quorum")
+
+    with monkeypatch.context() as alone:
+        alone.setattr(ProcessNode, failing, fail)
+        call_command("migrate", "ledger", verbosity=0)
+        with pytest.raises(OperationalError, match=r"no quorum, says the test\. Run migrate again"):
+            unapply()
+    assert is_applied()
+
+
+def test_the_migrate_command_of_a_later_application_is_extended(tmp_path, monkeypatch) -> None:
+    commands = tmp_path / "own_migrate" / "management" / "commands"
+    commands.mkdir(parents=True)
+    (commands / "migrate.py").write_text(
+        "from django.core.management import BaseCommand\nclass Command(BaseCommand): pass"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    assert migrate._overridden_command() is DjangoCommand
+    apps.set_installed_apps(["django_raftsqlite", "own_migrate"])
+    try:
+        assert migrate._overridden_command().__module__ == "own_migrate.management.commands.migrate"
+    finally:
+        apps.unset_installed_apps()
