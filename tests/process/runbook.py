@@ -304,7 +304,7 @@ class Crew:
                 # The leader, or a member, may be out of reach for a moment.
                 wait_until(f"{at}: {shlex.join(words)}", lambda: at.run(*words)[0] == 0, PATIENCE, every=0.2)
             case "shop-manage":
-                answers = ["--yes"] if tuple(words[:2]) in ANSWERED else []
+                answers = ["--yes"] if tuple(words[:2]) in ANSWERED and "--into" not in words else []
                 at.manage(*words, *answers, expected=expected)
             case "systemctl":
                 assert words[-1] == "shop", line

@@ -228,6 +228,14 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
         crew.do(book.take("Restore", 1), members[-2])
     check_restored(writes, members[-1], saved)
 
+    crew.begin("Get one row back")
+    delete = "from ledger.models import Event; row = Event.objects.first(); print(row.pk, row.text); row.delete()"
+    key, text = members[0].manage("shell", "--verbosity", "0", "--command", delete).splitlines()[-1].split(" ", 1)
+    assert text not in rows_in(members[0].file)
+    crew.stands_for.update({"shop.Order": "ledger.Event", "4711": key})
+    crew.do(book.take("Get one row back"), members[0])
+    assert text in writes.check(members[1])
+
     crew.do(book.take("A node is suspect"), members[0])  # how it becomes so, and heals, is test_divergence's matter
 
     crew.do(book.take("A node is stuck"), members[0])  # and this is test_stuck's
