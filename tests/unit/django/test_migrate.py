@@ -56,7 +56,7 @@ def test_a_migration_and_its_record_are_committed_together(monkeypatch) -> None:
 def test_nothing_is_committed_after_the_lock_was_lost() -> None:
     def take_away(sender, **_) -> None:
         if sender.label == "ledger":
-            call_command("raft", "unlock", migrate.LOCK, verbosity=0)
+            call_command("raft", "unlock", migrate.LOCK, "--yes", verbosity=0)
 
     pre_migrate.connect(take_away)
     try:
