@@ -28,6 +28,7 @@ GROUPS = {
         "backup": "take a backup",
         "backups": "list the backups",
         "restore": "go back to a backup, or to a point in time",
+        "drill": "prove that a restore would work",
         "load": "replace the database with a plain SQLite file",
     },
     "Repair": {
