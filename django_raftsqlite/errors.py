@@ -7,6 +7,7 @@
     ├── LeaseTimeout            "database is locked"
     ├── TransactionConflict     rolled back because of a concurrent one; may be retried as a whole
     ├── CommitOutcomeUnknown    it may or may not have been committed
+    ├── WriteAborted            no member could apply it; nothing of it is kept
     ├── LockTimeout             another process has the lock
     ├── LockLost                the lock is not held any more
     └── HostLost                the process that hosted this machine's node ended before it answered
@@ -47,6 +48,13 @@ class CommitOutcomeUnknown(OperationalError):
     """
 
 
+class WriteAborted(OperationalError):
+    """No member could apply the write, so the group aborted it. Nothing of it is kept; the message has the cause.
+
+    Do not retry it unchanged: each attempt holds up all other writes.
+    """
+
+
 class LockTimeout(OperationalError):
     """Another process had the lock for as long as it was waited for."""
 
@@ -64,6 +72,7 @@ DJANGO_CLASS: dict[type[BaseException], type[OperationalError]] = {
     exceptions.LeaseTimeout: LeaseTimeout,
     exceptions.TransactionConflict: TransactionConflict,
     exceptions.CommitOutcomeUnknown: CommitOutcomeUnknown,
+    exceptions.WriteAborted: WriteAborted,
     exceptions.LockTimeout: LockTimeout,
     exceptions.LockLost: LockLost,
     exceptions.HostLost: HostLost,

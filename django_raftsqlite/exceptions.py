@@ -13,6 +13,7 @@
             │   ├── LeaseTimeout            "database is locked"
             │   ├── TransactionConflict     the transaction may be retried
             │   ├── CommitOutcomeUnknown    it may or may not have been committed
+            │   ├── WriteAborted            no member could apply it; nothing of it is kept
             │   ├── LockTimeout             another process has the lock
             │   ├── LockLost                the lock is not held any more
             │   └── HostLost                the process that hosted the node ended
@@ -108,6 +109,13 @@ class TransactionConflict(OperationalError):
 
 class CommitOutcomeUnknown(OperationalError):
     """The deadline passed while a write was under way: it may or may not have been committed."""
+
+
+class WriteAborted(OperationalError):
+    """No member could apply the write, so the group aborted it. Nothing of it is kept; the message has the cause.
+
+    Do not retry it unchanged: each attempt holds up all other writes.
+    """
 
 
 class LockTimeout(OperationalError):

@@ -202,6 +202,7 @@ FIGURES: tuple[Figure, ...] = (
         'How long a read barrier took: reads("leader"), and "bounded" and "session" where they had to ask.',
         "read_barrier",
     ),
+    _counter("aborted_writes", "Writes, of any node, that were aborted because no member could apply them."),
     _counter("rebases", "How often a transaction lost its place and was run again on the newest state."),
     _counter("conflicts", "Transactions that ended with TransactionConflict."),
     _counter("dropped_writes", "Writes that nobody waited for, and that the group did not take in time.", "dropped"),

@@ -7,6 +7,7 @@ from contextlib import closing, suppress
 from math import inf
 
 from ..node.log.archive_segments import BadSegment, LogEntry, SegmentName, decode_segment, folder_of, parse_name
+from ..sqlite.aborts import Abort, aborts_in
 from ..sqlite.entry import decode_entry
 from ..sqlite.machine import StateMachine
 from .manifest import Manifest
@@ -97,18 +98,32 @@ class Log:
 
     def clocks(self, first: int) -> Iterator[tuple[int, int]]:
         """The entries from ``first`` on that can be read, whatever lies between: index, and clock in milliseconds."""
+        for index, payload in self._payloads(first):
+            if clock := decode_entry(payload).clock:
+                yield index, clock
+
+    def aborts(self, first: int) -> dict[int, dict[int, Abort]]:
+        """Return the decisions from ``first`` on, by the entries that they are about and then by their own indexes.
+
+        A decision lies behind its entry, and may lie behind the moment that is restored.
+        """
+        found: dict[int, dict[int, Abort]] = {}
+        for index, abort in aborts_in(self._payloads(first)).items():
+            found.setdefault(abort.entry, {})[index] = abort
+        return found
+
+    def _payloads(self, first: int) -> Iterator[tuple[int, bytes]]:
         wanted = first
         for name in self.segments():
             if name.last < wanted:
                 continue
             with suppress(BadSegment):
                 for index, _, payload in self._read(name):
-                    clock = decode_entry(payload).clock if payload else 0
-                    if wanted <= index <= self._last and clock:
-                        yield index, clock
+                    if wanted <= index <= self._last and payload:
+                        yield index, payload
                 wanted = name.last + 1
         if self._next is not None:
-            yield from self._next.clocks(max(first, int(self._last) + 1))
+            yield from self._next._payloads(max(first, int(self._last) + 1))
 
     def compare(self, machine: StateMachine) -> None:
         """Compare what the entries lead to with what was backed up."""

@@ -164,9 +164,11 @@ def _apply(config: NodeConfig, log: Log, base: Manifest, end: int | None, path: 
         raise NoMoment(f"{base.file} cannot be used: {error}") from error
     clock, index = 0, base.index
     try:
-        for index_, term, payload in log.entries(base.index + 1) if end is None or end > base.index else ():
+        replays = end is None or end > base.index
+        aborts = log.aborts(base.index + 1) if replays else {}
+        for index_, term, payload in log.entries(base.index + 1) if replays else ():
             if payload:
-                machine.apply(index_, term, payload)
+                machine.apply(index_, term, payload, aborts=aborts.get(index_))
                 log.compare(machine)
                 clock = decode_entry(payload).clock or clock
             index = index_

@@ -481,6 +481,12 @@ class Backend(Protocol):
         Raises Unavailable where it still cannot, or is not done in time.
         """
 
+    def abort(self, index: int, position: int, by: str, *, timeout: float) -> str:
+        """Abort the request that the status names as undecided, and return the result in words. ``by`` is who asks.
+
+        Raises OperationalError if the request was applied meanwhile, and Unavailable if nothing is decided in time.
+        """
+
     def end_transaction(self, name: str, by: str, *, timeout: float) -> str:
         """End any node's transaction by its name in the status, and return the result in words. ``by`` is who asks.
 

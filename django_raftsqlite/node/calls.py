@@ -12,13 +12,16 @@ from ..exceptions import Error, HostLost, NotSupportedError, OperationalError, U
 from ..raft.config import RaftView
 from ..raft.driver import RaftDriver
 from ..raft.members import ChangeRefused
-from ..sqlite.entry import ItemKind, Outcome, Status
+from ..sqlite.aborts import verbs_in
+from ..sqlite.entry import Item, ItemKind, Outcome, Status
 from .api import NOBODY, UNLIMITED, Allowance, Author, LeaseLost, NodeConfig
 from .apply.applier import Applier
+from .apply.reserve import Reserve
 from .apply.session import LocalSession
 from .apply.speculation import ScratchLane
 from .busy import Busy
 from .errors import locked, of_refusal, stuck, unavailable, unknown
+from .group.aborts import Aborts
 from .group.groupcommit import GroupCommit
 from .group.leader_client import LeaderClient, PendingItem, RequestRefused
 from .group.lease import Behind, LeaseQueue, Turn, TurnDenied, take_turn
@@ -42,6 +45,7 @@ from .threads import Applied, Latch, Stopped
 
 APPLY_GRACE = 0.05  # how long a version that was seen elsewhere is waited for before the leader is asked
 ANSWER_GRACE = 0.5  # the leader refuses at the deadline; its word needs a moment to get here
+ABORT_GRACE = 5.0  # how much longer an author waits whose request the group is about to abort
 ASK_AGAIN = 0.05
 STOPPED = -1
 
@@ -63,6 +67,8 @@ class Calls:
     _core: LeaderClient
     _applier: Applier
     _applied: Applied
+    _aborts: Aborts
+    _reserve: Reserve
     _turns: LeaseQueue
     _group_commit: GroupCommit
     _lane: ScratchLane
@@ -135,8 +141,13 @@ class Calls:
         request = attempt.request
         self._requests.add(attempt)
         try:
+            self._need_room(request)
             send()
             settlement = attempt.wait(self._patience.until(attempt.deadline + ANSWER_GRACE))
+            view = self.view
+            all_there = view.members.by_address.keys() <= {*view.connected, self.config.address}
+            if settlement is None and all_there and self._aborts.concerns(request.id):
+                settlement = attempt.wait(ABORT_GRACE)
         finally:
             attempt.give_up()
             self._requests.forget(attempt)
@@ -154,6 +165,17 @@ class Calls:
             raise self._unavailable("the write was not sent")
         why = settlement or self._applier.stuck or "no answer in time"
         raise unknown(why, self._busy.anywhere(), self._core.lacking())
+
+    def _need_room(self, request: Request) -> None:
+        """Refuse a new write that deletes nothing, while the disk could not hold a decision to abort it."""
+        if not self._reserve.lacking or request.sent or request.kind is ItemKind.LOCK:
+            return
+        if verbs_in(Item(*request.item)).isdisjoint({"DELETE", "DROP"}):
+            raise Unavailable(
+                f"database or disk is full: there is no room for {self._reserve.path}, so this node sends only "
+                "writes that delete something. Make room on that disk",
+                "stuck",
+            )
 
     def begin(
         self,
@@ -346,6 +368,27 @@ class Calls:
         if self._applier.stuck is not None:
             raise stuck(self._applier.stuck)
         return f"{self.config.address} continues: log entry {before.index} is applied"
+
+    def abort(self, index: int, position: int, by: str, *, timeout: float) -> str:
+        """See Backend."""
+        deadline = time.monotonic() + timeout
+        self._driver.call(self._aborts.order, (index, position, by))
+        try:
+            while True:
+                applied = self._applied.index >= index
+                if self._ask(lambda: self._aborts.is_aborted(index, position)):
+                    return f"the request in log entry {index} is aborted"
+                if applied:
+                    raise OperationalError(f"nothing was aborted: log entry {index} has been applied meanwhile")
+                if time.monotonic() > deadline:
+                    raise Unavailable(
+                        f"the request was not aborted within {timeout:g} s. That needs a leader, and a majority of "
+                        "the voters that are sound and have not applied it: see `manage.py raft status`",
+                        "too slow",
+                    )
+                time.sleep(ASK_AGAIN)
+        finally:
+            self._driver.call(self._aborts.order, None)
 
     def end_transaction(self, name: str, by: str, *, timeout: float) -> str:
         """See Backend."""

@@ -12,6 +12,7 @@ from ..exceptions import (
     LockLost,
     OperationalError,
     Unavailable,
+    WriteAborted,
 )
 from ..raft.config import RaftView
 from ..sqlite.entry import Outcome, Status
@@ -24,8 +25,8 @@ from .integrity.suspect import unavailable as suspect
 
 
 def raise_unless_done(outcome: Outcome) -> None:
-    """Raise what a request's outcome means to its author: StatementError, LeaseLost, LockLost, OperationalError
-    or CommitOutcomeUnknown."""
+    """Raise what a request's outcome means to its author: StatementError, LeaseLost, LockLost, WriteAborted,
+    OperationalError or CommitOutcomeUnknown."""
     match outcome.status:
         case Status.DONE:
             return
@@ -40,6 +41,8 @@ def raise_unless_done(outcome: Outcome) -> None:
             )
         case Status.FENCED:
             raise LockLost(f"the transaction was rolled back: {outcome.message}")
+        case Status.ABORTED:
+            raise WriteAborted(outcome.message)
         case Status.INCOMPLETE:
             raise Unavailable(
                 "nothing of the transaction was committed, since the parts in which it was sent were not all there "

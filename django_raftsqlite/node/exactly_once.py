@@ -255,6 +255,8 @@ class RequestSender:
                 ) from error
             finally:
                 self.origin.forget(part)
+            if outcome.status is Status.ABORTED:
+                raise_unless_done(outcome)
             if outcome.status is not Status.DONE:
                 raise OriginClosed
 

@@ -17,6 +17,7 @@ from ..raft.driver import LINGER, RaftDriver
 from ..raft.handshake import Difference, Facts, Hello
 from ..raft.log import LogFault, StateMismatch
 from ..raft.members import Members
+from ..sqlite.aborts import Abort
 from ..sqlite.connections import Snapshot
 from ..sqlite.entry import ItemKind
 from ..sqlite.errors import Distrust, ForeignWrite
@@ -28,12 +29,14 @@ from .agreement import Agreement, named_group
 from .api import NodeConfig
 from .apply.applier import Applier
 from .apply.attempts import Attempts
+from .apply.reserve import Reserve
 from .apply.speculation import ScratchLane
 from .apply.stuck import Stuck
 from .busy import Busy
 from .calls import Calls
 from .events import Events
 from .facts import handshake_facts
+from .group.aborts import Aborts
 from .group.groupcommit import GroupCommit
 from .group.leader_client import LeaderClient, PendingItem
 from .group.lease import LeaseQueue, Turn
@@ -130,12 +133,14 @@ class HostedNode(Calls):
         self._transactions = Transactions(self._turns)
         self._lane = ScratchLane(Scratch(config.name, config.registrars, durable=config.durable))
         self._attempts = Attempts(config.folder, machine.applied_index)
+        self._reserve = Reserve(config.folder)
         self._applier = applier = Applier(
             self,
             machine,
             self._lane,
             name=name,
             attempts=self._attempts,
+            reserve=self._reserve,
             figures=self._measures.figures,
             wal_limit=config.wal_limit,
             halted=suspect is not None,
@@ -169,6 +174,9 @@ class HostedNode(Calls):
         self._protocol = Protocol(address, config.protocols, self, driver, core)
         self._membership = MemberChangeSender(address, driver)
         self._endings = EndRequests(address, self._transactions, driver, core)
+        self._aborts = Aborts(
+            config, driver, core, applier, complete=lambda: self._note.complete, report=self.progress
+        )
         self._busy = Busy(self, applier, core)
         self._seeker = None if config.discovery is None else MemberLookup(address, config.discovery, driver)
         self._missing = EntryFetcher(address, driver, core)
@@ -200,6 +208,7 @@ class HostedNode(Calls):
             protocol=self._protocol,
             note=self._note,
             agreement=self._agreement,
+            aborts=self._aborts,
             host=self,
         )
         if suspect is not None:
@@ -257,6 +266,7 @@ class HostedNode(Calls):
     # The loop thread ----------------------------------------------------------------------------------------
 
     def on_commit(self, index: int, term: int, payload: bytes) -> None:
+        self._aborts.follow_log()
         self._applier.put(index, term, payload)
         self._core.on_committed(index)
 
@@ -378,13 +388,15 @@ class HostedNode(Calls):
     def _somebody_waits(self) -> bool:
         """For what only a look around may bring about."""
         turns = self._turns
-        return self._core.waits or turns.holder is not None or turns.wanted or self._membership.waits
+        waits = self._core.waits or self._membership.waits or self._aborts.standing is not None
+        return waits or turns.holder is not None or turns.wanted
 
     def _look_around(self) -> None:
         view, heard = self._driver.view, self._core.heard()
         self._patience.tick(busy=self._busy.anywhere() is not None)
         self._driver.prefer(self._core.willing())
         self._protocol.tick(view)
+        self._aborts.tick(view)
         self._core.tick()
         self._measures.tick(self._core.barrier, version=self._applier.state.base.version, applied=self._applied.index)
         own = {"applied": self._applied.index, "receiving": self._upkeep.receiving}
@@ -441,6 +453,13 @@ class HostedNode(Calls):
         reason, index = (None, 0) if stuck is None else (str(stuck), stuck.index)
         self._driver.call(self._core.hinder, reason, index)
         self._driver.call(self._driver.hinder, index)
+
+    def on_aborted(self, abort: Abort) -> None:
+        address = self.config.address
+        told = {"raft_event": "write_aborted", "raft_node": address, "raft_index": abort.entry}
+        logger.error("node %s, log entry %d: %s", address, abort.entry, abort, extra=told)
+        self._measures.figures.aborted_writes += 1
+        self._aborts.latest = {"index": abort.entry, "time": time.time(), "text": str(abort)}
 
     def on_wrong_file(self, error: Distrust) -> None:
         reason = str(error)

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol
 
 from ..raft.config import RaftView
+from ..sqlite.aborts import Abort
 from ..sqlite.connections import Snapshot
 from ..sqlite.entry import Outcome, RequestId
 from ..sqlite.errors import Distrust
@@ -109,6 +110,9 @@ class Host(Protocol):
 
     def on_hindered(self, stuck: Stuck | None) -> None:
         """Called after each failed try to apply an entry, and with None when that is over."""
+
+    def on_aborted(self, abort: Abort) -> None:
+        """An entry was applied without a request that the group has aborted."""
 
     def on_wrong_file(self, error: Distrust) -> None:
         """The file is not to be relied on. Nothing more is applied until a copy is installed over it."""

@@ -20,6 +20,8 @@ from ..raft.consensus import find_mismatch, payload_of
 from ..raft.inquiry import who_answers
 from ..raft.log import LogFault, RaftLog
 from ..raft.members import ChangeRefused
+from ..raft.motions import verdicts
+from ..sqlite.aborts import aborts_in
 from ..sqlite.entry import Entry, Item, ItemKind, encode_entry
 from ..sqlite.errors import NodeFault
 from ..sqlite.summary import requests_in
@@ -217,7 +219,9 @@ def _decide(config: NodeConfig, log: RaftLog, fails: StuckRequest) -> None:
             if suspect is not None:
                 raise OperationalError(f"the content of this node is suspect ({suspect}): recover on another one")
             note_decision(log, fails.index)
-            machine.apply(fails.index, fails.term, fails.payload, failed=fails.position)
+            verdict = verdicts(log.motions, log.last_index).get(fails.index)
+            aborts = aborts_in((each.index, each.payload) for each in (verdict.carried if verdict else ()))
+            machine.apply(fails.index, fails.term, fails.payload, failed=fails.position, aborts=aborts)
             machine.sync()
             whole = machine.file.fold()
         finally:

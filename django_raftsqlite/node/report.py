@@ -14,6 +14,7 @@ from .agreement import Agreement
 from .api import NodeConfig
 from .apply.applier import Applier, Applying
 from .busy import Busy
+from .group.aborts import Aborts
 from .group.leader_client import LeaderClient
 from .group.lease import LeaseQueue
 from .group.transactions import FIELDS, Transactions, tellers
@@ -58,6 +59,7 @@ class Report:
         protocol: Protocol,
         note: FileNote,
         agreement: Agreement,
+        aborts: Aborts,
         host: Host,
     ) -> None:
         self._config = config
@@ -77,6 +79,7 @@ class Report:
         self._protocol = protocol
         self._note = note
         self._agreement = agreement
+        self._aborts = aborts
         self._host = host
 
     def status(self) -> NodeStatus:
@@ -99,6 +102,8 @@ class Report:
             "removed": self._driver.removed is not None,
             "suspect": self._trust.suspect,
             "stuck": self._stuck(),
+            "undecided": self._aborts.undecided(view),
+            "aborted": self._aborts.latest,
             "differs": self._divergence.differs,
             "unlike": self._agreement.unlike(view.connected),
             "leader": view.leader,
@@ -218,6 +223,7 @@ class Report:
             "failed": self._host.failed,
             "suspect": self._trust.suspect,
             "stuck": self._stuck(),
+            "abort": self._aborts.standing,
             "state": [state.at, state.digest],
             "wants": self._wanted_copy(),
             "verified": self._verification.latest,

@@ -24,6 +24,26 @@ class ApplyingStatus(TypedDict):
     statement: str
 
 
+class UndecidedStatus(TypedDict):
+    """A request that no voter in reach has applied, and that the group cannot abort by itself.
+
+    ``text`` says why, and what to do. ``abortable`` means that ``raft abort`` can abort it.
+    """
+
+    index: int
+    position: int
+    abortable: bool
+    text: str
+
+
+class AbortedStatus(TypedDict):
+    """The latest request that was aborted while the present process hosted the node. ``time`` is Unix time."""
+
+    index: int
+    time: float
+    text: str
+
+
 class CatchingUpStatus(TypedDict):
     """The progress of a member that catches up.
 
@@ -202,6 +222,8 @@ class NodeStatus(NodeMeasures):
     removed: bool
     suspect: str | None
     stuck: str | None
+    undecided: UndecidedStatus | None
+    aborted: AbortedStatus | None
     differs: dict[str, str]
     unlike: dict[str, str]
     leader: str | None

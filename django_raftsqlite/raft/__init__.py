@@ -5,7 +5,7 @@ node uses :class:`~.driver.RaftDriver`.
 
 - The log: ``log`` is its file, ``flatfile`` holds its newest entries, and ``bootstrap`` is how it begins.
   ``installation`` continues it behind a copy of the database. ``history`` compares it with another member's, by
-  ``milestones`` where entries were cut.
+  ``milestones`` where entries were cut. ``motions`` are entries that change how an earlier one is applied.
 - Membership: ``members`` is a configuration of the group, ``membership`` changes it, and ``admission`` is for a node
   that is not a member yet. ``founding`` is what a founder with an empty log waits for.
 - Leadership: ``elections`` and ``handover``, with ``roundtrips`` for the election timeout.

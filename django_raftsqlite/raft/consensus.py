@@ -18,6 +18,7 @@ from . import clock
 from .config import RaftConfig
 from .log import CONFIGURATION, MAX_ENTRY, LogFault, RaftLog, StateMismatch
 from .members import Members
+from .motions import Step, commit_to_tell, decode_motion, encode_motion
 from .outbox import Outbox
 from .pinned import MemberNode, NoPoller, Outlet
 from .progress import BATCH_BYTES, BATCH_ENTRIES, Pace, Progress
@@ -31,8 +32,10 @@ FOLLOWER, CANDIDATE, LEADER = library._RAFT_STATE.FOLLOWER, library._RAFT_STATE.
 
 
 def payload_of(command: bytes) -> bytes:
-    """Return what was proposed; empty for an entry of Raft's own."""
-    return command[1:] if command[:1] == REGULAR else b""
+    """Return what was proposed, or carried as a motion; empty for an entry of Raft's own."""
+    if command[:1] == REGULAR:
+        return command[1:]
+    return decode_motion(0, command).payload if command[0] == Step.CARRIED else b""
 
 
 APPLY_PER_TICK = 2048
@@ -250,6 +253,11 @@ class Consensus(SyncObj):  # type: ignore[misc]
         return self.members.voters == {self._address}
 
     @property
+    def is_voter(self) -> bool:
+        """This member is a voter of the newest configuration."""
+        return self._address in self.members.voters
+
+    @property
     def may_stand(self) -> bool:
         """This member may be elected: it votes, with the disk that it was admitted with.
 
@@ -375,6 +383,11 @@ class Consensus(SyncObj):  # type: ignore[misc]
         if not self.is_leader:
             return None
         return self._append(CONFIGURATION + members.encode())
+
+    def append_motion(self, step: Step, subject: int, payload: bytes) -> None:
+        """Leader only: append a motion about the entry ``subject``."""
+        if self.is_leader:
+            self._append(encode_motion(step, subject, payload))
 
     def _append(self, command: bytes) -> tuple[int, int]:
         index, term = self.log.last_index + 1, self._SyncObj__raftCurrentTerm
@@ -559,12 +572,15 @@ class Consensus(SyncObj):  # type: ignore[misc]
             start = max(self._SyncObj__raftNextIndex[node], self.log.first_index + 1)
             wanted = progress.open and not progress.behind
             entries = self.log.batch(start, BATCH_BYTES, BATCH_ENTRIES) if wanted else []
+            committed = progress.told
+            if self.log.motions:
+                committed = commit_to_tell(self.log.motions, committed, start - 1 + len(entries))
             sent = self._outbox.send(
                 peer,
                 {
                     "type": "append_entries",
                     "term": self._SyncObj__raftCurrentTerm,
-                    "commit_index": progress.told,
+                    "commit_index": committed,
                     "prevLogIdx": start - 1,
                     "prevLogTerm": self.log.term_at(start - 1),
                     "entries": entries,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from math import inf
 from typing import Any
@@ -22,8 +22,11 @@ from .delivery import Delivery, Listener
 from .filter import ProtocolViolation
 from .handshake import Difference, Facts, Hello, Identity
 from .history import FACT, committed, log_end, marks, parting
+from .installation import REPLACED
 from .log import FLAT_SINCE, LogFault, RaftLog, StateMismatch
-from .members import ChangeRefused, Members
+from .members import ChangeRefused, Member, Members
+from .motions import SINCE as MOTIONS_SINCE
+from .motions import Motion, Step, Verdict, verdicts
 from .replica import Replica
 from .session import PeerFault
 from .thread import LoopThread, lower_switch_interval
@@ -157,6 +160,46 @@ class RaftDriver:
         if place is not None:
             self._want_settle()
         return place
+
+    def move(self, step: Step, subject: int, payload: bytes) -> None:
+        """Append a motion about the entry ``subject``, if this member leads."""
+        self._with_replica(lambda replica: replica.move(step, subject, payload))
+        self._want_settle()
+
+    @property
+    def motions(self) -> Sequence[Motion]:
+        """The motions in the log, committed or not."""
+        return () if self._log is None else self._log.motions
+
+    def verdicts(self) -> dict[int, Verdict] | None:
+        """Return what the motions on this member's disk say; None if the log cannot be relied on."""
+        log, replica = self._log, self._replica
+        if log is None or replica is None or log.fault is not None:
+            return None
+        return verdicts(log.motions, min(replica.commit_index, log.durable_index)) if log.motions else {}
+
+    def members_since(self, index: int) -> set[Member]:
+        """Return everybody who has been a member since an entry was written."""
+        assert self._log is not None
+        return {member for members in self._log.members_since(index) for member in members}
+
+    @property
+    def member_id(self) -> bytes:
+        """See :attr:`RaftLog.member_id`."""
+        assert self._log is not None
+        return self._log.member_id
+
+    @property
+    def found_index(self) -> int:
+        """The index at which the log ended when this process opened it."""
+        assert self._log is not None
+        return self._log.found_index
+
+    @property
+    def replaced_index(self) -> int:
+        """The index up to which a file that was replaced as unreliable may have been applied."""
+        assert self._log is not None
+        return int(self._log.get_meta(REPLACED) or 0)
 
     def awaited_by(self, peer: str) -> None:
         """As the leader, send a peer the present entries and their commit without delay: somebody waits there."""
@@ -390,6 +433,8 @@ class RaftDriver:
         log.synced = self._listener.on_sync
         check_members(config, log)
         check_decision(log, self._applied)
+        if log.had_motions:
+            self._speaks = max(self._speaks, MOTIONS_SINCE)
         if config.listens:
             lower_switch_interval()
             self._transport = Transport(config, self._identity(log, frozenset(config.others), fresh=True), self)
@@ -623,6 +668,8 @@ class RaftDriver:
                 replica.eventful = False
                 self._routinely(self._look_if_removed)
                 self._follow_contacts()
+                if replica.log.had_motions:
+                    self.speak(MOTIONS_SINCE)
             self._deliver()
             if replica is not None and (eventful or replica.eventful):
                 self._announce()

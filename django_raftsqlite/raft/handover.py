@@ -144,7 +144,9 @@ class Handover:
         """The leader is about to hand over: for a moment nothing new should be proposed."""
         if not self._raft.is_leader:
             return False
-        return self._wish is not None or self._reluctance.giving_way(clock.now())
+        if self._wish is not None or not self._raft.is_voter:
+            return True
+        return self._reluctance.giving_way(clock.now())
 
     def _give_way(self, now: float) -> None:
         """Hand a reluctant leader's office to a willing member."""

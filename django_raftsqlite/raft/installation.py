@@ -11,6 +11,9 @@ from .members import Members
 if TYPE_CHECKING:
     from .replica import Replica
 
+REPLACED = "replaced"
+"""Key of the index at which the log ended when a file that was not to be relied on was last replaced."""
+
 
 class Installation:
     """Whether the state machine's file is to be relied on, and what may be handed over to it.
@@ -59,6 +62,8 @@ class Installation:
         """
         if self.under_way or not self._raft.begin_install(index, term, members, least=self.least):
             return False
+        if self.halted:
+            self._raft.log.set_meta(REPLACED, b"%d" % self._raft.last_index)
         self._raft.log.sync()
         self.under_way = True
         return True

@@ -23,6 +23,7 @@ from ..common.unhooked import UnhookedConnection
 from . import flatfile
 from .members import Members
 from .milestones import Milestones
+from .motions import STEPS, Motion, Step, decode_motion
 
 Entry = tuple[bytes, int, int]
 """(command, index, term), in pysyncobj's order; the command is a type byte and the payload."""
@@ -39,6 +40,8 @@ FLAT_SINCE = 3
 """The protocol from which no member can go back to a version that would overlook the flat file."""
 
 _APPLICATION_ID = 0x52665371
+_APPLICATION_ID_MOTIONS = 0x52665372
+"""That of a log that has held a motion. Older versions would take a motion for an empty entry, and refuse this."""
 _FORMAT = 2
 _FORMAT_FLAT = 3
 """Format 2, continued in the flat file."""
@@ -136,7 +139,8 @@ class RaftLog(Journal):  # type: ignore[misc]
 
     ``members`` is the newest configuration in the log, committed or not: it is in force from the moment it is
     written, and as long as its entry exists (Raft thesis section 4.1). The one in force at ``first_index`` is stored
-    beside the entries.
+    beside the entries. ``motions`` are those among the entries, committed or not; ``had_motions`` stays true when
+    they are gone. ``found_index`` is where the log ended when it was opened.
 
     After one method has raised LogFault, all others raise it too. Used by one thread. ``synced`` gets the duration of
     each fsync in seconds.
@@ -162,6 +166,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         self._tail_size = 0
         self._block: list[Entry] = []
         self._configurations: list[Members] = []
+        self.motions: list[Motion] = []
         self._flat_path = path.with_name(f"{path.name}-flat")
         self._flat: flatfile.FlatFile | None = None
         self._mode = mode
@@ -190,6 +195,9 @@ class RaftLog(Journal):  # type: ignore[misc]
         self._execute("PRAGMA synchronous=" + ("FULL" if durable else "OFF"))
         self._execute("BEGIN EXCLUSIVE")
         (application,), (version,) = self._execute("PRAGMA application_id") + self._execute("PRAGMA user_version")
+        self.had_motions: bool = application == _APPLICATION_ID_MOTIONS
+        if self.had_motions:
+            application = _APPLICATION_ID
         if (application, version) == (0, 0):
             for statement in _SCHEMA.strip().split(";\n"):
                 self._execute(statement)
@@ -226,7 +234,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         self.last_index: int = self.first_index - 1 if last is None else last
         if last is not None and first != self.first_index:
             raise self._fail(f"the Raft log {self.path} begins at entry {first} instead of {self.first_index}")
-        self.durable_index = self.last_index
+        self.durable_index = self.found_index = self.last_index
         self._tail_first = self.last_index + 1
         # The first entry is the same on every member, whatever comes after it.
         self._noted = int(meta.get(_COMMITTED, b"0"))
@@ -234,6 +242,12 @@ class RaftLog(Journal):  # type: ignore[misc]
         if last is not None:
             self._remember(self.entry(last))
         self._read_members()
+        if self.had_motions:
+            steps = bytes([min(Step)]), bytes([max(Step)])
+            rows = self._execute(
+                "SELECT idx FROM entry WHERE substr(command, 1, 1) BETWEEN ? AND ? ORDER BY idx", steps
+            )
+            self.motions = [decode_motion(index, self.entry(index)[0]) for (index,) in rows]
 
     def _take_in_flat_file(self) -> None:
         """Write its entries again: after a failed fsync, the system's cache may show what the disk lacks."""
@@ -276,6 +290,10 @@ class RaftLog(Journal):  # type: ignore[misc]
             if members.index <= index:
                 return members
         return Members.none()
+
+    def members_since(self, index: int) -> list[Members]:
+        """Return the configuration that was in force at an entry, and all later ones."""
+        return [self.members_at(index), *(members for members in self._configurations if members.index > index)]
 
     def found(self, members: Members) -> None:
         """The configuration that is in force at the beginning, which no entry tells. Durable after the next sync."""
@@ -365,6 +383,10 @@ class RaftLog(Journal):  # type: ignore[misc]
                 self._put_members(Members.decode(idx, command[1:]))
             except ValueError as error:
                 raise self._fail(f"a leader sent what cannot be: {error}") from error
+        elif command[:1] in STEPS:
+            self.motions.append(decode_motion(idx, command))
+            self._write(f"PRAGMA application_id={_APPLICATION_ID_MOTIONS}", ())
+            self.had_motions = True
 
     def sync(self) -> None:
         """Make all that was written durable, with one fsync. A failure is final.
@@ -517,7 +539,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         self._write(_INSERT, (index, term, _checksum(command, index, term), command))
         self._begin_at(index)
         self._write("DELETE FROM members", ())
-        self._configurations = []
+        self._configurations, self.motions = [], []
         if members.index:
             self._put_members(members)
         self._tail, self._tail_size, self._block = {}, 0, []
@@ -533,6 +555,7 @@ class RaftLog(Journal):  # type: ignore[misc]
     def _begin_at(self, index: int) -> None:
         self.set_meta("first_index", b"%d" % index)
         self.first_index = index
+        self.motions = [motion for motion in self.motions if motion.index > index]
 
     @property
     def used_bytes(self) -> int:
@@ -696,6 +719,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         if self._configurations and self._configurations[-1].index >= index:
             self._write("DELETE FROM members WHERE idx >= ?", (index,))
             self._configurations = [known for known in self._configurations if known.index < index]
+        self.motions = [motion for motion in self.motions if motion.index < index]
         if self.milestones.drop(index):
             self.set_meta(_MILESTONES, self._packed_milestones())
         for gone in range(max(index, self._tail_first), self.last_index + 1):

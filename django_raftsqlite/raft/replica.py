@@ -20,6 +20,7 @@ from .installation import Installation
 from .log import MAX_ENTRY, RaftLog
 from .members import Members
 from .membership import Membership
+from .motions import Step
 from .outbox import Outbox
 from .peers import Peers
 from .reads import Done, ReadIndex, ReadRounds
@@ -441,6 +442,10 @@ class Replica:
         if not 0 < len(payload) <= MAX_ENTRY:
             raise ValueError(f"an entry has 1 to {MAX_ENTRY} bytes, not {len(payload)}")
         return self._raft.append(payload)
+
+    def move(self, step: Step, subject: int, payload: bytes) -> None:
+        """See :meth:`Consensus.append_motion`."""
+        self._raft.append_motion(step, subject, payload)
 
     def read_index(self, done: Done) -> None:
         """Call ``done`` with an index such that a state that has applied it contains all that was committed before.

@@ -62,6 +62,17 @@ class DatabaseFile:
             if frames == written >= 0:
                 self._written_back(known_by(self.connection))
 
+    def accept(self) -> None:
+        """Take the present content for this connection's own, after it has replaced all of it."""
+        self.watch.reset()
+        self.wal.own_frames = self.wal.frames()[0]
+
+    def after_failed_write(self) -> None:
+        """Keep a write that failed and was rolled back from looking like another program's."""
+        with suppress(apsw.Error):
+            # The failed write may have begun the WAL again. A checkpoint by another program would show in the file.
+            self.watch.excuse(lambda: self.wal.frames()[0] in {0, self.wal.own_frames})
+
     @property
     def wal_seen(self) -> int:
         """The size of the -wal file as of the latest entry. Reading it needs no system call."""

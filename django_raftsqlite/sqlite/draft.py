@@ -15,12 +15,14 @@ from .entry import (
     Outcome,
     RequestId,
     Status,
+    Transaction,
     encode_outcome,
 )
 from .errors import MalformedEntry
 from .ledger import Ledger
 from .locks import Locks, LoggedLockRequest
-from .parts import Part, PartTable
+from .parts import Part, Parted, PartTable
+from .restoring import Restore
 from .tables import (
     Archive,
     State,
@@ -70,6 +72,18 @@ class Draft:
         ledger.heard_of(part.request, part.low_water, state.version, state.time)
         return Outcome(Status.DONE)
 
+    def abort(self, asked: Transaction | Parted | Part | Restore, outcome: Outcome) -> Outcome:
+        """Give a request this outcome without executing it. A part takes its whole transaction with it."""
+        ledger, state = self.ledger, self.state
+        whole = RequestId(asked.request.origin, asked.sequence) if isinstance(asked, Part) else asked.request
+        ledger.heard_of(asked.request, asked.low_water, state.version, state.time)
+        self.record(Decision(outcome), whole)
+        self.parts.drop(whole)
+        for request in (whole, asked.request):
+            if ledger.outcome(request) is None:
+                ledger.keep(request, encode_outcome(outcome), state.version)
+        return outcome
+
     def drop_parts(self) -> None:
         """Remove the parts of transactions that were given up."""
         for request in list(self.parts.held):
@@ -112,7 +126,7 @@ class Draft:
             state.protocol = max(state.protocol, numbers_in(item)[0])
         elif item.kind is ItemKind.EXPIRE_PARTS:
             self.parts.expire(state.time - numbers_in(item)[0])
-        else:
+        elif item.kind is not ItemKind.ABORT:  # an abort takes effect in the entry that it is about
             versions, milliseconds = numbers_in(item)
             for origin in ledger.expire(state.version - versions, state.time - milliseconds):
                 digest.update(origin)

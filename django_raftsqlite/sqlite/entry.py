@@ -109,11 +109,12 @@ class Status(enum.IntEnum):
     REFUSED = 4  # its origin is not open, or the request is below the origin's low-water mark
     INCOMPLETE = 5  # it came in parts, and they are not all there; surely not executed
     FENCED = 6  # the lock under which it was to be written is not held any more; nothing of it is kept
+    ABORTED = 7  # no member could apply it, and the group decided not to; nothing of it is kept
 
 
 @dataclass(slots=True)
 class Outcome:
-    """How a request ended. ``code`` is SQLite's extended code for ERROR, otherwise 0.
+    """How a request ended. ``code`` is SQLite's extended code for ERROR and ABORTED, otherwise 0.
 
     ``groups`` has the answers of a transaction with groups: of one that failed, up to the error.
     """
@@ -209,6 +210,7 @@ class ItemKind(enum.IntEnum):
     BEGIN_ARCHIVE = 21
     CLAIM_BACKUP = 22
     LEAVE_ARCHIVE = 23
+    ABORT = 30
 
 
 _kind = cache(ItemKind)
@@ -226,6 +228,7 @@ SINCE = {
     ItemKind.CLAIM_BACKUP: 3,
     ItemKind.LEAVE_ARCHIVE: 3,
     ItemKind.LOCK: 3,
+    ItemKind.ABORT: 4,
 }
 """Since which version of the protocol an item may be in the log; those that are not named, since the first."""
 
@@ -264,7 +267,8 @@ class Item(NamedTuple):
     database; an encoded :class:`~.restoring.Restore`; for LEAVE_ARCHIVE, the name of the archive, that of the one
     that takes its place, and the last index (8 bytes) of which the former one has this group's entries; msgpack
     ``[version]``: from here on the group uses this version of the protocol; the 16 bytes of a new lineage; for SEEN,
-    what :func:`with_seen` makes of a transaction; for LOCK, an encoded :class:`~.locks.LoggedLockRequest`."""
+    what :func:`with_seen` makes of a transaction; for LOCK, an encoded :class:`~.locks.LoggedLockRequest`; an
+    encoded :class:`~.aborts.Abort`."""
 
     kind: ItemKind
     payload: bytes

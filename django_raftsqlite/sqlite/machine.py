@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -11,6 +12,7 @@ from typing import Any
 import apsw
 
 from . import room
+from .aborts import Abort, RequestFault, Work, cause_of
 from .computing import borrowed
 from .connections import Connection, TimeLimit
 from .content import pin
@@ -34,7 +36,7 @@ from .entry import (
     encode_outcome,
     without_seen,
 )
-from .errors import MalformedEntry, NodeFault, NotInGroup
+from .errors import Distrust, MalformedEntry, NodeFault, NotInGroup
 from .functions import Registrar
 from .ledger import Ledger
 from .locks import Locks, LockState, LoggedLockRequest, decode_asked, load_known
@@ -48,6 +50,7 @@ from .tables import (
     holds_tables,
     load_archive,
     load_database,
+    load_last_abort,
     load_origins,
     load_outcome,
     load_parted,
@@ -56,6 +59,7 @@ from .tables import (
     save_archive,
     save_backup,
     save_definitions,
+    save_last_abort,
     save_left,
     save_protocol,
     save_state,
@@ -82,6 +86,8 @@ class StateMachine:
     Two parts do the rest: ``file`` tends the WAL, and ``replacer`` replaces the content as a whole. ``file.watch`` is
     asked before each entry whether another program wrote to the file. ``verifications`` are those that the last entry
     ordered, of the state after it. ``begins`` is called before each item but the first, with its position.
+    Any thread may read ``work``, the request that is being executed, and ``vacuumed``, the entry whose VACUUM ran
+    last. ``last_abort`` is the index of the newest decision to abort a request that the file follows.
 
     The machine and both parts belong to one thread at a time. Readers and scratch have connections of their own.
     Scratch must be rolled back before :meth:`apply`.
@@ -107,6 +113,11 @@ class StateMachine:
         self._speaks = NEWEST if speaks is None else speaks
         self._grouping = self._brief = False
         self._group: Draft | None = None
+        self._failed: Mapping[int, Outcome] = {}
+        self._last_abort = 0
+        self._committing = False
+        self.work: Work | None = None
+        self.vacuumed = 0
         self.verifications: list[bytes] = []
         self.begins: Callable[[int], object] = lambda _position: None
         self.open()
@@ -130,13 +141,14 @@ class StateMachine:
         self._parted = load_parted(self._connection)
         self._archive = load_archive(self._connection)
         self._locks = load_known(self._connection)
+        self.last_abort = load_last_abort(self._connection)
         self._borrowed = borrowed(self._connection)
 
     def reset(self) -> None:
         """Read the state from a file whose content was replaced, and forget all that was cached about the old one."""
         self.load()
         self._runner.forget_all()
-        self.file.watch.reset()
+        self.file.accept()
 
     def pin(self) -> Connection:
         """Open a reader that keeps the present state despite later entries, for :func:`~.content.hash_content`."""
@@ -300,24 +312,31 @@ class StateMachine:
                 yield
             if self._group is not None:
                 self._commit(self._group)
-        except BaseException:
-            self._recover()
+        except BaseException as error:
+            self._recover(error)
             raise
         finally:
-            self._grouping, self._brief, self._group = False, False, None
+            self._grouping, self._brief, self._group, self.work = False, False, None, None
         if not brief:
             self.file.wal.committed()
 
     def apply(
-        self, index: int, term: int, data: bytes, *, failed: int | None = None
+        self,
+        index: int,
+        term: int,
+        data: bytes,
+        *,
+        failed: int | None = None,
+        aborts: Mapping[int, Abort] | None = None,
     ) -> list[tuple[RequestId, Outcome]]:
         """Apply the log entry ``index`` of ``term``, whose encoding is ``data``; the outcomes in its order.
 
-        The request at the position ``failed`` is not executed: it ends with an error, by people's decision.
+        The request at the position ``failed`` is not executed: it ends with an error, by people's decision. Nor
+        are those of ``aborts``, the group's decisions about this entry by their own log indexes.
 
         An entry that is in the file already gives nothing. Outside of :meth:`group`, raises NodeFault and nothing
         else: then the file is as it was after the entry before, and the call may be made again (at once, where
-        ``retry`` is true).
+        ``retry`` is true). It is a RequestFault if one request is to blame.
         """
         if index <= self._state.applied_index:
             return []
@@ -326,27 +345,81 @@ class StateMachine:
         self._runner.statement = ""
         if self._grouping:
             return self._join(index, term, decode_entry(data))
+        forced: dict[int, Decision | None] = {}
+        self._failed = {abort.position: abort.outcome for abort in (aborts or {}).values()}
+        self._last_abort = max(aborts or (0,))
+        if failed is not None:
+            self._failed[failed] = _DECIDED
         try:
             self.file.wal.mend()
-            answers = self._apply(index, term, decode_entry(data), {} if failed is None else {failed: _decided()})
-        except NodeFault:
-            self._recover()
-            raise
+            answers = self._apply(index, term, decode_entry(data), forced)
         except Exception as error:
-            self._recover()
-            trouble = fault(error)
-            trouble.retry = trouble.retry or (room.of_disks(error) and room.make_use_of(self.file.path))
-            raise trouble from error
-        except BaseException:
-            self._recover()
+            work, committing, self.work = self.work, self._committing, None
+            self._recover(error)
+            trouble = self._fault(error)
+            cause = cause_of(trouble) if index > self.applied_index else None
+            if cause is not None and committing:
+                work = self._find_by_trials(index, term, decode_entry(data), forced)
+            if cause is not None and work is not None:
+                raise RequestFault(str(trouble), work, cause) from (trouble.__cause__ or trouble)
+            raise trouble from trouble.__cause__
+        except BaseException as error:
+            self._recover(error)
             raise
+        finally:
+            self._failed, self._last_abort, self._committing, self.work = {}, 0, False, None
         self.file.wal.committed()
         return answers
 
-    def _recover(self) -> None:
+    def _fault(self, error: Exception) -> NodeFault:
+        if isinstance(error, NodeFault):
+            return error
+        trouble = fault(error)
+        trouble.retry = trouble.retry or (room.of_disks(error) and room.make_use_of(self.file.path))
+        trouble.__cause__ = error
+        return trouble
+
+    def _find_by_trials(self, index: int, term: int, entry: Entry, forced: dict[int, Decision | None]) -> Work | None:
+        """Return the first request with which the entry cannot be committed, if trials show one. They keep nothing."""
+        items = self._decode(entry)
+        suspects = [
+            Work(position, asked.request)
+            for position, (_, _, asked) in enumerate(items)
+            if isinstance(asked, _Abortable) and position not in self._failed
+        ]
+        if len(suspects) < 2:
+            return next(iter(suspects), None)
+        troubles: list[NodeFault] = []
+
+        def fails(last: Work) -> bool:
+            self._connection.set_commit_hook(lambda: True)  # turns a COMMIT that passed its checks into a rollback
+            try:
+                draft = self._draft(index, term, entry)
+                self._runner.begin({})
+                self._run(draft, items[: last.position + 1], forced)
+                self._save(draft)
+                self._connection.cache_flush()
+                self._runner.commit()
+            except Exception as error:
+                if getattr(error, "extendedresult", None) != apsw.SQLITE_CONSTRAINT_COMMITHOOK:
+                    troubles.append(self._fault(error))
+                    return True
+            finally:
+                self._recover()
+                self._connection.set_commit_hook(None)
+            return False
+
+        first = bisect_left(suspects, True, key=fails)
+        if first == len(suspects) or not all(map(cause_of, troubles)):
+            return None
+        return suspects[first]
+
+    def _recover(self, error: BaseException | None = None) -> None:
         """Return to the last commit, in the file and in memory."""
         with suppress(apsw.Error):
             self._runner.abandon()
+        if not isinstance(error, Distrust):
+            self.file.after_failed_write()
         # The file decides what was committed: a COMMIT that failed may yet have been written.
         with suppress(apsw.Error):
             self.load()
@@ -362,6 +435,8 @@ class StateMachine:
                 # batch must not suffer. Again from the first, with this one decided. No position comes up thrice.
                 forced[lost.position] = lost.decision
                 self._runner.abandon()
+                self.file.after_failed_write()
+                self.work = None
 
     def _attempt(
         self, index: int, term: int, entry: Entry, forced: dict[int, Decision | None]
@@ -371,14 +446,16 @@ class StateMachine:
         items = self._decode(entry)
         self.file.watch.check_files()
         first = items[0][2] if entry.solo else None
-        alone = self._solo(index, term, entry, first, forced) if entry.solo else None
+        alone = self._solo(index, term, entry, first, forced) if entry.solo and not self._failed else None
         if isinstance(alone, Outcome):
             assert isinstance(first, Restore)
             return [(first.request, alone)]
+        self.work = None
         draft = self._draft(index, term, entry)
         self._runner.begin({} if alone is None else alone.pragmas)
         self.file.watch.check_data_version()
         answers = self._run(draft, items, forced)
+        self._committing = True
         self._commit(draft)
         return answers
 
@@ -417,13 +494,18 @@ class StateMachine:
                 continue
             outcome = self._settled(draft, asked.request)
             if outcome is None:
-                if isinstance(asked, Part):
-                    outcome = draft.keep_part(asked)
-                elif isinstance(asked, LoggedLockRequest):
+                if isinstance(asked, LoggedLockRequest):
                     outcome = draft.ask_lock(asked)
+                elif position in self._failed:
+                    outcome = draft.abort(asked, self._failed[position])
+                elif isinstance(asked, Part):
+                    self.work = Work(position, asked.request)
+                    outcome = draft.keep_part(asked)
                 else:
+                    self.work = Work(position, asked.request, isinstance(asked, Transaction) and asked.base is None)
                     suspected = position in forced and forced[position] is None
                     outcome = self._decide(draft, asked, seen, forced.get(position), position, suspected=suspected)
+                self.work = None
             answers.append((asked.request, outcome))
         return answers
 
@@ -431,6 +513,7 @@ class StateMachine:
         locks = self._save(draft)
         self._runner.commit()
         self._state, self._locks = draft.state, locks
+        self.last_abort = self._last_abort or self.last_abort
         self.verifications = draft.verifications
         self._origins = draft.ledger.merged()
         self._parted = draft.parts.held
@@ -445,6 +528,7 @@ class StateMachine:
         Return the transaction, which says how the one around it begins; or the outcome of a restore that is done.
         """
         draft = self._draft(index, term, entry)
+        self.work = Work(0, asked.request) if isinstance(asked, _Abortable) else None
         if isinstance(asked, Restore) and not forced and self._settled(draft, asked.request) is None:
             refused = self.replacer.restore(draft, asked)
             if refused is None:
@@ -458,6 +542,7 @@ class StateMachine:
             self.file.watch.check_before()
             try:
                 forced[0] = self._runner.vacuum(alone)
+                self.vacuumed = index
             finally:
                 self.file.watch.note()
         return alone
@@ -470,6 +555,8 @@ class StateMachine:
             save_archive(self._connection, draft.archive)
         for name, (last, following) in draft.left.items():
             save_left(self._connection, name, last, following)
+        if self._last_abort:
+            save_last_abort(self._connection, self._last_abort)
         for backup in draft.backups:
             save_backup(self._connection, backup, draft.state.applied_index)
         if draft.state.protocol != self._state.protocol:
@@ -527,6 +614,8 @@ class StateMachine:
         parted = not isinstance(asked, Transaction)
         try:
             transaction = draft.parts.transaction(asked) if isinstance(asked, Parted) else asked
+            if isinstance(asked, Parted) and isinstance(transaction, Transaction) and transaction.base is None:
+                self.work = Work(position, request, budgeted=True)
             fences = () if isinstance(transaction, Restore) else transaction.fences
             lost = next(filter(None, map(draft.locks.broken, fences)), None) if fences else None
             if lost is not None:
@@ -560,12 +649,14 @@ class StateMachine:
         return decision.outcome
 
 
-def _decided() -> Decision:
-    message = "no node could apply it, and an operator decided that it failed (raft recover)"
-    return Decision(Outcome(Status.ERROR, code=apsw.SQLITE_ABORT, message=message))
+_DECIDED = Outcome(
+    Status.ERROR,
+    code=apsw.SQLITE_ABORT,
+    message="no node could apply it, and an operator decided that it failed (raft recover)",
+)
 
-
-_Request = Transaction | Parted | Part | Restore | LoggedLockRequest
+_Abortable = Transaction | Parted | Part | Restore
+_Request = _Abortable | LoggedLockRequest
 _Decoded = tuple[Item, SeenChanges | None, _Request | None]
 
 

@@ -63,6 +63,9 @@ class Replacer:
         self._machine.statement = "a copy of another node's database"
         try:
             self._copy_pages(copy, go_on)
+        except Exception:
+            self._file.after_failed_write()
+            raise
         finally:
             self._machine.load()
         self._machine.reset()

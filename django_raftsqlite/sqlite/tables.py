@@ -265,6 +265,17 @@ def save_unlogged(connection: apsw.Connection, index: int) -> None:
     connection.execute("INSERT OR REPLACE INTO _raftsqlite_meta VALUES ('unlogged', ?)", (index.to_bytes(8, "big"),))
 
 
+def load_last_abort(connection: apsw.Connection) -> int:
+    """Return the log index of the newest decision to abort a request that this content follows; 0 if there is none."""
+    rows: Any = connection.execute("SELECT value FROM _raftsqlite_meta WHERE key = 'abort'").fetchall()
+    return int.from_bytes(rows[0][0], "big") if rows else 0
+
+
+def save_last_abort(connection: apsw.Connection, index: int) -> None:
+    """Write it, within the caller's transaction."""
+    connection.execute("INSERT OR REPLACE INTO _raftsqlite_meta VALUES ('abort', ?)", (index.to_bytes(8, "big"),))
+
+
 def load_database(connection: apsw.Connection) -> bytes | None:
     """The 16 bytes that name this database: those of its first backup. They stay the same whatever is restored; None
     before there is one."""

@@ -103,6 +103,7 @@ class WriteAheadLog:
 
     SQLite's own automatic checkpoints throw their errors away, hence :meth:`committed`. ``written`` is called when
     the file may have been written to. :meth:`sync` and ``size`` are for any thread, all else is for the connection's.
+    ``own_frames`` is the length at which this connection left the WAL.
     """
 
     def __init__(self, connection: Connection, *, durable: bool, written: Callable[[], object]) -> None:
@@ -115,6 +116,7 @@ class WriteAheadLog:
         self._frame_bytes: int = _FRAME_BYTES + connection.pragma("page_size")
         self._syncing, self._writing_back = threading.Lock(), threading.Lock()
         self.lost: str | None = None
+        self.own_frames = self.frames()[0]
         connection.set_wal_hook(self._count)
         if durable:
             # An fsync may have failed in a former process. What the system holds is right as long as the machine
@@ -123,7 +125,7 @@ class WriteAheadLog:
                 self._write_again(self.frames()[0])
 
     def _count(self, _connection: object, _schema: str, pages: int) -> int:
-        self._pages = pages
+        self._pages = self.own_frames = pages
         return apsw.SQLITE_OK
 
     def frames(self) -> tuple[int, int]:
@@ -175,7 +177,7 @@ class WriteAheadLog:
             return False
         finally:
             self._connection.set_busy_timeout(BUSY_TIMEOUT_MS)
-        self._pages = 0
+        self._pages = self.own_frames = 0
         return True
 
     @contextmanager
@@ -187,7 +189,7 @@ class WriteAheadLog:
             try:
                 yield
             except apsw.IOError as error:
-                if getattr(error, "extendedresult", None) not in _OF_FSYNC:
+                if getattr(error, "extendedresult", None) not in OF_FSYNC:
                     raise
                 self.lost = str(error)
                 raise self._lost_write() from error
@@ -247,7 +249,7 @@ class WriteAheadLog:
         )
 
 
-_OF_FSYNC = frozenset({apsw.SQLITE_IOERR_FSYNC, apsw.SQLITE_IOERR_DIR_FSYNC})
+OF_FSYNC = frozenset({apsw.SQLITE_IOERR_FSYNC, apsw.SQLITE_IOERR_DIR_FSYNC})
 
 
 def _write_again(path: Path, size: int) -> None:

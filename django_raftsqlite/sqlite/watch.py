@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -42,6 +43,16 @@ class Watch:
             before, self._files = self._files, self._identify_files()
             if before[0] != self._files[0]:
                 self._written_back = self._count_written_back()
+
+    def excuse(self, only_own_commits: Callable[[], bool]) -> None:
+        """Accept the present ``data_version`` if the WAL holds no commit of anybody else. Raises apsw.Error.
+
+        A write that fails makes SQLite drop this connection's page cache, which changes ``data_version`` as another
+        program's commit does. The WAL is asked second, so that no commit can slip in unnoticed.
+        """
+        found = self._read_data_version()
+        if found != self._data_version and only_own_commits():
+            self._data_version = found
 
     def looks_changed(self) -> bool:
         """Whether :meth:`check` may find something; cheap, and keeps nobody waiting. Raises ForeignWrite,

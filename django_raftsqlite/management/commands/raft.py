@@ -13,6 +13,7 @@ from ..arguments import Verbs
 from ..context import Context
 from ..overview import overview
 from ..verbs import (
+    abort,
     add,
     analyze,
     backup,
@@ -62,6 +63,7 @@ VERBS: dict[str, Verb] = {
     "snapshot": snapshot,
     "analyze": analyze,
     "retry": retry,
+    "abort": abort,
     "add": add,
     "remove": remove,
     "transfer": transfer,

@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import getpass
-import os
-
 from ..arguments import Verbs, add_database, add_timeout
-from ..context import Context
+from ..context import Context, user_name
 
 
 def add(verbs: Verbs) -> None:
@@ -23,10 +20,6 @@ def add(verbs: Verbs) -> None:
 
 def run(context: Context) -> None:
     """End the transaction, in the name of the user who runs the command."""
-    try:
-        user = getpass.getuser()
-    except (KeyError, OSError):  # a container's user may have no name
-        user = f"user {os.getuid()}"
-    who = f"{user} with `raft end` on {context.config.address}"
+    who = f"{user_name()} with `raft end` on {context.config.address}"
     with context.attach() as node:
         context.write(node.end_transaction(context.options["id"], who, timeout=context.options["timeout"]))

@@ -7,20 +7,23 @@ import queue
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from typing import Any, NamedTuple
 
 import apsw
 
 from ...common.priority import PRIORITY
+from ...raft.motions import Verdict
+from ...sqlite.aborts import Abort, Cause, RequestFault, Work, aborts_in
 from ...sqlite.copying import Layout
 from ...sqlite.entry import Base
 from ...sqlite.errors import Distrust, NodeFault, NotInGroup
 from ...sqlite.machine import StateMachine
-from ...sqlite.room import explain
+from ...sqlite.room import explain, of_disks
 from ...sqlite.summary import requests_in
 from ...sqlite.tables import Archive
 from ...sqlite.whole import Whole
@@ -32,6 +35,7 @@ from .attempts import Attempts
 from .checkpoints import Checkpoints
 from .file_guard import FileGuard
 from .installer import Installer
+from .reserve import Reserve
 from .speculation import ScratchLane
 from .stuck import Backoff, Stuck
 
@@ -90,14 +94,23 @@ Committed = tuple[int, int, bytes]
 """A log entry: its index, its term and its payload."""
 
 
-class RepeatedCrash(NodeFault):
+class RepeatedCrash(RequestFault):
     """Processes ended, one after the other, while they applied an entry."""
 
-    def __init__(self, deaths: int, pause: float) -> None:
+    def __init__(self, deaths: int, pause: float, position: int) -> None:
         super().__init__(
             f"{deaths} processes in a row ended while they applied it, as when the system kills them for the memory "
-            f"that they use: this one waits for {pause:.0f} s before it tries, or until `manage.py raft retry`"
+            f"that they use: this one waits for {pause:.0f} s before it tries, or until `manage.py raft retry`",
+            Work(position, None),
+            Cause.CRASH,
         )
+
+
+class HeldBack(NodeFault):
+    """The log has a motion about the entry that is not decided yet."""
+
+    def __init__(self) -> None:
+        super().__init__("the group is deciding whether to abort a request in it")
 
 
 class RetryApply:
@@ -115,13 +128,14 @@ class Applier:
 
     :meth:`put` is called on the loop thread, with every committed index in order. An entry that cannot be applied is
     tried again and again. Those behind it wait, since this node would otherwise differ from the others; ``stuck`` has
-    the reason meanwhile.
+    the reason meanwhile. ``verdicts`` say which entries are held back, and which requests are aborted. ``promised``
+    is the proposal for which the apply thread has found the next entry unapplied, and holds it back.
 
     Two parts share the apply thread through :meth:`call`: ``installer`` installs other nodes' copies, and ``guard``
     handles writes of other programs. While the guard is halted, entries are dropped.
 
     ``whole`` identifies the file after :meth:`close`, if one whole file was left. Any thread may read it, ``state``,
-    ``digests``, ``applied``, ``stuck`` and ``closing``, and call :meth:`applying`.
+    ``digests``, ``applied``, ``stuck``, ``promised`` and ``closing``, and call :meth:`applying` and :meth:`working`.
     """
 
     def __init__(
@@ -132,6 +146,7 @@ class Applier:
         *,
         name: str,
         attempts: Attempts,
+        reserve: Reserve,
         figures: Figures,
         wal_limit: int,
         halted: bool = False,
@@ -142,6 +157,10 @@ class Applier:
         self._machine = machine
         self._lane = lane
         self._attempts = attempts
+        self._reserve = reserve
+        self.verdicts: Mapping[int, Verdict] = {}
+        self._verdict: Verdict | None = None  # under which the present attempt began
+        self.promised = 0
         machine.begins = self._begins
         self._queue: queue.SimpleQueue[Task] = queue.SimpleQueue()
         self._working = threading.Lock()
@@ -224,6 +243,27 @@ class Applier:
         """Try at once what could not be applied; any thread."""
         self._queue.put(RetryApply())
 
+    def follow(self, verdicts: Mapping[int, Verdict]) -> None:
+        """Apply entries by these verdicts from now on. Loop thread."""
+        self.verdicts = verdicts
+        self.try_again()
+
+    def interrupt_if_overruled(self) -> None:
+        """Interrupt an attempt that began under another verdict. Call it again and again, on the loop thread."""
+        present = self._present
+        if present is not None and self._machine.work is not None and self.verdicts.get(present[0]) != self._verdict:
+            self._machine.interrupt()
+
+    def working(self) -> tuple[int, Work] | None:
+        """Return the entry that is being applied, and the request in it that is being executed."""
+        present, work = self._present, self._machine.work
+        return None if present is None or work is None or present is not self._present else (present[0], work)
+
+    @property
+    def vacuumed(self) -> int:
+        """The entry whose VACUUM ran last."""
+        return self._machine.vacuumed
+
     def call(self, job: Callable[[], object]) -> None:
         """Have the apply thread run ``job`` after it has tried the entries that were handed over. Any thread."""
         self._queue.put(job)
@@ -239,9 +279,9 @@ class Applier:
         present = self._present
         if present is None or (seconds := time.monotonic() - present[1]) < LONG:
             return None
-        return Applying(present[0], seconds, self._statement())
+        return Applying(present[0], seconds, self.statement())
 
-    def _statement(self) -> str:
+    def statement(self) -> str:
         """Return the beginning of the statement that is being applied, or was applied last."""
         return " ".join(self._machine.statement[: 4 * SHOWN].split())[:SHOWN]
 
@@ -320,6 +360,7 @@ class Applier:
     def _run(self) -> None:
         try:
             with self._working:
+                self._reserve.make()
                 self._work()
         finally:
             PRIORITY.end_work()
@@ -338,22 +379,33 @@ class Applier:
                 self._catch_up()
                 task()
             self._catch_up()
+            if self._reserve.lacking and self.stuck is None:
+                self._reserve.make()
         self._catch_up()
 
     def _catch_up(self) -> None:
         """Apply the entries that wait, as far as that is possible now."""
         entries = self._put_off
         while entries and (self.guard.halted or not self._pauses.left()):
+            verdicts = self.verdicts
+            self._check_aborts(verdicts)
             if self.guard.halted:
                 self._drop_first(entries)
                 continue
             together = len(entries) > 1 and self.stuck is None and entries[0][0] > self._singly_until
-            if not (together and self._applied_group(entries)) and self._applied_it(*entries[0]):
+            if not (together and self._applied_group(entries)) and self._applied_it(*entries[0], verdicts):
                 self._drop_first(entries)
             if entries and self.stuck is None:
                 self._tend(self._checkpoints.tend)
         if self.guard.halted:
             self._go_on()
+
+    def _check_aborts(self, verdicts: Mapping[int, Verdict]) -> None:
+        """Distrust the file if it holds a request that was aborted, as an operator can order without this member."""
+        applied, known = self._machine.applied_index, self._machine.last_abort
+        for index, verdict in verdicts.items():
+            if not self.guard.halted and any(index <= applied < each.index > known for each in verdict.carried):
+                self.guard.distrust(Distrust(f"it has applied a request of log entry {index} that was aborted"))
 
     def _applied_group(self, entries: deque[Committed], *, brief: bool = False) -> bool:
         """Apply the first entries in one SQLite transaction; False if the next one has to be applied alone."""
@@ -365,7 +417,12 @@ class Applier:
                 with machine.group(brief=brief), suppress(NotInGroup):
                     for index, term, payload in islice(entries, GROUP_ENTRIES):
                         began = time.monotonic()
-                        if not payload or began - first > GROUP_SECONDS or self.guard.halted:
+                        if (
+                            not payload
+                            or began - first > GROUP_SECONDS
+                            or self.guard.halted
+                            or index in self.verdicts
+                        ):
                             break
                         self._present = index, began
                         self._attempts.begin(index)
@@ -397,42 +454,70 @@ class Applier:
         self._entries_out += 1
         self._bytes_out += len(entries.popleft()[2])
 
-    def _applied_it(self, index: int, term: int, payload: bytes) -> bool:
+    def _applied_it(self, index: int, term: int, payload: bytes, verdicts: Mapping[int, Verdict]) -> bool:
         """Apply the entry; False where that is not possible."""
         began = time.monotonic()
-        pause = self._attempts.pause(index)
-        if pause:
-            self._pauses.failed(pause)
-            self._get_stuck(index, RepeatedCrash(self._attempts.deaths, pause), began, statement=_text(payload))
+        verdict = verdicts.get(index) if index > self._machine.applied_index else None
+        if verdict is not None and verdict.held:
+            self.promised = verdict.proposal
+            self._pauses.failed(0.0)
+            self._get_stuck(index, HeldBack(), began, statement=self.stuck.statement if self.stuck else "")
             return False
+        self.promised = 0
+        pause = self._attempts.pause(index)
+        if pause and verdict is None:
+            self._pauses.failed(pause)
+            self._wait_after_crashes(index, payload, pause)
+            return False
+        if verdict is None and self.stuck is not None:
+            self._reserve.make()  # or this attempt would fill the room that the last one left for a decision
+        self._verdict = verdict
         try:
-            self._apply(index, term, payload)
+            aborts = {} if verdict is None else aborts_in((each.index, each.payload) for each in verdict.carried)
+            self._apply(index, term, payload, aborts)
         except Distrust as error:
             self.guard.distrust(error)
             return False
         except Exception as error:  # whatever it was
             self._attempts.failed()
-            self._pauses.failed(time.monotonic() - began)
-            if not self.closing:
-                self._get_stuck(index, error, began)
+            if self.closing or self.verdicts.get(index) == verdicts.get(index):
+                self._pauses.failed(time.monotonic() - began)
+                if not self.closing:
+                    self._get_stuck(index, error, began)
+            if isinstance(error, RequestFault) and error.cause is Cause.NO_ROOM:
+                self._checkpoints.give_back()
             return False
+        finally:
+            self._verdict = None
         return True
+
+    def _wait_after_crashes(self, index: int, payload: bytes, pause: float) -> None:
+        position = self._attempts.position
+        error: NodeFault = RepeatedCrash(self._attempts.deaths, pause, position)
+        texts = {asked.position: asked.text for asked in requests_in(payload)}
+        if position not in texts:
+            error = NodeFault(str(error))
+        self._get_stuck(index, error, time.monotonic(), statement=texts.get(position, ""))
 
     def _get_stuck(self, index: int, error: Exception, began: float, statement: str | None = None) -> None:
         before = self.stuck
         reason = explain(error, self._machine.path)[:REASON_SHOWN]
-        if before is None:
+        work, cause = (error.work, error.cause) if isinstance(error, RequestFault) else (None, Cause.ERROR)
+        if cause is Cause.NO_ROOM or of_disks(error.__cause__):
+            self._reserve.release()
+        if before is None and not isinstance(error, HeldBack):
             logger.error("log entry %d cannot be applied", index, exc_info=error)
-            self.stuck = Stuck(index, self._statement() if statement is None else statement, reason, began)
-        else:
-            self.stuck = replace(before, reason=reason, tries=before.tries + 1)
+        if statement is None:
+            statement = self.statement() or ("" if before is None else before.statement)
+        since, tries = (began, 1) if before is None else (before.since, before.tries + 1)
+        self.stuck = Stuck(index, statement, reason, since, tries, work, cause)
         self._host.on_hindered(self.stuck)
 
     def _go_on(self) -> None:
         """Stop being stuck. The host hears first, so that a caller who sees the recovery is not refused."""
         if self.stuck is not None:
             self._host.on_hindered(None)
-            self.stuck = None
+            self.stuck, self.promised = None, 0
             self._tending = True
             self._pauses.reset()
 
@@ -480,6 +565,8 @@ class Applier:
                     return RetryApply()
             self._tend(self.guard.check)
             self._tend(self._checkpoints.look)
+            if self.stuck is None:
+                self._reserve.make()
         return self._wait(None)
 
     def _wait(self, timeout: float | None) -> Task:
@@ -509,7 +596,7 @@ class Applier:
         left = self._pauses.left() if self._put_off else self._checkpoints.left()
         return CHECK_EVERY if left is None else min(left, CHECK_EVERY)
 
-    def _apply(self, index: int, term: int, payload: bytes) -> None:
+    def _apply(self, index: int, term: int, payload: bytes, aborts: Mapping[int, Abort]) -> None:
         if not payload:
             self._go_on()
             self.applied.advance(index)
@@ -518,12 +605,16 @@ class Applier:
         self._present = index, began
         self._attempts.begin(index)
         try:
-            outcomes = self._until_it_works(index, term, payload)
+            outcomes = self._until_it_works(index, term, payload, aborts)
         finally:
             self._present = None
         self._figures.applied(time.monotonic() - began, len(outcomes), len(payload))
         # That of a later entry, if this one's group was committed although an error was reported.
         self.digests.add(self._machine.applied_index, self._machine.digest)
+        for abort in aborts.values():
+            self._host.on_aborted(abort)
+        if aborts:
+            self._reserve.make()
         self._publish(index, outcomes)
 
     def _publish(self, index: int, outcomes: Outcomes) -> None:
@@ -542,23 +633,20 @@ class Applier:
             self._host.on_verify(verification, index)
         self._host.settle(outcomes)
 
-    def _until_it_works(self, index: int, term: int, payload: bytes) -> Outcomes:
+    def _until_it_works(self, index: int, term: int, payload: bytes, aborts: Mapping[int, Abort]) -> Outcomes:
+        apply = partial(self._machine.apply, aborts=aborts) if aborts else self._machine.apply
         give_up = time.monotonic() + RETRY_FOR
         while True:
             try:
                 with self._lane.apply() as settled:
                     lineage = self._machine.lineage
-                    outcomes = self._machine.apply(index, term, payload)
+                    outcomes = apply(index, term, payload)
                     if self._machine.lineage != lineage:
                         self._lane.replaced()
                     settled(outcomes)
                     return outcomes
             except NodeFault as fault:
-                if not fault.retry or time.monotonic() > give_up or self.closing:
+                overruled = self.verdicts.get(index) != self._verdict
+                if not fault.retry or time.monotonic() > give_up or self.closing or overruled:
                     raise
                 time.sleep(0.01)
-
-
-def _text(payload: bytes) -> str:
-    """Return the first statement of an entry."""
-    return next((asked.text for asked in requests_in(payload)), "")

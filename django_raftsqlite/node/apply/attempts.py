@@ -38,7 +38,8 @@ class Attempts:
 
     The system keeps them when the process is killed, and may lose them with the machine's power: what was under way
     then says nothing about the entry. Nor does the end of a process that was asked to stop. ``index`` is the entry at
-    which the process before this one ended, and ``deaths`` how many have done so in a row.
+    which the process before this one ended, ``position`` the request in it, and ``deaths`` how many have done so in a
+    row.
 
     Belongs to the thread that applies, except for :meth:`stop`. Never raises for a fault of the disk.
     """
@@ -49,7 +50,7 @@ class Attempts:
         self._state = _APPLYING
         self.index = self.deaths = 0
         self._descriptor = self._open()
-        state, index, _ = self._read(_PRESENT, 0)
+        state, index, self.position = self._read(_PRESENT, 0)
         at, deaths, boot = self._read(_BEFORE, _BEFORE_AT)
         present = note.boot().encode()
         if state == _APPLYING and index > applied and boot.rstrip(b"\0") == present:

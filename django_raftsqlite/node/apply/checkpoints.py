@@ -118,6 +118,11 @@ class Checkpoints:
             problem = str(error)
         self._failed(self._since, size, problem)
 
+    def give_back(self) -> None:
+        """Empty the WAL now, if that is possible: a write that found no room has left it as large as it could get."""
+        with suppress(apsw.Error, OSError, ForeignWrite, LostWrite):
+            self._try(0)
+
     def _below(self, size: int) -> None:
         if self._warned:
             logger.info("the WAL of %s is below its limit again (%s)", self._name, _mebibytes(size))

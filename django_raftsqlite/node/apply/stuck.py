@@ -5,6 +5,8 @@ from __future__ import annotations
 import time
 from dataclasses import dataclass
 
+from ...sqlite.aborts import Cause, Work
+
 FIRST_PAUSE = 0.5
 LONGEST_PAUSE = 30.0
 
@@ -12,13 +14,16 @@ LONGEST_PAUSE = 30.0
 @dataclass(frozen=True, slots=True)
 class Stuck:
     """The entry at ``index`` cannot be applied on this machine, for ``reason``; ``statement`` is the text of the one
-    that failed, if it was one. It has been tried ``tries`` times since ``since`` (monotonic seconds)."""
+    that failed, if it was one. It has been tried ``tries`` times since ``since`` (monotonic seconds). ``work``
+    is the request that is to blame, if one is, and ``cause`` says why."""
 
     index: int
     statement: str
     reason: str
     since: float
     tries: int = 1
+    work: Work | None = None
+    cause: Cause = Cause.ERROR
 
     def __str__(self) -> str:
         what = f" ({self.statement})" if self.statement else ""

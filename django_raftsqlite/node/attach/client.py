@@ -74,6 +74,7 @@ class AttachedNode:
     claim_backup = _remote("claim_backup", Backend.claim_backup)
     snapshot = _remote("snapshot", Backend.snapshot)
     retry = _remote("retry", Backend.retry)
+    abort = _remote("abort", Backend.abort)
     end_transaction = _remote("end", Backend.end_transaction)
 
     def close_origin(self, origin: bytes) -> None:

@@ -147,6 +147,7 @@ class _Connection:
             "claim_backup": (self._claim_backup, _LAST),
             "snapshot": (host.snapshot, _LAST),
             "retry": (host.retry, _LAST),
+            "abort": (host.abort, _LAST),
         }
 
     def serve(self) -> None:

@@ -19,6 +19,7 @@ from ..protocol import HELD
 from ..requests import PendingRequest, Requests
 from ..telemetry.clocks import Clocks, DeadlineClock, LogTime
 from ..threads import Applied, Latch
+from .aborts import standing_in
 from .leader import Leader
 from .staleness import Staleness
 
@@ -332,7 +333,7 @@ class LeaderClient:
             self.peers.get(gone, {}).pop("reluctant", None)
             self.clocks.forget(gone)
         if view.connected - before.connected:
-            self._gossiped = 0.0  # with the next tick
+            self.report_soon()
         self.leader.on_view(view)
         moved = view.leader != before.leader or view.term != before.term
         session = view.leader in view.connected and view.leader not in before.connected
@@ -386,6 +387,10 @@ class LeaderClient:
             self._lacking = progress.get("lacking") or ()
             for peer in self._view.connected:
                 self._raft.send(peer, {**progress, **self.clocks.stamp(peer)})
+
+    def report_soon(self) -> None:
+        """Send this node's report to the others with the next :meth:`tick`."""
+        self._gossiped = 0.0
 
     def willing(self) -> frozenset[str]:
         """The members in reach that said lately that they are sound, and ready to lead.
@@ -596,6 +601,7 @@ _TOLD: dict[str, tuple[type, ...]] = {
     "speaks": (int,),
     "log_bytes": (int,),
     "state": (list, tuple),
+    "abort": (list, tuple),
     "lacking": (list, tuple),
     "transactions": (list, tuple),
     "verified": (dict,),
@@ -612,3 +618,4 @@ def _check_progress(message: Message) -> None:
             raise ValueError(f"{name} has another type")
     if (state := message.get("state")) is not None and [type(each) for each in state] != [int, bytes]:
         raise ValueError("a state is an index and a digest")
+    standing_in(message)

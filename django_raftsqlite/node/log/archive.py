@@ -12,6 +12,7 @@ from typing import Any
 
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
+from ...raft.motions import Step
 from ...sqlite.tables import Archive
 from ..api import ArchiveConfig, ArchiveStore
 from ..apply.applier import Applier
@@ -36,6 +37,8 @@ logger = logging.getLogger("django_raftsqlite.node")
 
 SEGMENT_BYTES = 2 * 1024 * 1024
 """Of entries in one segment, before they are packed; at least one entry."""
+MOTION_BYTES = LARGEST // 2
+"""Of entries in a segment that is made longer, so that it holds the decisions about its entries."""
 RECENT = 500
 """How many of the newest known segments are listed again before an upload. What another database writes turns up
 among them, and a folder with tens of thousands of segments costs a single request."""
@@ -321,7 +324,21 @@ class Archiver:
                 archived + 1,
                 view.first_index,
             )
-        return self._driver.entries(first, view.commit_index, SEGMENT_BYTES)
+        return self._decided(first, view)
+
+    def _decided(self, first: int, view: RaftView) -> Sequence[LogEntry]:
+        """Return entries that are applied here, and so can no longer be aborted, together with their aborts."""
+        applied = min(self._applier.applied.index, view.commit_index)
+        entries = self._driver.entries(first, applied, SEGMENT_BYTES)
+        if not entries:
+            return entries
+        last = entries[-1][0]
+        for motion in self._driver.motions:
+            if motion.step is Step.CARRIED and motion.subject <= last < motion.index:
+                last = motion.index
+        if last > applied:
+            return ()
+        return entries if last == entries[-1][0] else self._driver.entries(first, last, MOTION_BYTES)
 
     def _keep(self, archive: Archive, name: SegmentName, data: bytes, committed: int) -> int | None:
         """Write a segment, and read it again. One of this name that is there already may be half of it.

@@ -72,14 +72,16 @@ class Figures:
     """The counters and histograms of a hosted node.
 
     Each has one writer, so that neither the loop nor the apply thread ever waits for it: ``fsync``, ``elections`` and
-    ``leader_changes`` belong to the loop thread, ``apply``, ``batch`` and ``batch_bytes`` to whichever applies. What
-    callers' threads count (:meth:`ended`, :meth:`waited`, :meth:`note`) has a lock that only they take.
+    ``leader_changes`` belong to the loop thread, ``apply``, ``batch``, ``batch_bytes`` and ``aborted_writes`` to
+    whichever applies. What callers' threads count (:meth:`ended`, :meth:`waited`, :meth:`note`) has a lock that only
+    they take.
     """
 
     def __init__(self) -> None:
         self.fsync = Histogram(SECONDS)
         self.elections = 0
         self.leader_changes = 0
+        self.aborted_writes = 0
         self.apply = Histogram(SECONDS)
         self.batch = Histogram(ITEMS)
         self.batch_bytes = Histogram(BYTES)
@@ -133,7 +135,12 @@ class Figures:
             "read_barrier": self.read_barrier,
         }
         return {
-            "counters": {"elections": self.elections, "leader_changes": self.leader_changes, **self._notes},
+            "counters": {
+                "elections": self.elections,
+                "leader_changes": self.leader_changes,
+                "aborted_writes": self.aborted_writes,
+                **self._notes,
+            },
             "writes": dict(self._writes),
             "histograms": {name: histogram.plain() for name, histogram in histograms.items()},
         }
@@ -145,7 +152,7 @@ def end_of(result: Outcome | BaseException) -> str | None:
         match result.status:
             case Status.DONE:
                 return "done"
-            case Status.ERROR:
+            case Status.ERROR | Status.ABORTED:
                 return "error"
             case Status.CONFLICT | Status.REPLAY_DIFFERS:
                 return "conflict"

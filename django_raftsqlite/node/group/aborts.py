@@ -1,0 +1,314 @@
+"""How the members agree to abort a request that none of them can apply (docs/adr/0013)."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, NamedTuple
+
+from ...raft.config import RaftView
+from ...raft.driver import RaftDriver
+from ...raft.motions import SINCE, Motion, Step
+from ...sqlite.aborts import Abort, Cause, Work, decode_abort, encode_abort, verbs_in
+from ...sqlite.entry import OLDEST, RequestId, decode_entry
+from ...sqlite.errors import MalformedEntry
+from ..messages import Message
+from ..status_types import AbortedStatus, UndecidedStatus
+
+if TYPE_CHECKING:
+    from ..api import NodeConfig
+    from ..apply.applier import Applier
+    from .leader_client import LeaderClient
+
+logger = logging.getLogger("django_raftsqlite.node")
+
+PATIENCE = 10.0
+"""Seconds that a leader waits for the promise of a member that is not at work on the entry."""
+LONGEST_TICK = 1.0
+"""Seconds that one tick counts for the budget at most: a process that was suspended has not worked meanwhile."""
+KEY = "abort"
+"""The key of a member's report under which its :class:`Standing` is."""
+
+
+class Standing(NamedTuple):
+    """What a member reports about the entry that it cannot get past.
+
+    - ``member`` is the id of its log.
+    - ``position``, ``cause`` and ``reason`` describe the request that it blames. ``position`` is -1 if there is none.
+    - ``sure`` means that it has certainly never applied the entry.
+    - ``promised`` is the index of the proposal for which it holds the entry back, or 0.
+    - ``operator`` names a person who waits on this member for the request to be aborted.
+    """
+
+    member: bytes
+    entry: int
+    position: int
+    cause: str
+    reason: str
+    sure: bool
+    promised: int
+    operator: str
+
+
+def standing_in(report: Message) -> Standing | None:
+    """Return the standing in a member's report. Raises ValueError if it is malformed."""
+    told = report.get(KEY)
+    if told is None:
+        return None
+    if [type(each) for each in told] != [bytes, int, int, str, str, bool, int, str]:
+        raise ValueError(f"{KEY} has other types")
+    standing = Standing(*told)
+    Cause(standing.cause)
+    return standing
+
+
+class Aborts:
+    """Reports what keeps this member from applying, holds entries back, and makes the motions while it leads.
+
+    The leader keeps no state that safety depends on: it looks at its log and at the members' latest reports.
+    ``complete`` says whether the file holds everything that it ever held. Loop thread, except for ``latest``, which
+    the apply thread sets, and :meth:`concerns`.
+    """
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        driver: RaftDriver,
+        core: LeaderClient,
+        applier: Applier,
+        *,
+        complete: Callable[[], bool],
+        report: Callable[[], Message],
+    ) -> None:
+        self._address = config.address
+        self._budget = config.timeout + config.apply_timeout
+        self._driver = driver
+        self._core = core
+        self._applier = applier
+        self._complete = complete
+        self._report = report
+        self._work: tuple[int, Work] | None = None
+        self._worked = 0.0
+        self._ticked = time.monotonic()
+        self._vacuum = 0, False
+        self._waits = 0, 0.0
+        self._order: tuple[int, int, str] | None = None
+        self.standing: Standing | None = None
+        self.latest: AbortedStatus | None = None
+
+    # Every member
+
+    def follow_log(self) -> None:
+        """Tell the applier what the motions in the log say. Call it before an entry is handed to the applier."""
+        verdicts = self._driver.verdicts()
+        if verdicts is not None and verdicts != self._applier.verdicts:
+            self._applier.follow(verdicts)
+
+    def tick(self, view: RaftView) -> None:
+        """Let time pass."""
+        self.follow_log()
+        self._applier.interrupt_if_overruled()
+        self._count_time()
+        before, self.standing = self.standing, self._look()
+        if self.standing != before:
+            self._core.report_soon()
+        if view.role == "leader" and view.established:
+            self._lead(view)
+
+    def order(self, order: tuple[int, int, str] | None) -> None:
+        """Ask for the abort of a request (entry and position) in an operator's name, or stop asking (None)."""
+        self._order = order
+
+    def concerns(self, request: RequestId) -> bool:
+        """Return whether the group may be about to abort this request, judging by this member. Any thread."""
+        stuck, timed = self._applier.stuck, self._work
+        if stuck is not None:
+            return self._applier.promised > 0 or (stuck.work is not None and stuck.work.request == request)
+        return timed is not None and timed[1].request == request and self._worked > self._budget - LONGEST_TICK
+
+    def _count_time(self) -> None:
+        now, work = time.monotonic(), self._applier.working()
+        passed, self._ticked = min(now - self._ticked, LONGEST_TICK), now
+        if work is None or self._work is None or work[1] is not self._work[1]:
+            self._work, self._worked = work, 0.0
+        elif work[1].budgeted:
+            before, self._worked = self._worked, self._worked + passed
+            if before <= self._budget < self._worked:
+                logger.warning(
+                    "node %s keeps applying log entry %d: %s",
+                    self._address,
+                    work[0],
+                    self._overdue(),
+                    extra={"raft_event": "write_overdue", "raft_node": self._address, "raft_index": work[0]},
+                )
+
+    def _overdue(self) -> str:
+        return (
+            f"{self._applier.statement()} takes longer than the {self._budget:g} s that "
+            'OPTIONS["timeout"] and OPTIONS["apply_timeout"] allow together'
+        )
+
+    def _look(self) -> Standing | None:
+        applier, stuck = self._applier, self._applier.stuck
+        if applier.guard.halted:
+            return None
+        if self._work is not None and self._worked > self._budget:
+            entry, position, cause, reason = self._work[0], self._work[1].position, Cause.TOO_SLOW, self._overdue()
+        elif stuck is None:
+            return None
+        else:
+            entry, position, cause = stuck.index, -1 if stuck.work is None else stuck.work.position, stuck.cause
+            reason = f"{stuck.statement}: {stuck.reason}" if stuck.statement else stuck.reason
+        order = self._order
+        operator = order[2] if order is not None and order[:2] == (entry, position) else ""
+        member, sure = self._driver.member_id, self._never_applied(entry)
+        return Standing(member, entry, position, cause.value, reason, sure, applier.promised, operator)
+
+    def _never_applied(self, entry: int) -> bool:
+        """Return whether this member is certain that no former state of its file contained the entry."""
+        found, replaced = self._driver.found_index, self._driver.replaced_index
+        if entry <= replaced or entry == self._applier.vacuumed:
+            return False
+        return entry > found or (self._complete() and not self._vacuums(entry))
+
+    def _vacuums(self, entry: int) -> bool:
+        if self._vacuum[0] != entry:
+            try:
+                entries = [
+                    decode_entry(payload) for _, _, payload in self._driver.entries(entry, entry, 0) if payload
+                ]
+                found = any("VACUUM" in verbs_in(each.items[0]) for each in entries if each.solo and each.items)
+            except MalformedEntry:
+                found = False
+            self._vacuum = entry, found
+        return self._vacuum[1]
+
+    # The leader
+
+    def _lead(self, view: RaftView) -> None:
+        newest = {motion.subject: motion for motion in self._driver.motions}
+        proposals = [motion for motion in newest.values() if motion.step is Step.PROPOSED]
+        if not proposals and self.standing is None and all(t.get(KEY) is None for t in self._core.peers.values()):
+            return
+        reports = self._reports()
+        for proposal in proposals:
+            step = self._closing(proposal, view, reports)
+            if step is not None:
+                self._driver.move(step, proposal.subject, proposal.payload)
+        if not proposals and all(motion.index <= view.commit_index for motion in newest.values()):
+            abort = self._due(view, reports)
+            if abort is not None:
+                self._driver.move(Step.PROPOSED, abort.entry, encode_abort(abort))
+
+    def _reports(self) -> dict[str, Message]:
+        """Return the latest reports of the sound members in reach, including this one."""
+        reports = {**self._core.heard(), self._address: self._report()}
+        return {member: told for member, told in reports.items() if not (told.get("suspect") or told.get("failed"))}
+
+    def _due(self, view: RaftView, reports: Mapping[str, Message]) -> Abort | None:
+        """Return the abort that all members, or an operator, ask for."""
+        standings = _standings(reports)
+        for asking in standings.values():
+            entry, position = asking.entry, asking.position
+            if position < 0 or _past(entry, reports) or _older(reports) or self.is_aborted(entry, position):
+                continue
+            agreeing = {
+                member: each
+                for member, each in standings.items()
+                if (each.entry, each.position) == (entry, position) and each.sure
+            }
+            if not self._missing(entry, agreeing):
+                return Abort(entry, position, Cause(asking.cause), asking.reason)
+            if asking.operator and view.members.quorum(reports.keys()):
+                return Abort(entry, position, Cause(asking.cause), asking.reason, asking.operator)
+        return None
+
+    def _closing(self, proposal: Motion, view: RaftView, reports: Mapping[str, Message]) -> Step | None:
+        """Return how an open proposal ends, or None while promises may still come."""
+        entry, abort = proposal.subject, decode_abort(proposal.payload)
+        if abort is None or _past(entry, reports):
+            return Step.WITHDRAWN
+        promised = {member: each for member, each in _standings(reports).items() if each.promised == proposal.index}
+        if abort.operator:
+            awaited = reports.keys() - promised.keys()
+            if not awaited:
+                return Step.CARRIED if view.members.quorum(promised.keys()) else Step.WITHDRAWN
+        else:
+            awaited = self._missing(entry, {member: each for member, each in promised.items() if each.sure})
+            if not awaited:
+                return Step.CARRIED
+            if awaited - reports.keys() or awaited & promised.keys():
+                return Step.WITHDRAWN
+        now = time.monotonic()
+        at_work = all((reports[member].get("applying") or {}).get("index") == entry for member in awaited)
+        if self._waits[0] != proposal.index or at_work:
+            self._waits = proposal.index, now
+        return Step.WITHDRAWN if now - self._waits[1] > PATIENCE else None
+
+    def _missing(self, entry: int, standings: Mapping[str, Standing]) -> set[str]:
+        """Return the addresses of those who could have applied an entry, and for whom no standing speaks."""
+        ids = {standing.member for standing in standings.values()}
+        return {
+            member.address
+            for member in self._driver.members_since(entry)
+            if (member.id not in ids if member.id else member.address not in standings)
+        }
+
+    def is_aborted(self, entry: int, position: int) -> bool:
+        """Return whether the log has a committed decision to abort this request."""
+        verdict = (self._driver.verdicts() or {}).get(entry)
+        aborts = [] if verdict is None else [decode_abort(motion.payload) for motion in verdict.carried]
+        return any(abort is not None and abort.position == position for abort in aborts)
+
+    # For people
+
+    def undecided(self, view: RaftView) -> UndecidedStatus | None:
+        """Describe the request that no voter in reach has applied, and that the group cannot abort by itself."""
+        standing = self.standing
+        if standing is None or standing.position < 0:
+            return None
+        entry, reports = standing.entry, self._reports()
+        past = _past(entry, reports)
+        if past & view.members.voters:
+            return None
+        if past:
+            advice = (
+                f"only {_listed(past)} has applied it, and a learner sends no copies. Give the voters what they lack, "
+                "or stop all members and run `manage.py raft recover` there"
+            )
+        elif older := _older(reports):
+            advice = f"it can be aborted once django-raftsqlite is upgraded on {_listed(older)}"
+        else:
+            standings = _standings(reports)
+            doubtful = {member for member, each in standings.items() if not each.sure}
+            at_work = reports.keys() - standings.keys()
+            missing = self._missing(entry, standings) - at_work
+            if not missing and not doubtful:
+                return None
+            whom = [f"{member} (away, suspect, removed, or on a new disk)" for member in sorted(missing)]
+            whom += [f"{member} (its file may have lost recent writes)" for member in sorted(doubtful)]
+            advice = (
+                f"the group does not abort it, because {' or '.join(whom)} may have applied it. Remove the cause, "
+                "start the members that are away, or type `manage.py raft abort`"
+            )
+        text = f"log entry {entry} cannot be applied ({standing.reason}): {advice}"
+        return {"index": entry, "position": standing.position, "abortable": not (past or older), "text": text}
+
+
+def _standings(reports: Mapping[str, Message]) -> dict[str, Standing]:
+    return {member: standing for member, told in reports.items() if (standing := standing_in(told)) is not None}
+
+
+def _past(entry: int, reports: Mapping[str, Message]) -> set[str]:
+    """Return the members that have applied an entry."""
+    return {member for member, told in reports.items() if (told.get("applied") or 0) >= entry}
+
+
+def _older(reports: Mapping[str, Message]) -> set[str]:
+    """Return the members that would take a motion for an empty entry."""
+    return {member for member, told in reports.items() if (told.get("speaks") or OLDEST) < SINCE}
+
+
+def _listed(members: set[str]) -> str:
+    return " and ".join(sorted(members))

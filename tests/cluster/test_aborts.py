@@ -1,0 +1,284 @@
+"""A request that no member can apply is aborted: its author gets an error, and the group continues by itself."""
+
+from __future__ import annotations
+
+import shutil
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import apsw
+import pytest
+
+from django_raftsqlite.exceptions import CommitOutcomeUnknown, OperationalError, Unavailable, WriteAborted
+from django_raftsqlite.node.apply import reserve
+from django_raftsqlite.node.integrity import note
+from django_raftsqlite.sqlite.parts import PartTable
+from django_raftsqlite.sqlite.transactions import TransactionRunner
+from tests.support.nodes import DEADLINE, Group, eventually, group, read, write
+
+pytestmark = pytest.mark.slow
+
+POISON = "INSERT INTO t VALUES ('poison')"
+ENDLESS = "INSERT INTO t WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n"
+ROWS = "SELECT x FROM t"
+
+
+class Poison:
+    """The members whose numbers are not in ``immune`` cannot execute POISON."""
+
+    def __init__(self, monkeypatch):
+        self.immune = set()
+        self.error = MemoryError
+        self.configs = []
+        run = TransactionRunner._run_statement
+
+        def poisoned(runner, position, statement, *arguments):
+            names = {str(self.configs[number].name) for number in self.immune}
+            if statement.sql == POISON and runner._connection.filename not in names:
+                runner.statement = statement.sql
+                raise self.error()
+            return run(runner, position, statement, *arguments)
+
+        monkeypatch.setattr(TransactionRunner, "_run_statement", poisoned)
+
+
+@pytest.fixture
+def poison(monkeypatch):
+    return Poison(monkeypatch)
+
+
+@contextmanager
+def with_table(folder: Path, count: int, poison: Poison | None = None, **options) -> Iterator[Group]:
+    with group(folder, count, **options) as nodes:
+        if poison is not None:
+            poison.configs = nodes.configs
+        write(nodes.nodes[0], "CREATE TABLE t (x)")
+        nodes.quiet()
+        yield nodes
+
+
+def all_write(nodes: Group, before=()):
+    """Every member takes a write, and all have the same rows."""
+    for number, node in enumerate(nodes.nodes):
+        eventually(lambda node=node: node.status()["stuck"] is None, "it continues")
+        write(node, "INSERT INTO t VALUES (?)", number)
+    nodes.settle()
+    rows = [*before, *((number,) for number in range(len(nodes.nodes)))]
+    assert [read(node, ROWS) for node in nodes.nodes] == [rows] * len(nodes.nodes)
+    assert len({node.status()["digest"] for node in nodes.nodes}) == 1
+
+
+def left_stuck(nodes: Group, author: int, running) -> None:
+    with pytest.raises(CommitOutcomeUnknown):
+        write(nodes.nodes[author], POISON, timeout=0.5)
+    eventually(lambda: all(nodes.nodes[number].status()["stuck"] for number in running), "they are stuck")
+
+
+def undecided(node):
+    eventually(lambda: node.status()["undecided"], "the status says why nothing is decided")
+    return node.status()["undecided"]
+
+
+def order(node):
+    told = undecided(node)
+    return node.backend().abort(told["index"], told["position"], "an operator", timeout=DEADLINE)
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_a_request_that_no_member_can_apply_fails_for_its_author_alone(tmp_path, poison, count, caplog):
+    with with_table(tmp_path, count, poison) as nodes:
+        with pytest.raises(WriteAborted, match=r"no memory.*the group aborted it.*poison"):
+            write(nodes.nodes[-1], POISON)
+        all_write(nodes)
+        for node in nodes.nodes:
+            assert "no memory" in node.status()["aborted"]["text"]
+            assert node.backend().figures()["counters"]["aborted_writes"] == 1
+        logged = [each for each in caplog.records if getattr(each, "raft_event", "") == "write_aborted"]
+        assert [each.levelname for each in logged] == ["ERROR"] * count
+
+
+def test_an_untried_write_without_an_end_is_aborted_after_its_budget(tmp_path):
+    with with_table(tmp_path, 3, timeout=1.0, apply_timeout=0.5) as nodes:
+        with pytest.raises(WriteAborted, match=r"too slow.*apply_timeout"):
+            write(nodes.nodes[0], ENDLESS)
+        all_write(nodes)
+
+
+def test_past_its_budget_a_write_is_not_interrupted_while_a_member_is_away(tmp_path, monkeypatch):
+    with with_table(tmp_path, 3, timeout=1.0, apply_timeout=0.1) as nodes:
+        nodes.nodes[nodes.follower()].close()
+        author, finish, attempts = nodes.nodes[nodes.leader()], threading.Event(), []
+        run = TransactionRunner._run_statement
+
+        def slowly(runner, position, statement, *arguments):
+            attempts.append(runner)
+            while not finish.wait(0.01):
+                runner._connection.execute("SELECT 1").fetchall()
+            return run(runner, position, statement, *arguments)
+
+        monkeypatch.setattr(TransactionRunner, "_run_statement", slowly)
+        try:
+            with pytest.raises(CommitOutcomeUnknown):
+                write(author, "INSERT INTO t VALUES ('slow')", timeout=0.2)
+            assert "takes longer than" in undecided(author)["text"]
+        finally:
+            finish.set()
+        eventually(lambda: read(author, ROWS) == [("slow",)], "it is applied")
+        assert len(attempts) == 2
+
+
+def test_a_part_that_finds_no_room_fails_its_transaction_and_leaves_no_parts(tmp_path, monkeypatch):
+    store = PartTable.store
+
+    def cramped(table, part, time):
+        if part.number == 1:
+            raise apsw.FullError("database or disk is full")
+        store(table, part, time)
+
+    monkeypatch.setattr(PartTable, "store", cramped)
+    with with_table(tmp_path, 3) as nodes:
+        with pytest.raises(WriteAborted, match="no room"):
+            write(nodes.nodes[0], "INSERT INTO t VALUES (?)", b"x" * 1_500_000)
+        all_write(nodes)
+        assert [node.status()["parted"] for node in nodes.nodes] == [0] * 3
+
+
+def test_nothing_is_decided_without_a_member_and_its_return_brings_the_decision(tmp_path, poison):
+    with with_table(tmp_path, 3, poison) as nodes:
+        away, leader = nodes.follower(), nodes.leader()
+        nodes.nodes[away].close()
+        left_stuck(nodes, leader, {0, 1, 2} - {away})
+        text = undecided(nodes.nodes[leader])["text"]
+        assert nodes.peers[away] in text and "manage.py raft abort" in text and "poison" in text
+        nodes.restart(away)
+        eventually(lambda: all(node.status()["aborted"] for node in nodes.nodes), "the group decides")
+        all_write(nodes)
+
+
+def test_an_operator_aborts_while_the_nodes_run_and_the_member_that_was_away_follows(tmp_path, poison):
+    with with_table(tmp_path, 3, poison) as nodes:
+        away, leader = nodes.follower(), nodes.leader()
+        (other,) = {0, 1, 2} - {away, leader}
+        nodes.nodes[away].close()
+        left_stuck(nodes, leader, (leader, other))
+        assert "is aborted" in order(nodes.nodes[other])
+        eventually(lambda: nodes.nodes[leader].status()["aborted"], "it continues")
+        assert "an operator aborted it" in nodes.nodes[leader].status()["aborted"]["text"]
+        poison.immune = {away}
+        nodes.restart(away)
+        all_write(nodes)
+        assert nodes.nodes[away].status()["snapshots"]["received_bytes"] == 0
+
+
+def test_a_member_that_returns_having_applied_what_an_operator_aborted_is_suspect(tmp_path, poison, caplog):
+    with with_table(tmp_path, 3, poison) as nodes:
+        able = nodes.leader()
+        stuck = sorted({0, 1, 2} - {able})
+        poison.immune = {able}
+        write(nodes.nodes[able], POISON)
+        eventually(lambda: all(nodes.nodes[number].status()["stuck"] for number in stuck), "they are stuck")
+        eventually(lambda: not any(nodes.nodes[number].status()["undecided"] for number in stuck), "one has it")
+        nodes.nodes[able].close()
+        order(nodes.nodes[stuck[0]])
+        nodes.restart(able)
+        eventually(lambda: "that was aborted" in caplog.text, "it finds that out by itself")
+        eventually(lambda: "has the content of a sound member" in caplog.text, "it takes a copy")
+        all_write(nodes)
+
+
+def test_a_new_disk_does_not_speak_for_the_lost_one(tmp_path, poison):
+    with with_table(tmp_path, 3, poison) as nodes:
+        able = nodes.leader()
+        poison.immune = {able}
+        write(nodes.nodes[able], POISON)
+        nodes.nodes[able].close()
+        poison.immune = set()
+        config = nodes.configs[able]
+        shutil.rmtree(config.folder)
+        for path in config.name.parent.glob(f"{config.name.name}*"):
+            path.unlink()
+        nodes.configs[able] = replace(config, peers=(), join=(nodes.peers[able - 1],))
+        nodes.restart(able)
+        eventually(lambda: all(host._aborts.standing for host in map(nodes.host, range(3))), "all are stuck")
+        eventually(lambda: all(m["stuck"] for m in nodes.nodes[able - 1].status()["members"]), "all have said so")
+        assert nodes.peers[able] in undecided(nodes.nodes[able - 1])["text"]
+        assert not nodes.host(able - 1)._driver.motions
+
+
+def test_after_a_power_failure_an_acknowledged_write_is_not_aborted(tmp_path, poison):
+    """The file has lost the write, and the log has it."""
+    with with_table(tmp_path, 1, poison) as one:
+        config = one.configs[0]
+        one.nodes[0].close()
+        older, told = config.name.read_bytes(), (config.folder / note.NAME).read_text()
+        poison.immune = {0}
+        write(one.restart(0), POISON)
+        one.nodes[0].close()
+        config.name.write_bytes(older)
+        (config.folder / note.NAME).write_text(
+            told.replace('"synced": true', '"synced": false').replace('"boot": "', '"boot": "x')
+        )
+        poison.immune = set()
+        node = one.restart(0)
+        assert "may have lost recent writes" in undecided(node)["text"]
+        poison.immune = {0}
+        eventually(lambda: node.status()["stuck"] is None, "it continues")
+        assert read(node, ROWS) == [("poison",)]
+
+
+def test_a_newcomer_that_could_apply_an_aborted_request_does_not(tmp_path, poison, monkeypatch):
+    monkeypatch.setattr("django_raftsqlite.raft.consensus.BATCH_ENTRIES", 1)
+    with with_table(tmp_path, 3, poison) as nodes:
+        with pytest.raises(WriteAborted):
+            write(nodes.nodes[0], POISON)
+        new = nodes.follower()
+        nodes.nodes[new].close()
+        config = nodes.configs[new]
+        shutil.rmtree(config.folder)
+        for path in config.name.parent.glob(f"{config.name.name}*"):
+            path.unlink()
+        nodes.configs[new] = replace(config, peers=(), join=(nodes.peers[new - 1],))
+        poison.immune = {new}
+        nodes.restart(new)
+        eventually(lambda: nodes.nodes[new].status()["aborted"], "it follows the decision")
+        all_write(nodes)
+        assert nodes.nodes[new].status()["snapshots"]["received_bytes"] == 0
+
+
+def test_a_group_that_an_older_release_left_stuck_continues_when_all_are_upgraded(tmp_path, poison):
+    with with_table(tmp_path, 3, poison, protocols=(1, 1)) as nodes:
+        left_stuck(nodes, 0, ())
+        for number in range(3):
+            if number == 2:
+                eventually(lambda: "upgraded on " + nodes.peers[2] in undecided(nodes.nodes[0])["text"], "it says so")
+                assert not nodes.host(0)._driver.motions
+            nodes.nodes[number].close()
+            nodes.configs[number] = replace(nodes.configs[number], protocols=(1, 4))
+            nodes.restart(number)
+        eventually(lambda: all(node.status()["aborted"] for node in nodes.nodes), "the group decides")
+        all_write(nodes)
+
+
+def test_without_room_for_its_reserve_a_node_sends_only_deletions(tmp_path, poison, monkeypatch):
+    poison.error = apsw.FullError
+    with with_table(tmp_path, 1, poison) as one:
+        node, path = one.nodes[0], one.configs[0].folder / reserve.NAME
+        assert path.stat().st_size == reserve.SIZE
+        with monkeypatch.context() as full:
+            full.setattr(reserve, "SIZE", 2**60)
+            with pytest.raises(WriteAborted, match="no room"):
+                write(node, POISON)
+            assert not path.exists()
+            with pytest.raises(Unavailable, match="only writes that delete"):
+                write(node, "INSERT INTO t VALUES (1)")
+            write(node, "DELETE FROM t")
+        eventually(lambda: not one.host(0)._reserve.lacking, "the reserve is made again")
+        all_write(one)
+
+
+def test_an_operator_aborts_nothing_that_has_been_applied(tmp_path):
+    with with_table(tmp_path, 1) as one, pytest.raises(OperationalError, match="has been applied"):
+        one.host(0).abort(one.nodes[0].status()["applied_index"], 0, "an operator", timeout=DEADLINE)
