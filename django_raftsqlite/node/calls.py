@@ -68,7 +68,6 @@ class Calls:
     _applier: Applier
     _applied: Applied
     _aborts: Aborts
-    _reserve: Reserve
     _turns: LeaseQueue
     _group_commit: GroupCommit
     _lane: ScratchLane
@@ -87,6 +86,7 @@ class Calls:
     def __init__(self, config: NodeConfig) -> None:
         self.config = config
         self._requests = Requests()
+        self._reserve = Reserve(config.folder)
         self._patience = DeadlineClock(config.apply_timeout)
         self._opening: set[bytes] = set()
         self._mutex = threading.Lock()
@@ -143,11 +143,7 @@ class Calls:
         try:
             self._need_room(request)
             send()
-            settlement = attempt.wait(self._patience.until(attempt.deadline + ANSWER_GRACE))
-            view = self.view
-            all_there = view.members.by_address.keys() <= {*view.connected, self.config.address}
-            if settlement is None and all_there and self._aborts.concerns(request.id):
-                settlement = attempt.wait(ABORT_GRACE)
+            settlement = attempt.wait(lambda: self._left_for(attempt))
         finally:
             attempt.give_up()
             self._requests.forget(attempt)
@@ -165,6 +161,15 @@ class Calls:
             raise self._unavailable("the write was not sent")
         why = settlement or self._applier.stuck or "no answer in time"
         raise unknown(why, self._busy.anywhere(), self._core.lacking())
+
+    def _left_for(self, attempt: PendingRequest) -> float:
+        """Return the seconds that its author still waits: a little longer, if the group is about to abort it."""
+        left = attempt.deadline + ANSWER_GRACE - self._patience.now()
+        if left > 0 or not self._aborts.concerns(attempt.request.id):
+            return left
+        view = self.view
+        all_there = view.members.by_address.keys() <= {*view.connected, self.config.address}
+        return left + ABORT_GRACE if all_there else left
 
     def _need_room(self, request: Request) -> None:
         """Refuse a new write that deletes nothing, while the disk could not hold a decision to abort it."""

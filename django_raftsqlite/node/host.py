@@ -29,7 +29,6 @@ from .agreement import Agreement, named_group
 from .api import NodeConfig
 from .apply.applier import Applier
 from .apply.attempts import Attempts
-from .apply.reserve import Reserve
 from .apply.speculation import ScratchLane
 from .apply.stuck import Stuck
 from .busy import Busy
@@ -133,7 +132,6 @@ class HostedNode(Calls):
         self._transactions = Transactions(self._turns)
         self._lane = ScratchLane(Scratch(config.name, config.registrars, durable=config.durable))
         self._attempts = Attempts(config.folder, machine.applied_index)
-        self._reserve = Reserve(config.folder)
         self._applier = applier = Applier(
             self,
             machine,

@@ -242,6 +242,9 @@ class RaftLog(Journal):  # type: ignore[misc]
         if last is not None:
             self._remember(self.entry(last))
         self._read_members()
+        self._read_motions()
+
+    def _read_motions(self) -> None:
         if self.had_motions:
             steps = bytes([min(Step)]), bytes([max(Step)])
             rows = self._execute(
@@ -378,6 +381,10 @@ class RaftLog(Journal):  # type: ignore[misc]
         if self.milestones.pass_by(idx, term, checksum):
             self.set_meta(_MILESTONES, self._packed_milestones())
         self._remember((command, idx, term))
+        self._heed(command, idx)
+
+    def _heed(self, command: bytes, idx: int) -> None:
+        """Take note of a new entry that is a configuration or a motion."""
         if command[:1] == CONFIGURATION:
             try:
                 self._put_members(Members.decode(idx, command[1:]))

@@ -380,7 +380,7 @@ class StateMachine:
         return trouble
 
     def _find_by_trials(self, index: int, term: int, entry: Entry, forced: dict[int, Decision | None]) -> Work | None:
-        """Return the first request with which the entry cannot be committed, if trials show one. They keep nothing."""
+        """Return the first request with which the entry cannot be committed, by trials that keep nothing."""
         items = self._decode(entry)
         suspects = [
             Work(position, asked.request)

@@ -266,7 +266,7 @@ def save_unlogged(connection: apsw.Connection, index: int) -> None:
 
 
 def load_last_abort(connection: apsw.Connection) -> int:
-    """Return the log index of the newest decision to abort a request that this content follows; 0 if there is none."""
+    """Return the log index of the newest abort that this content follows; 0 if there is none."""
     rows: Any = connection.execute("SELECT value FROM _raftsqlite_meta WHERE key = 'abort'").fetchall()
     return int.from_bytes(rows[0][0], "big") if rows else 0
 

@@ -4,17 +4,29 @@ from __future__ import annotations
 
 import hashlib
 from itertools import count, takewhile
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from django_raftsqlite.raft.consensus import payload_of
 from django_raftsqlite.raft.log import CONFIGURATION
 from django_raftsqlite.sqlite.entry import Outcome, RequestId, Status
 
+from .restores import Rows
 from .world import Violation
 
 if TYPE_CHECKING:
     from .machine import Machine
     from .simulation import Simulation
+
+
+class Applied(NamedTuple):
+    """The state after an entry. ``rows`` are read only where restores are watched, and nobody has applied it yet."""
+
+    index: int
+    digest: bytes
+    version: int
+    lineage: bytes
+    rows: Rows | None
+    outcomes: list[tuple[RequestId, Outcome]]
 
 
 class Checks:
@@ -42,6 +54,7 @@ class Checks:
         self.copies: set[int] = set()
         self.healed = 0
         self.stuck = 0
+        self.aborted: set[RequestId] = set()
         self.changes = 0
         self.spared: tuple[Machine, int] | None = None
 
@@ -69,6 +82,8 @@ class Checks:
         replica = machine.replica
         if replica is None:
             return
+        if replica.is_leader and replica.log.motions:
+            self.simulation.poisons.moved(replica.log.motions[-1])
         place = (replica.is_leader, replica.term)
         if place != machine.place:
             machine.place = place
@@ -173,11 +188,18 @@ class Checks:
         elif known != (term, hash_payload(payload)):
             raise Violation(f"entry {index} is another one on {machine.address} than where it was committed first")
 
-    def applied(self, machine: Machine, state: Any, index: int, outcomes: list[tuple[RequestId, Outcome]]) -> None:
+    def after(self, state: Any, index: int, outcomes: list[tuple[RequestId, Outcome]]) -> Applied:
+        """Return what a state machine holds that has just executed an entry."""
+        restores, latest = self.simulation.restores, state.latest
+        wanted = restores.watched and self.simulation.ready and index not in self.states
+        rows = restores.read(state) if wanted else None
+        return Applied(index, latest.digest, latest.version, latest.lineage, rows, outcomes)
+
+    def applied(self, machine: Machine, applied: Applied) -> None:
         """A node has applied an entry."""
-        found = (state.latest.digest, state.latest.version)
-        if self.simulation.restores.watched and self.simulation.ready and index not in self.states:
-            self.simulation.restores.applied(machine, state, index)
+        index, outcomes, found = applied.index, applied.outcomes, (applied.digest, applied.version)
+        if applied.rows is not None and index > max(self.states, default=0):
+            self.simulation.restores.applied(applied.lineage, applied.rows, index)
         known = self.states.setdefault(index, found)
         if known != found:
             raise Violation(
@@ -187,6 +209,8 @@ class Checks:
         machine.world.note(f"{machine.address} applies {index}: {found[1]} {found[0].hex()[:8]}")
         for request, outcome in outcomes:
             first = self.decided.setdefault(request, (index, outcome.status))
+            if outcome.status is Status.ABORTED:
+                self.aborted.add(request)
             if first[0] != index and outcome.status not in (first[1], Status.REFUSED):
                 raise Violation(
                     f"request {request.sequence} is {first[1].name} at {first[0]}, {outcome.status.name} at {index}"

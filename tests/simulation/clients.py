@@ -18,6 +18,7 @@ from django_raftsqlite.exceptions import (
     OperationalError,
     TransactionConflict,
     Unavailable,
+    WriteAborted,
 )
 from django_raftsqlite.sqlite.entry import Fence
 from django_raftsqlite.sqlite.locks import LockAction, LockRequest
@@ -418,7 +419,7 @@ class Client:
 
 def _expected(error: OperationalError) -> None:
     """Raise what no fault explains."""
-    known = (Unavailable, HostLost, LeaseTimeout, TransactionConflict, CommitOutcomeUnknown, LockLost)
+    known = (Unavailable, HostLost, LeaseTimeout, TransactionConflict, CommitOutcomeUnknown, LockLost, WriteAborted)
     if not isinstance(error, known):
         raise error
 

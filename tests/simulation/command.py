@@ -29,6 +29,7 @@ _COUNTED = (
     "changes",
     "healed",
     "stuck",
+    "aborted",
     "restores",
     "archived",
     "moments",

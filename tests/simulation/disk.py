@@ -46,6 +46,7 @@ class Disk:
         self.folder = folder
         self.broken: str | None = None
         self.full = False
+        self.cramped = False  # only the WAL of the database cannot grow
         self.failures = 0
         self._unsynced: dict[int, list[_Change]] = {}  # by inode: another file may be put at a path
         self._unnamed: dict[int, Path] = {}  # new files that their folder may not name yet
@@ -149,7 +150,7 @@ class Disk:
         if self.broken is not None and self.broken in path:
             self.failures += 1
             raise apsw.IOError("the simulated disk failed")
-        if self.full and grows:
+        if grows and (self.full or (self.cramped and path.endswith("db.sqlite3-wal"))):
             self.failures += 1
             raise apsw.FullError("the simulated disk is full")
 

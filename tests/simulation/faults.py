@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import apsw
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
     from .simulation import Simulation
 
 
-DEADLY = {"kill", "power", "kill_in_call", "disk_error", "disk_full", "blink_all"}
+DEADLY = {"kill", "power", "kill_in_call", "disk_error", "disk_full", "blink_all", "relapse", "cramp"}
 TRIES = 50
 
 
@@ -44,9 +45,10 @@ class Faults:
         simulation.network.heal()
         simulation.network.delay = simulation.scenario.delay
         simulation.storage.down = False
+        simulation.poisons.end()
         for machine in simulation.machines:
             machine.slow_apply = machine.slow_sync = 0.0
-            machine.hindered = machine.dreads = False
+            machine.hindered = machine.dreads = machine.disk.cramped = False
             machine.disk.broken, machine.disk.full = None, False
             if machine.process is not None:
                 machine.process.calls_left = None
@@ -60,7 +62,7 @@ class Faults:
 
         Such a write may stay unnoticed (docs/design.md, edge cases), so it is not for chance.
         """
-        members = self._simulation.machines if kind == "blink_all" else [machine]
+        members = self._simulation.machines if kind in {"blink_all", "relapse", "cramp"} else [machine]
         return any(each.touched and (each.host is None or each.host.suspect is None) for each in members)
 
     def _machine(self, who: int) -> Machine | None:
@@ -179,6 +181,20 @@ class Faults:
     def _dread(self, _fault: Fault, machine: Machine) -> None:
         """The next entry is one that it can never apply, and all others can."""
         machine.dreads = True
+
+    def _poison(self, fault: Fault, _machine: Machine) -> None:
+        self._simulation.poisons.add(fault)
+
+    def _relapse(self, fault: Fault, machine: Machine) -> None:
+        """The power of the whole group fails, and for a while nobody can apply again what was acknowledged last."""
+        self._simulation.poisons.add_applied(fault)
+        self._blink_all(replace(fault, amount=0.0), machine)
+
+    def _cramp(self, fault: Fault, machine: Machine) -> None:
+        """The WAL of a member's database cannot be written, or that of all members. Their logs have room."""
+        for each in [machine] if fault.amount < 0.4 else self._simulation.machines:
+            each.disk.cramped = each.excused = True
+            self._later(fault, lambda each=each: (setattr(each.disk, "cramped", False), self._mend(each)))
 
     def _transfer(self, fault: Fault, machine: Machine) -> None:
         """The leader hands over."""

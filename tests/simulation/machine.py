@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from django_raftsqlite.exceptions import HostLost
 from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
 from django_raftsqlite.node.host import HostedNode
+from django_raftsqlite.sqlite.aborts import Work
+from django_raftsqlite.sqlite.entry import RequestId
 from django_raftsqlite.sqlite.errors import NodeFault
 from django_raftsqlite.sqlite.machine import StateMachine
 from django_raftsqlite.sqlite.replacing import Replacer
@@ -19,12 +21,13 @@ from .history import NOTHING, Counter
 from .world import Process, Violation
 
 if TYPE_CHECKING:
+    from .checks import Applied
     from .installed import Log
     from .simulation import Simulation
 
 T = TypeVar("T")
 
-OLD, NEW = (1, 1), (1, 3)
+OLD, NEW = (1, 1), (1, 4)
 """The versions of the protocol that the old and the new version of the program speak."""
 
 
@@ -49,8 +52,47 @@ class Applying(StateMachine):
     machine: Machine
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
+        self._executed: list[RequestId] = []
+        self._uncommitted: list[Applied] = []
         super().__init__(*arguments, **keywords)
         self.replacer = Replacing(self)
+
+    def open(self) -> None:
+        super().open()
+        if self.machine.simulation.scenario.small_cache:  # every transaction is a large one, which SQLite spills
+            self._connection.pragma("cache_size", 2)
+        begin, commit = self._runner.begin, self._runner.commit
+
+        def begun(state: Any) -> None:
+            self._executed.clear()
+            begin(state)
+
+        def committed() -> None:
+            for request in self._executed:
+                self.machine.simulation.poisons.check(self.machine, request, at_commit=True)
+            commit()
+
+        self._runner.begin, self._runner.commit = begun, committed  # type: ignore[method-assign, assignment]
+
+    @property
+    def work(self) -> Work | None:
+        return self._work
+
+    @work.setter
+    def work(self, work: Work | None) -> None:
+        self._work = work
+        if work is not None and work.request is not None:
+            self._executed.append(work.request)
+            self.machine.simulation.poisons.check(self.machine, work.request, at_commit=False)
+
+    @contextmanager
+    def group(self, *, brief: bool = False) -> Iterator[None]:
+        """The entries of a group count as applied when it is committed: until then, they may be aborted."""
+        self._uncommitted = []
+        with super().group(brief=brief):
+            yield
+        for applied in self._uncommitted:
+            self.machine.simulation.checks.applied(self.machine, applied)
 
     def apply(self, index: int, term: int, data: bytes, **options: Any) -> Any:
         seconds = 0 if self._brief else self.machine.apply_seconds()
@@ -61,7 +103,12 @@ class Applying(StateMachine):
             self.machine.check_able(index)
         outcomes = super().apply(index, term, data, **options)
         if before < index:
-            self.machine.simulation.checks.applied(self.machine, self, index, outcomes)
+            checks = self.machine.simulation.checks
+            applied = checks.after(self, index, outcomes)
+            if self._grouping:
+                self._uncommitted.append(applied)
+            else:
+                checks.applied(self.machine, applied)
         return outcomes
 
 

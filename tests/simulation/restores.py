@@ -10,7 +10,14 @@ from typing import TYPE_CHECKING, Any
 
 import apsw
 
-from django_raftsqlite.exceptions import CommitOutcomeUnknown, HostLost, LeaseTimeout, NotSupportedError, Unavailable
+from django_raftsqlite.exceptions import (
+    CommitOutcomeUnknown,
+    HostLost,
+    LeaseTimeout,
+    NotSupportedError,
+    Unavailable,
+    WriteAborted,
+)
 from django_raftsqlite.sqlite.copying import NoSpace, copy_database, layout_of
 from django_raftsqlite.sqlite.restoring import prepare
 
@@ -107,13 +114,16 @@ class Restores:
 
     # What is applied
 
-    def applied(self, machine: Machine, state: Any, index: int) -> None:
-        """A node is the first that has applied an entry."""
-        lineage = state.base.lineage
+    @staticmethod
+    def read(state: Any) -> Rows | None:
+        """Return the rows that a state machine holds, or None if the tables are yet to be made."""
         try:
-            rows: Rows = tuple(state._connection.execute(ROWS).fetchall())
+            return tuple(state._connection.execute(ROWS).fetchall())
         except apsw.SQLError:
-            return  # the tables are yet to be made
+            return None
+
+    def applied(self, lineage: bytes, rows: Rows, index: int) -> None:
+        """A node is the first that has applied an entry."""
         if lineage != self._lineages[-1]:
             self._restored(lineage, rows, index)
         before = set(self.rows)
@@ -188,7 +198,7 @@ class Restores:
             attempt.how = DONE
         except CommitOutcomeUnknown:
             attempt.how = UNKNOWN
-        except (Unavailable, LeaseTimeout, HostLost, NotSupportedError) as error:
+        except (Unavailable, LeaseTimeout, HostLost, NotSupportedError, WriteAborted) as error:
             attempt.how = FAILED
             self._simulation.world.remark(str(error))
         note(f"{author.name}: {attempt.how}")

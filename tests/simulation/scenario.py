@@ -33,6 +33,7 @@ class Scenario:
     ``spared``: faults hit a minority without the leader alone, which must lead to the end. ``damaged``: in the end a
     byte of a member's table is another one on its disk, which must be found and healed. ``restores``: backups are
     taken and put in the place of the content. ``archive``: the log is archived. ``locks``: clients take a lock.
+    ``small_cache``: apply writes to the WAL before COMMIT, as it does in a large transaction.
     """
 
     seed: int
@@ -63,6 +64,7 @@ class Scenario:
     restores: bool = False
     archive: bool = False
     locks: bool = False
+    small_cache: bool = False
 
     def without(self, faults: set[int]) -> Scenario:
         """The same with fewer faults."""
@@ -176,6 +178,16 @@ def make(seed: int, *, kinds: dict[str, int] | None = None) -> Scenario:
             amount, lasts = round(further.random(), 4), round(further.expovariate(1 / 0.8), 4)
             faults.append(Fault(when, kind, who, amount=amount, lasts=lasts))
         faults.sort(key=lambda fault: fault.at)
+    # And for requests that the group may abort.
+    poisons = random.Random(f"poisons {seed}")
+    poisoned = not spared and poisons.random() < 0.3
+    if poisoned:
+        seconds = max(seconds, 4.0)
+        for kind in poisons.choices(["poison", "cramp", "relapse"], [6, 2, 1], k=poisons.choice([2, 4, 6])):
+            when, who = round(poisons.uniform(0.0, seconds), 4), poisons.randrange(nodes)
+            amount, lasts = round(poisons.random(), 4), round(poisons.expovariate(1 / 1.5), 4)
+            faults.append(Fault(when, kind, who, amount=amount, lasts=lasts))
+        faults.sort(key=lambda fault: fault.at)
     return Scenario(
         seed=seed,
         nodes=nodes,
@@ -202,5 +214,7 @@ def make(seed: int, *, kinds: dict[str, int] | None = None) -> Scenario:
         spares=spares,
         restores=restores,
         archive=archive,
+        locks=random.Random(f"locks {seed}").random() < 0.15,
+        small_cache=poisoned and poisons.random() < 0.5,
         damaged=nodes > 2 and apart.random() < 0.5,
     )

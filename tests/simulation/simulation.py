@@ -16,7 +16,7 @@ import apsw
 from django_raftsqlite.dbapi.connection import Connection
 from django_raftsqlite.node import exactly_once as settling
 from django_raftsqlite.node import report, startup
-from django_raftsqlite.node.apply import applier, attempts, stuck
+from django_raftsqlite.node.apply import applier, attempts, reserve, stuck
 from django_raftsqlite.node.log import archive, compaction, snapshot_source
 from django_raftsqlite.raft import consensus, progress
 from django_raftsqlite.sqlite import parts, restoring, wal
@@ -33,6 +33,7 @@ from .history import DONE, FAILED, UNKNOWN, History
 from .installed import installed
 from .machine import Machine, state_machines
 from .network import Network
+from .poisons import Poisons
 from .restores import Restores
 from .scenario import Scenario
 from .storage import Storage
@@ -62,6 +63,7 @@ class Report:
     changes: int = 0
     healed: int = 0
     stuck: int = 0
+    aborted: int = 0
     restores: int = 0
     archived: int = 0
     moments: int = 0
@@ -88,6 +90,7 @@ class Simulation:
         self.network.voted = self.checks.voted
         self.history = History(lambda: self.world.now)
         self.faults = Faults(self)
+        self.poisons = Poisons(self)
         self.desk = Disk(self.world, folder / "desk")
         self.restores = Restores(self, self.chance("lineages"))
         self.storage = Storage(self)
@@ -319,6 +322,7 @@ def run(scenario: Scenario, *, keep_trace: bool = False, switched_off: Callable[
         changes=simulation.checks.changes,
         healed=simulation.checks.healed,
         stuck=simulation.checks.stuck,
+        aborted=len(simulation.checks.aborted),
         restores=simulation.restores.count,
         archived=simulation.archived,
         moments=simulation.moments,
@@ -333,6 +337,7 @@ def _settings(simulation: Simulation) -> list[tuple[Any, str, Any]]:
         (applier, "explain", lambda error, _machine: str(error)),  # how much room there is would be another text
         (attempts, "FIRST_PAUSE", 0.5),
         (attempts, "LONGEST_PAUSE", 2.0),
+        (reserve, "SIZE", 64),
         (stuck, "LONGEST_PAUSE", 2.0),
         (report, "COPY_AFTER", 1.5),
         (startup, "StateMachine", state_machines(simulation)),

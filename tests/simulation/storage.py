@@ -195,11 +195,13 @@ class Storage:
         place: Any = self
         machine = StateMachine(path, (), mode=0o600, durable=False)
         with closing(machine):
-            for index, term, payload in Log(place, archive.hex(), ()).entries(base.index + 1):
+            log = Log(place, archive.hex(), ())
+            aborts = log.aborts(base.index + 1)
+            for index, term, payload in log.entries(base.index + 1):
                 if index > target:
                     break
                 if payload:
-                    machine.apply(index, term, payload)
+                    machine.apply(index, term, payload, aborts=aborts.get(index))
                     found = machine.digest, machine.base.version
                     # Not there: all nodes died before they said that they had applied it.
                     if states.get(index, found) != found:

@@ -8,6 +8,7 @@ from unittest import mock
 
 from django_raftsqlite.node.apply.applier import Applier
 from django_raftsqlite.node.apply.file_guard import FileGuard
+from django_raftsqlite.node.group.aborts import Aborts
 from django_raftsqlite.node.integrity import divergence
 from django_raftsqlite.node.integrity.read_gate import ReadGate
 from django_raftsqlite.node.integrity.suspect import SuspectMarker
@@ -25,6 +26,7 @@ from django_raftsqlite.raft.installation import Installation
 from django_raftsqlite.raft.log import RaftLog
 from django_raftsqlite.raft.members import Members
 from django_raftsqlite.raft.milestones import Milestones
+from django_raftsqlite.raft.motions import Step
 from django_raftsqlite.raft.reads import ReadIndex, ReadRounds
 from django_raftsqlite.raft.replica import Replica
 from django_raftsqlite.sqlite.ledger import Ledger
@@ -537,6 +539,19 @@ def stuck_entries_passed_over() -> list[Patch]:
         return done or not self.guard.halted
 
     return [(Applier, "_applied_it", applied)]
+
+
+def aborts_unpromised() -> list[Patch]:
+    """The leader decides by the members' reports."""
+    return [(Aborts, "_closing", lambda *_: Step.CARRIED)]
+
+
+def promises_after_power_failures() -> list[Patch]:
+    return [(Aborts, "_never_applied", lambda _self, _entry: True)]
+
+
+def commits_told_before_motions() -> list[Patch]:
+    return [(consensus, "commit_to_tell", lambda _motions, committed, _held: committed)]
 
 
 def stuck_leaders_stay() -> list[Patch]:

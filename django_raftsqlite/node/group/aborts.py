@@ -274,7 +274,7 @@ class Aborts:
             return None
         if past:
             advice = (
-                f"only {_listed(past)} has applied it, and a learner sends no copies. Give the voters what they lack, "
+                f"only {_listed(past)} has applied it, and a learner sends no copies. Remove the cause, "
                 "or stop all members and run `manage.py raft recover` there"
             )
         elif older := _older(reports):
