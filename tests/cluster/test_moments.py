@@ -19,10 +19,15 @@ from django_raftsqlite.backups.ownership import Owner, owner_of
 from django_raftsqlite.backups.places import Folder
 from django_raftsqlite.backups.restoring import RestoreFailed, from_moment
 from django_raftsqlite.backups.taking import take_backup
+from django_raftsqlite.exceptions import WriteAborted
 from django_raftsqlite.node.api import ArchiveConfig
+from django_raftsqlite.node.log import archive
 from django_raftsqlite.node.registry import close_node
 from tests.support.nodes import Group, eventually, group, read, write
 from tests.support.seeds import choose_seed
+
+from . import test_aborts
+from .test_aborts import Poison
 
 MOMENTS = 20
 
@@ -34,8 +39,8 @@ def place(tmp_path: Path) -> Folder:
 
 @pytest.fixture
 def trio(tmp_path: Path, place: Folder) -> Iterator[Group]:
-    archive = ArchiveConfig(lambda: place, 0.1, 10**6)
-    with group(tmp_path, 3, durable=False, log_entries=60, archive=archive) as made:
+    config = ArchiveConfig(lambda: place, 0.1, 10**6)
+    with group(tmp_path, 3, durable=False, log_entries=60, archive=config) as made:
         made.leader()
         write(made.nodes[0], "CREATE TABLE t (id INTEGER PRIMARY KEY, x)")
         begun(made)
@@ -373,3 +378,33 @@ def test_a_leader_that_has_just_taken_a_copy_archives_what_others_have(tmp_path:
         log = Log(place, told["name"], [])
         indexes = [index for index, _, _ in log.entries(told["begun"])]
         assert indexes == list(range(told["begun"], indexes[-1] + 1)) and indexes[-1] >= last
+
+
+@pytest.mark.parametrize("early", [False, True], ids=["archived with its abort", "archived before its abort"])
+def test_a_restore_leaves_out_the_write_that_the_group_aborted(trio, place, tmp_path, monkeypatch, early):
+    """Also on a machine that could apply it, and where an older release has archived it too early."""
+    back_up(trio, trio.leader(), place)
+    write(trio.nodes[0], "INSERT INTO t VALUES (1, 'before')")
+    with monkeypatch.context() as patched:
+        Poison(patched)
+        patched.setattr(test_aborts, "POISON", "INSERT INTO t VALUES (2, 'poison')")
+        patched.setattr(archive, "SEGMENT_BYTES", 1)
+        if early:
+            patched.setattr(
+                archive.Archiver,
+                "_decided",
+                lambda self, first, view: self._driver.entries(first, view.commit_index, 1),
+            )
+        with pytest.raises(WriteAborted):
+            write(trio.nodes[0], test_aborts.POISON)
+        write(trio.nodes[0], "INSERT INTO t VALUES (3, 'after')")
+        end = archived(trio)
+    status, path = trio.nodes[0].status(), tmp_path / "moment"
+    aborted = status["aborted"]["index"]
+    log = Log(place, status["archive"]["name"])
+    (decision,) = log.aborts(0)[aborted]
+    assert any(name.first <= aborted and decision <= name.last for name in log.segments()) != early
+    state_at(trio, place, Target(index=aborted), path)
+    assert content(path) == [(1, "before")]
+    assert state_at(trio, place, Target(index=end), path).digest == status["digest"]
+    assert content(path) == read(trio.nodes[0], "SELECT id, x FROM t ORDER BY id") == [(1, "before"), (3, "after")]

@@ -134,29 +134,41 @@ def test_one_member_without_room_costs_the_others_nothing(
     check_files(cluster.nodes)
 
 
-def test_a_group_in_which_nobody_has_room_stays_one_and_goes_on_by_itself(
+def test_a_write_for_which_nobody_has_room_fails_for_its_author_and_the_group_goes_on(
     small: Callable[[int], tuple[Cluster, list[SmallDisk]]],
 ) -> None:
-    """A member that is killed meanwhile comes back to the same entry."""
     cluster, disks = small(3)
-    with pytest.raises(RemoteError) as caught:
-        cluster[0].call("sql", query=INDEX, wait=60)
-    assert caught.value.kind == "CommitOutcomeUnknown"
-    wait_until("all say that they are stuck", lambda: all(map(stuck, cluster.nodes)))
-    leader = cluster.wait_leader()
-    for node, disk in zip(cluster.nodes, disks, strict=True):
-        refused(node, disk)
-    leader.kill()
-    leader.start()
-    cluster.wait_leader()
-    wait_until("the one that was killed is stuck again", lambda: stuck(leader))
+    with pytest.raises(RemoteError, match=r"no room.*0 MiB are free") as caught:
+        cluster[0].attach().call("sql", query=INDEX, wait=60)
+    assert caught.value.kind == "WriteAborted"
+    cluster.converge()
+    for node in cluster.nodes:
+        node.call("create", text=f"{node}")
     for disk in disks:
         disk.make_room("256m")
-    cluster.converge(LONGEST)
+    cluster[0].call("sql", query=INDEX, wait=60)
+    cluster.converge()
+    check_files(cluster.nodes)
+
+
+def test_a_large_update_that_fills_the_disks_of_the_logs_too_makes_nobody_suspect(
+    new_cluster: NewCluster, disks: Disks
+) -> None:
+    cluster = new_cluster()
+    for node in cluster.nodes:
+        disk = disks.mount(node.folder / "small")
+        disk.make_room("24m")
+        node.keep_in(disk.folder)
+    cluster.start()
+    cluster[0].call("sql", query="CREATE TABLE page (id INTEGER PRIMARY KEY, text)")
+    cluster[0].call("sql", query="INSERT INTO page (id) VALUES " + ", ".join(f"({row})" for row in range(300)))
+    with pytest.raises(RemoteError, match="no room") as caught:
+        cluster[0].call("sql", query=f"UPDATE page SET text = '{'x' * 200_000}'", wait=60)
+    assert caught.value.kind == "WriteAborted"
+    cluster.converge()
     for node in cluster.nodes:
         node.call("create", text=f"{node}")
     cluster.converge()
-    assert cluster[0].call("sql", query="SELECT name FROM sqlite_schema WHERE name = 'large_x'") == [["large_x"]]
     check_files(cluster.nodes)
 
 

@@ -182,7 +182,7 @@ class Watch:
     def look(self, *_: object) -> None:
         """Whatever happens on a machine."""
 
-    committed = applied = installed = dropped = look
+    committed = after = applied = installed = dropped = look
 
 
 class Operators(Simulation):

@@ -182,7 +182,7 @@ def make(seed: int, *, kinds: dict[str, int] | None = None) -> Scenario:
     poisons = random.Random(f"poisons {seed}")
     poisoned = not spared and poisons.random() < 0.3
     if poisoned:
-        seconds = max(seconds, 4.0)
+        seconds = 6.0
         for kind in poisons.choices(["poison", "cramp", "relapse"], [6, 2, 1], k=poisons.choice([2, 4, 6])):
             when, who = round(poisons.uniform(0.0, seconds), 4), poisons.randrange(nodes)
             amount, lasts = round(poisons.random(), 4), round(poisons.expovariate(1 / 1.5), 4)
