@@ -15,9 +15,10 @@ import pytest
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, OperationalError, Unavailable, WriteAborted
 from django_raftsqlite.node.apply import reserve
 from django_raftsqlite.node.integrity import note
+from django_raftsqlite.sqlite import transactions
 from django_raftsqlite.sqlite.parts import PartTable
 from django_raftsqlite.sqlite.transactions import TransactionRunner
-from tests.support.nodes import DEADLINE, Group, eventually, group, read, write
+from tests.support.nodes import DEADLINE, Group, eventually, group, read, statement, write
 
 pytestmark = pytest.mark.slow
 
@@ -104,6 +105,30 @@ def test_an_untried_write_without_an_end_is_aborted_after_its_budget(tmp_path):
     with with_table(tmp_path, 3, timeout=1.0, apply_timeout=0.5) as nodes:
         with pytest.raises(WriteAborted, match=r"too slow.*apply_timeout"):
             write(nodes.nodes[0], ENDLESS)
+        all_write(nodes)
+
+
+def test_without_their_mends_the_known_causes_fail_for_their_authors_too(tmp_path, monkeypatch):
+    """The statements are sent untried, and apply does not clear a negative count of foreign keys."""
+    monkeypatch.setattr(transactions, "ORPHANS_SINCE", 99)
+    with with_table(tmp_path, 3, timeout=1.0, apply_timeout=1.0) as nodes:
+        node = nodes.nodes[0]
+        write(node, "CREATE TABLE parent (id INTEGER PRIMARY KEY)")
+        write(node, "CREATE TABLE child (parent REFERENCES parent DEFERRABLE INITIALLY DEFERRED)")
+        node.submit(statement("INSERT INTO child VALUES (7)"), {"foreign_keys": 0}, solo=True, timeout=DEADLINE)
+        write(node, "CREATE TABLE page (text, wanted, place)")
+        write(node, "INSERT INTO page VALUES (?, ?, 0)", "a" * 40_000, "a" * 20_000 + "b")
+        searches = "(WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 1e6) SELECT sum(instr(text || i, wanted)) FROM n)"
+        for statements, cause in [
+            (["CREATE VIRTUAL TABLE v USING vec0(x float[4])"], "no such module"),
+            (["UPDATE child SET parent = 7", "INSERT INTO parent VALUES (7)"], "FOREIGN KEY"),
+            ([f"UPDATE page SET place = {searches}"], "too slow"),
+        ]:
+            with pytest.raises(WriteAborted, match=cause):
+                node.submit_groups(
+                    [*map(statement, statements)], [len(statements)], timeout=DEADLINE, definitions=None
+                )
+            eventually(lambda: not any(each.status()["stuck"] for each in nodes.nodes), "they continue")
         all_write(nodes)
 
 

@@ -15,7 +15,10 @@ from .simulation import run
 def first_failure(protection: Protection, seeds: range) -> tuple[int, str] | None:
     """The first seed that fails without the protection, and how; None if none does."""
     for seed in seeds:
-        violation = run(scenarios.make(seed), switched_off=protection.off).violation
+        scenario = scenarios.make(seed)
+        if protection.needs is not None and all(fault.kind != protection.needs for fault in scenario.faults):
+            continue
+        violation = run(scenario, switched_off=protection.off).violation
         if violation is not None:
             return seed, violation
     return None

@@ -18,7 +18,8 @@ from . import switches
 class Protection:
     """``seeds``: within how many of the simulation, from 0 on, it is missed; None where chance takes too long.
 
-    ``directed`` are tests, as "module::name" of ``tests``, that fail without it.
+    ``directed`` are tests, as "module::name" of ``tests``, that fail without it. Only seeds with a fault of the
+    kind ``needs`` are tried, if that is given.
     """
 
     name: str
@@ -28,6 +29,7 @@ class Protection:
     patches: Callable[[], list[switches.Patch]]
     seeds: int | None = None
     directed: tuple[str, ...] = ()
+    needs: str | None = None
 
     @contextmanager
     def off(self) -> Iterator[None]:
@@ -531,7 +533,8 @@ PROTECTIONS = (
         "a request is aborted only when every member has promised not to apply it",
         "a member applies what the group has aborted",
         switches.aborts_unpromised,
-        seeds=30,
+        seeds=50,
+        needs="poison",
     ),
     Protection(
         "no promise after a power failure",

@@ -189,7 +189,7 @@ class Aborts:
     def _lead(self, view: RaftView) -> None:
         newest = {motion.subject: motion for motion in self._driver.motions}
         proposals = [motion for motion in newest.values() if motion.step is Step.PROPOSED]
-        if not proposals and self.standing is None and all(t.get(KEY) is None for t in self._core.peers.values()):
+        if not proposals and self.standing is None and all(t.get(KEY) is None for t in self._core.heard().values()):
             return
         reports = self._reports()
         for proposal in proposals:
