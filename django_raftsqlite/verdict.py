@@ -19,6 +19,8 @@ from .status import has_begun, has_leader, votes
 
 OLD_READER = 60.0
 LARGE_WAL = 64 * 1024 * 1024
+ABORT_SHOWN = 86400.0
+"""Seconds for which a write that the group aborted is mentioned."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +109,8 @@ def findings_of(status: NodeStatus, now: float, *, needs_backup: bool = True) ->
             f"A reader that is {seconds(oldest)} old keeps the -wal file ({size(wal)}) from shrinking. The log of "
             "its process names the statement."
         )
+    if (aborted := status.get("aborted")) and now - aborted["time"] < ABORT_SHOWN:
+        yield Finding(f"A write failed {seconds(now - aborted['time'])} ago: {aborted['text']}")
     if needs_backup:
         yield from _of_backup(status.get("last_backup"), now)
 
@@ -140,6 +144,8 @@ def _of_this_node(status: NodeStatus) -> Iterator[Finding]:
         )
     if status.get("stuck"):
         yield Finding(f"This node refuses writes, and keeps trying: {status['stuck']}", grave=True)
+    if undecided := status.get("undecided"):
+        yield Finding(f"Nothing can be written, because {undecided['text']}.", grave=True)
     for reason in (status.get("differs") or {}).values():
         yield Finding(str(reason), grave=True)
     if not has_leader(status):

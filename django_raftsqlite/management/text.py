@@ -95,6 +95,7 @@ def render(alias: str, status: NodeStatus) -> str:
         pairs.append(("SUSPECT", f"serves neither reads nor writes: {status['suspect']}"))
     if status.get("stuck"):
         pairs.append(("STUCK", f"refuses writes, and keeps trying: {status['stuck']}"))
+    pairs += [("UNDECIDED", undecided["text"])] if (undecided := status.get("undecided")) else []
     pairs += [("DIFFERS", reason) for reason in (status.get("differs") or {}).values()]
     applying = status.get("applying")
     if applying:

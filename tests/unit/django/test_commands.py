@@ -348,6 +348,7 @@ def test_a_stuck_node_says_what_is_in_its_way() -> None:
     why = "log entry 8 (VACUUM) cannot be applied on this node: database or disk is full"
     table = render("x", {**STATUS, "stuck": why})
     assert f"STUCK          refuses writes, and keeps trying: {why}" in table
+    assert "UNDECIDED      n2 is away" in render("x", {**STATUS, "undecided": {"text": "n2 is away"}})
 
 
 @pytest.mark.parametrize(

@@ -144,6 +144,8 @@ def test_a_sound_group_has_nothing_to_warn_of() -> None:
         ({"role": "failed", "reason": "the disk is full"}, "the disk is full", True),
         ({"suspect": "something else wrote"}, "something else wrote", True),
         ({"stuck": "log entry 8 (VACUUM)"}, "refuses writes, and keeps trying: log entry 8 (VACUUM)", True),
+        ({"undecided": {"text": "log entry 8 cannot be applied"}}, "because log entry 8 cannot be applied", True),
+        ({"aborted": {"time": NOW - 120, "text": "no room"}}, "A write failed 2 min ago: no room", False),
         ({"differs": {PEERS[1]: "nobody can tell who is wrong"}}, "nobody can tell who is wrong", True),
         ({"leader": None}, "No leader is in reach", True),
         ({"leader_reachable": False}, "No leader is in reach", True),
