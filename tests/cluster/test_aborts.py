@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import shutil
 import threading
 from collections.abc import Iterator
@@ -11,8 +12,11 @@ from pathlib import Path
 
 import apsw
 import pytest
+from django.core.management.base import BaseCommand, CommandError
 
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, OperationalError, Unavailable, WriteAborted
+from django_raftsqlite.management.context import Context
+from django_raftsqlite.management.verbs import abort
 from django_raftsqlite.node.apply import reserve
 from django_raftsqlite.node.integrity import note
 from django_raftsqlite.sqlite import transactions
@@ -83,9 +87,14 @@ def undecided(node):
     return node.status()["undecided"]
 
 
-def order(node):
-    told = undecided(node)
-    return node.backend().abort(told["index"], told["position"], "an operator", timeout=DEADLINE)
+def raft_abort(node, *, yes=True):
+    """Run the verb on a node once its status asks for that, and return what it prints."""
+    undecided(node)
+    printed = io.StringIO()
+    context = Context(BaseCommand(stdout=printed), "default", {"yes": yes, "timeout": DEADLINE})
+    vars(context)["config"] = node.config
+    abort.run(context)
+    return printed.getvalue()
 
 
 @pytest.mark.parametrize("count", [1, 3])
@@ -190,9 +199,13 @@ def test_an_operator_aborts_while_the_nodes_run_and_the_member_that_was_away_fol
         (other,) = {0, 1, 2} - {away, leader}
         nodes.nodes[away].close()
         left_stuck(nodes, leader, (leader, other))
-        assert "is aborted" in order(nodes.nodes[other])
+        with pytest.raises(CommandError, match="write --yes"):
+            raft_abort(nodes.nodes[other], yes=False)
+        assert not nodes.host(leader)._driver.motions
+        printed = raft_abort(nodes.nodes[other])
+        assert "poison" in printed and nodes.peers[away] in printed and "is aborted" in printed
         eventually(lambda: nodes.nodes[leader].status()["aborted"], "it continues")
-        assert "an operator aborted it" in nodes.nodes[leader].status()["aborted"]["text"]
+        assert f"`raft abort` on {nodes.peers[other]} aborted it" in nodes.nodes[leader].status()["aborted"]["text"]
         poison.immune = {away}
         nodes.restart(away)
         all_write(nodes)
@@ -208,7 +221,7 @@ def test_a_member_that_returns_having_applied_what_an_operator_aborted_is_suspec
         eventually(lambda: all(nodes.nodes[number].status()["stuck"] for number in stuck), "they are stuck")
         eventually(lambda: not any(nodes.nodes[number].status()["undecided"] for number in stuck), "one has it")
         nodes.nodes[able].close()
-        order(nodes.nodes[stuck[0]])
+        raft_abort(nodes.nodes[stuck[0]])
         nodes.restart(able)
         eventually(lambda: "that was aborted" in caplog.text, "it finds that out by itself")
         eventually(lambda: "has the content of a sound member" in caplog.text, "it takes a copy")

@@ -23,7 +23,7 @@ ENDLESS = "INSERT INTO t WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1
 @contextlib.contextmanager
 def at_its_end(folder: Path, count: int) -> Iterator[Group]:
     """Members that were stopped while they applied a statement without an end; one write came behind it."""
-    with group(folder, count, apply_timeout=1.0) as nodes:
+    with group(folder, count, timeout=3600.0, apply_timeout=1.0) as nodes:  # within its time budget
         write(nodes.nodes[0], "CREATE TABLE t (x)")
         write(nodes.nodes[0], "INSERT INTO t VALUES ('before')")
         nodes.quiet()

@@ -239,6 +239,7 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
     crew.do(book.take("A node is suspect"), members[0])  # how it becomes so, and heals, is test_divergence's matter
 
     crew.do(book.take("A node is stuck"), members[0])  # and this is test_stuck's
+    crew.do(book.take("A node is stuck", 1), members[0], expected=1)  # nothing is undecided; see test_aborts
 
     look, end = book.take("A transaction blocks the others")
     crew.do([look], members[0])

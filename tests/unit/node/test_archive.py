@@ -127,6 +127,8 @@ class FakeLog:
 class Member:
     """An archiver whose jobs run when they are asked for. This stands in for its driver and its applier."""
 
+    motions = ()
+
     def __init__(self, store: MemoryStore, log: FakeLog) -> None:
         self.log = log
         self.jobs: list[Callable[[], None]] = []
