@@ -281,6 +281,8 @@ class Session:
 class Transport:
     """As :class:`django_raftsqlite.raft.transport.Transport`, on the simulated network."""
 
+    tls_server = None
+
     def __init__(self, network: Network, config: Any, identity: Any, receiver: Receiver) -> None:
         process = network.world.process
         assert process is not None
