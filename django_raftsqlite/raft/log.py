@@ -39,6 +39,10 @@ CONFIGURATION = b"\x10"
 FLAT_SINCE = 3
 """The protocol from which no member can go back to a version that would overlook the flat file."""
 
+HEADROOM = 512 * 1024
+"""Bytes by which the log's -wal is kept longer than it has to be, so that the log outlasts a disk that the state
+machine fills for a moment."""
+
 _APPLICATION_ID = 0x52665371
 _APPLICATION_ID_MOTIONS = 0x52665372
 """That of a log that has held a motion. Older versions would take a motion for an empty entry, and refuse this."""
@@ -53,6 +57,7 @@ _CUT_ENTRIES = 512
 _CUT_BYTES = 1024 * 1024
 """What :meth:`RaftLog.compact` drops at once, so that it keeps no heartbeat waiting."""
 _LOOK_ENTRIES = 20_000
+_FRAME_BYTES = 4096 + 24  # a page in the -wal
 _ROW_BYTES = 16  # that an entry takes up besides its command
 _COMMITTED = "committed"
 """Key of the index up to which entries were known to be committed; see :meth:`RaftLog.note_commit`."""
@@ -411,12 +416,25 @@ class RaftLog(Journal):  # type: ignore[misc]
                 self._flat.rewind()
                 self.set_meta(_SALT, self._flat.salt)
             self._run("COMMIT")
+            self._keep_headroom()
         if had_work:
             PRIORITY.begin_work()
         self._unsynced = []
         self.dirty = self._must_commit = False
         self.durable_index = self.last_index
         self.synced(time.monotonic() - began)
+
+    def _keep_headroom(self) -> None:
+        """Append zeros to the -wal, if the disk has room. SQLite ignores what is behind the last valid frame."""
+        with suppress(apsw.Error, OSError):
+            frames, _ = self._check().wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_NOOP)
+            if frames < 0 or not HEADROOM:
+                return
+            path = self.path.with_name(f"{self.path.name}-wal")
+            missing = frames * _FRAME_BYTES + HEADROOM - path.stat().st_size
+            if missing > 0:
+                with path.open("ab") as file:
+                    file.write(bytes(missing + HEADROOM // 4))
 
     def _append_record(self) -> bool:
         assert self._flat is not None

@@ -96,6 +96,20 @@ class DatabaseFile:
         self.watch.check_before()
         return self.wal.empty(keep_waiting)
 
+    def trim_wal(self) -> None:
+        """Cut off the WAL behind its last commit. Unlike a checkpoint, that needs no room in the file.
+
+        Scratch must be rolled back. Raises ForeignWrite, OSError and apsw.Error.
+        """
+        frames, _ = self.wal.frames()
+        self.connection.execute("BEGIN IMMEDIATE")
+        try:
+            self.watch.check_data_version()  # so nobody has committed behind these frames
+            if frames >= 0:
+                self.wal.truncate(frames)
+        finally:
+            self.connection.execute("ROLLBACK")
+
     def fold(self) -> Whole | None:
         """Leave one whole file, which can be read, copied and moved. Nothing may be applied afterwards.
 

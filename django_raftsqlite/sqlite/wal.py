@@ -180,6 +180,16 @@ class WriteAheadLog:
         self._pages = self.own_frames = 0
         return True
 
+    def truncate(self, frames: int) -> None:
+        """Cut the file off behind so many frames, under SQLite's write lock. Raises OSError."""
+        size = _HEADER_BYTES + frames * self._frame_bytes
+        descriptor = os.open(self._path, os.O_RDWR | os.O_CLOEXEC)
+        try:
+            if os.fstat(descriptor).st_size > size:
+                os.ftruncate(descriptor, size)
+        finally:
+            os.close(descriptor)
+
     @contextmanager
     def noticing(self) -> Iterator[None]:
         """Around whatever writes the WAL back on this connection. Raises LostWrite."""

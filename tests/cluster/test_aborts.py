@@ -124,14 +124,16 @@ def test_without_their_mends_the_known_causes_fail_for_their_authors_too(tmp_pat
         node = nodes.nodes[0]
         write(node, "CREATE TABLE parent (id INTEGER PRIMARY KEY)")
         write(node, "CREATE TABLE child (parent REFERENCES parent DEFERRABLE INITIALLY DEFERRED)")
-        node.submit(statement("INSERT INTO child VALUES (7)"), {"foreign_keys": 0}, solo=True, timeout=DEADLINE)
+        node.submit(
+            statement("INSERT INTO child VALUES (7), (7), (7)"), {"foreign_keys": 0}, solo=True, timeout=DEADLINE
+        )
         write(node, "CREATE TABLE page (text, wanted, place)")
         write(node, "INSERT INTO page VALUES (?, ?, 0)", "a" * 40_000, "a" * 20_000 + "b")
         numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 1000000)"
         searches = f"({numbers} SELECT sum(instr(text || i, wanted)) FROM n)"
         for statements, cause in [
             (["CREATE VIRTUAL TABLE v USING vec0(x float[4])"], "no such module"),
-            (["UPDATE child SET parent = 7", "INSERT INTO parent VALUES (7)"], "FOREIGN KEY"),
+            (["UPDATE child SET parent = 7 WHERE rowid = 1", "INSERT INTO parent VALUES (7)"], "FOREIGN KEY"),
             ([f"UPDATE page SET place = {searches}"], "too slow"),
         ]:
             with pytest.raises(WriteAborted, match=cause):

@@ -81,7 +81,7 @@ def test_a_node_whose_log_is_full_stops_and_says_why_while_the_others_go_on(
     make(cluster, victim, place)
     others = [node for node in cluster if node is not victim]
     disk.fill()
-    texts = [f"{number} " + "x" * 60 for number in range(400)]
+    texts = [f"{number} " + "x" * 5000 for number in range(400)]
 
     def failed() -> str | None:
         # The group writes on all the while; a leader that stops is replaced, which takes its moment.
@@ -134,7 +134,7 @@ def test_a_node_whose_whole_disk_is_full_stops_and_ends_cleanly(new_cluster: New
             for number in range(10_000):
                 node.call("create", text=f"{number} " + "x" * 1000)
                 acknowledged += 1
-        assert refused.value.kind in ("Unavailable", "CommitOutcomeUnknown"), refused.value
+        assert refused.value.kind in ("WriteAborted", "Unavailable", "CommitOutcomeUnknown"), refused.value
         assert node.stop() == 0
         assert "atexit" not in node.log.read_text()
         disk.make_room()

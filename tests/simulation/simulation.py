@@ -18,7 +18,7 @@ from django_raftsqlite.node import exactly_once as settling
 from django_raftsqlite.node import report, startup
 from django_raftsqlite.node.apply import applier, attempts, reserve, stuck
 from django_raftsqlite.node.log import archive, compaction, snapshot_source
-from django_raftsqlite.raft import consensus, progress
+from django_raftsqlite.raft import consensus, log, progress
 from django_raftsqlite.sqlite import parts, restoring, wal
 from tests.support.scratch import scratch_folder
 
@@ -338,6 +338,7 @@ def _settings(simulation: Simulation) -> list[tuple[Any, str, Any]]:
         (attempts, "FIRST_PAUSE", 0.5),
         (attempts, "LONGEST_PAUSE", 2.0),
         (reserve, "SIZE", 64),
+        (log, "HEADROOM", 0),  # else the log would outlast every full disk
         (stuck, "LONGEST_PAUSE", 2.0),
         (report, "COPY_AFTER", 1.5),
         (startup, "StateMachine", state_machines(simulation)),

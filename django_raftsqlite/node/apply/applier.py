@@ -480,12 +480,12 @@ class Applier:
             return False
         except Exception as error:  # whatever it was
             self._attempts.failed()
+            if isinstance(error, RequestFault) and error.cause is Cause.NO_ROOM:
+                self._checkpoints.give_back()
             if self.closing or self.verdicts.get(index) == verdicts.get(index):
                 self._pauses.failed(time.monotonic() - began)
                 if not self.closing:
                     self._get_stuck(index, error, began)
-            if isinstance(error, RequestFault) and error.cause is Cause.NO_ROOM:
-                self._checkpoints.give_back()
             return False
         finally:
             self._verdict = None

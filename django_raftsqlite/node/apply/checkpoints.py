@@ -119,9 +119,9 @@ class Checkpoints:
         self._failed(self._since, size, problem)
 
     def give_back(self) -> None:
-        """Empty the WAL now, if that is possible: a write that found no room has left it as large as it could get."""
-        with suppress(apsw.Error, OSError, ForeignWrite, LostWrite):
-            self._try(0)
+        """Free the room that a failed write has taken: it has left the WAL as large as it could get."""
+        with suppress(apsw.Error, OSError, ForeignWrite), self._lane.apply():
+            self._file.trim_wal()
 
     def _below(self, size: int) -> None:
         if self._warned:

@@ -12,7 +12,7 @@ from ...common import files
 
 NAME = "reserve"
 SIZE = 1024 * 1024
-"""Bytes: enough for the log to take in its flat file, for the motions, and for the outcome."""
+"""Bytes: enough for the outcome, and for the log to get its headroom back."""
 
 
 class Reserve:

@@ -390,6 +390,7 @@ def test_a_log_that_is_begun_anew_has_an_archive_of_its_own(member: Member, stor
     other.applied_up_to, other.archive = 12, Archive(b"b" * 16, 12)
     other.tick(times=3)
     log.add(3)
+    other.applied_up_to = 15
     clock.now += 11
     other.tick(times=3)
     assert {name: data for name, data in store.files.items() if name in before} == before

@@ -60,7 +60,13 @@ def test_threads_that_count_at_the_same_time_lose_nothing() -> None:
     plain = figures.plain()
     assert plain["writes"] == {**dict.fromkeys(ENDS, 0), "done": 8000}
     assert sum(plain["histograms"]["commit"]["counts"]) == 8000
-    assert plain["counters"] == {"elections": 0, "leader_changes": 0, **dict.fromkeys(NOTES, 0), "rebases": 8000}
+    assert plain["counters"] == {
+        "elections": 0,
+        "leader_changes": 0,
+        "aborted_writes": 0,
+        **dict.fromkeys(NOTES, 0),
+        "rebases": 8000,
+    }
 
 
 @pytest.mark.parametrize(

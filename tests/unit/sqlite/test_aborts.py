@@ -51,6 +51,19 @@ def test_a_write_that_found_no_room_is_not_taken_for_another_programs(make_repli
     assert [outcome.status for outcome in replica.apply(item)] == [Status.DONE]
 
 
+def test_the_room_that_a_failed_write_took_is_given_back_and_no_commit_with_it(make_replica):
+    replica = make_replica(TABLE, "INSERT INTO t VALUES (1)")
+    before = replica.machine.file.wal.size
+    with files_limited_to(3_000_000):
+        fault_of(replica, replica.next(LARGE))
+    assert replica.machine.file.wal.size > 2_000_000
+    replica.machine.file.trim_wal()
+    assert replica.machine.file.wal.size == before
+    replica.done("INSERT INTO t VALUES (2)")
+    replica.restart()
+    assert replica.rows("SELECT x FROM t") == [(1,), (2,)]
+
+
 def test_another_programs_write_right_after_a_failed_one_is_still_found(make_replica, monkeypatch):
     replica = make_replica(TABLE)
     abandon = TransactionRunner.abandon
