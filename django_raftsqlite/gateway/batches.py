@@ -24,6 +24,7 @@ from ..exceptions import (
     ProgrammingError,
     TransactionConflict,
     Unavailable,
+    WriteAborted,
 )
 from ..node.api import LeaseLost, Node
 from ..node.registry import open_node
@@ -281,7 +282,10 @@ class Sender:
             return True
         except Error as error:
             for batch in batches:
-                batch.answers.set_exception(error)
+                if isinstance(error, WriteAborted) and len(batches) > 1 and time.monotonic() < batch.deadline:
+                    self._run_alone(_tried_first(batch))  # nobody knows which of them is to blame
+                else:
+                    batch.answers.set_exception(error)
             return True
         for batch in batches:
             answers = [answer for _ in batch.groups for answer in next(groups)]
@@ -301,6 +305,13 @@ class Sender:
             batch.answers.set_exception(error)
         else:
             batch.answers.set_result(answers)
+
+
+def _tried_first(batch: Batch) -> Batch:
+    """Return the batch with its statements in transactions, so that none goes into the log untried."""
+    seconds = batch.deadline - time.monotonic()
+    texts = frozenset(sql for sql, _ in batch.statements)
+    return batch._replace(limit=Limit(texts, lambda connection: ended_after(connection, seconds, "its timeout")))
 
 
 def _too_late() -> Unavailable:

@@ -15,7 +15,13 @@ import pytest
 from django.db.backends.sqlite3._functions import register as django_functions
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.exceptions import CommitOutcomeUnknown, OperationalError, ProgrammingError, Unavailable
+from django_raftsqlite.exceptions import (
+    CommitOutcomeUnknown,
+    OperationalError,
+    ProgrammingError,
+    Unavailable,
+    WriteAborted,
+)
 from django_raftsqlite.gateway.batches import MOST_WAITING, Sender, sender
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.sqlite.entry import Result
@@ -69,6 +75,19 @@ def test_each_statement_of_a_batch_has_an_answer(batches: Sender, node: DirectNo
     assert returned.rows == [(3, 3)]
     assert [column.name for column in returned.columns or ()] == ["id", "a"]
     assert len(node.submitted) == before + 1
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_batches_of_an_aborted_request_are_never_sent_untried_again(batches, node, db, monkeypatch, count):
+    """One that was alone gets the error. Of several, each is tried first, since any of them may be the cause."""
+    monkeypatch.setattr(batches._ordered, "submit_groups", aborted := Mock(side_effect=WriteAborted("no room")))
+    monkeypatch.setattr(batches._ordered, "submit", untried := Mock())
+    with batches._changed:  # so that they go together
+        futures = [batches.send([("INSERT INTO t(a) VALUES (?)", (number,))]) for number in range(count)]
+    errors = [future.exception(10) for future in futures]
+    assert (aborted.call_count, untried.call_count) == (1, 0)
+    assert [type(error) for error in errors] == ([WriteAborted] if count == 1 else [type(None)] * 3)
+    assert db.execute("SELECT a FROM t").fetchall() == ([] if count == 1 else [(0,), (1,), (2,)])
 
 
 @pytest.mark.parametrize("function", ["", "sha1('x'),", "(SELECT 1),"], ids=["plain", "django's", "tried first"])
