@@ -286,7 +286,9 @@ class Executor:
         statement = Statement(sql, bound, *moment(), counts=self._counts(classified, writes=True))
         solo = classified.solo or not pragmas.get("foreign_keys", 1)
         try:
-            result = self._node.submit(statement, pragmas, solo=solo, timeout=self.timeout, definitions=definitions)
+            result = self._node.submit(
+                statement, pragmas, solo=solo, timeout=self.timeout, definitions=definitions, fences=self.fences
+            )
         except StatementError as error:
             self.counting.changes = 0
             raise from_statement(error) from error
@@ -302,7 +304,7 @@ class Executor:
         Raises TransactionConflict where it is to be run again.
         """
         allowance = Allowance(self.timeout, self.timeout + self._node.config.apply_timeout)
-        transaction = Transaction(self._node, self._readers, self.timeout, allowance=allowance)
+        transaction = Transaction(self._node, self._readers, self.timeout, allowance=allowance, fences=self.fences)
         self.transaction = transaction
         result: Result | None = None
         failure: IntegrityError | None = None

@@ -16,7 +16,7 @@ from ..node.api import Ended, NodeConfig
 from ..node.status_types import NodeStatus
 from ..node.telemetry.clocks import LogTime
 from ..sqlite.connections import Connection as SQLiteConnection
-from ..sqlite.entry import Result, Row, SQLiteValue
+from ..sqlite.entry import Fence, Result, Row, SQLiteValue
 from ..sqlite.forking import keep_for_ever
 from ..sqlite.locks import LONGEST_LEASE, LONGEST_NAME
 from ..sqlite.tables import PREFIX
@@ -33,6 +33,7 @@ __all__ = [
     "Connection",
     "DatabaseFile",
     "Ended",
+    "Fence",
     "Freshness",
     "Gateway",
     "LogTime",

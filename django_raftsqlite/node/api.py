@@ -286,16 +286,23 @@ class Node(Protocol):
         solo: bool,
         timeout: float,
         definitions: int | None = None,
+        fences: Sequence[Fence] = (),
     ) -> Result:
         """Replicate one autocommit statement; return when it is applied here.
 
         Sent again, under one id, when leaders or hosts change. Raises StatementError, Unavailable and LeaseTimeout
         (surely not executed), CommitOutcomeUnknown (the time is up), and LeaseLost (surely not executed) where the
-        schema has another number than ``definitions`` by now.
+        schema has another number than ``definitions`` by now. Raises LockLost if a lock in ``fences`` is lost.
         """
 
     def submit_groups(
-        self, statements: Sequence[Statement], groups: Sequence[int], *, timeout: float, definitions: int | None
+        self,
+        statements: Sequence[Statement],
+        groups: Sequence[int],
+        *,
+        timeout: float,
+        definitions: int | None,
+        fences: Sequence[Fence] = (),
     ) -> list[list[Answer]]:
         """Replicate several writes in one request. Return their answers, up to the first error in each group.
 

@@ -88,19 +88,28 @@ class ProcessNode:
         solo: bool,
         timeout: float,
         definitions: int | None = None,
+        fences: Sequence[Fence] = (),
     ) -> Result:
         """See Node."""
-        encode = self.settling.encoder((statement,), None, pragmas, solo=solo, definitions=definitions)
+        encode = self.settling.encoder((statement,), None, pragmas, solo=solo, definitions=definitions, fences=fences)
         outcome = self.settling.settle(encode, solo=solo, deadline=time.monotonic() + timeout)
         if outcome.result is None:
             raise OperationalError(LOST)
         return outcome.result
 
     def submit_groups(
-        self, statements: Sequence[Statement], groups: Sequence[int], *, timeout: float, definitions: int | None
+        self,
+        statements: Sequence[Statement],
+        groups: Sequence[int],
+        *,
+        timeout: float,
+        definitions: int | None,
+        fences: Sequence[Fence] = (),
     ) -> list[list[Answer]]:
         """See Node."""
-        encode = self.settling.encoder(statements, None, {}, solo=False, definitions=definitions, groups=groups)
+        encode = self.settling.encoder(
+            statements, None, {}, solo=False, definitions=definitions, groups=groups, fences=fences
+        )
         outcome = self.settling.settle(encode, solo=False, deadline=time.monotonic() + timeout)
         if outcome.groups is None:
             raise OperationalError(LOST)

@@ -81,20 +81,31 @@ class DirectNode:
         solo: bool,
         timeout: float,
         definitions: int | None = None,
+        fences: Sequence[Fence] = (),
     ) -> Result:
         self._fail()
         if not self._lease.acquire(timeout=timeout):
             raise LeaseTimeout("database is locked")
         try:
-            return self.apply(Transaction(self._request(), 1, (statement,), None, dict(pragmas), solo, definitions))
+            return self.apply(
+                Transaction(self._request(), 1, (statement,), None, dict(pragmas), solo, definitions, (), fences)
+            )
         finally:
             self._lease.release()
 
     def submit_groups(
-        self, statements: Sequence[Statement], groups: Sequence[int], *, timeout: float, definitions: int | None
+        self,
+        statements: Sequence[Statement],
+        groups: Sequence[int],
+        *,
+        timeout: float,
+        definitions: int | None,
+        fences: Sequence[Fence] = (),
     ) -> list[list[Answer]]:
         self._fail()
-        transaction = Transaction(self._request(), 1, tuple(statements), definitions=definitions, groups=groups)
+        transaction = Transaction(
+            self._request(), 1, tuple(statements), definitions=definitions, groups=groups, fences=fences
+        )
         if not self._lease.acquire(timeout=timeout):
             raise LeaseTimeout("database is locked")
         try:
