@@ -23,8 +23,8 @@ from . import exceptions as driver
 from .base import driver_style
 from .configuration import configure
 from .consistency import AliasUsage
-from .gateway import Gateway, Result, batches, gateway
-from .gateway.connections import has_node, in_own_transaction
+from .gateway import Fence, Gateway, Result, batches, gateway
+from .gateway.connections import fences_of, has_node, in_own_transaction
 from .retrying import note_commit
 
 logger = logging.getLogger("django_raftsqlite.batches")
@@ -71,7 +71,12 @@ def execute(
         with connection.wrap_database_errors:
             try:
                 sender = _gateway(connection).batches
-                answers = sender.execute([driver_style(*each) for each in asked], atomic=atomic, timeout=timeout)
+                answers = sender.execute(
+                    [driver_style(*each) for each in asked],
+                    atomic=atomic,
+                    timeout=timeout,
+                    fences=fences_of(connection),
+                )
             except BaseException as error:
                 if isinstance(error, driver.CommitOutcomeUnknown) or not isinstance(error, driver.Error):
                     usage.committed()
@@ -102,7 +107,7 @@ def send(
     Raises ProgrammingError for what no batch can have, and nothing that comes from the group.
     """
     connection = connections[using]
-    sent = _Sent(using, _asked(connection, statements), atomic, timeout, failed)
+    sent = _Sent(using, _asked(connection, statements), atomic, timeout, failed, fences_of(connection))
     if in_own_transaction(connection):
         transaction.on_commit(sent.deliver, using=using, robust=True)
     else:
@@ -153,6 +158,7 @@ class _Sent:
     atomic: bool
     timeout: float | None
     failed: Failed | None
+    fences: tuple[Fence, ...]
 
     def deliver(self) -> None:
         """Hand it over now. Raises nothing that comes from the group."""
@@ -163,7 +169,9 @@ class _Sent:
         node = _gateway(connection)
         asked = [driver_style(*each) for each in self.asked]
         try:
-            answers = node.batches.send(asked, atomic=self.atomic, timeout=self.timeout, patient=False)
+            answers = node.batches.send(
+                asked, atomic=self.atomic, timeout=self.timeout, patient=False, fences=self.fences
+            )
         except driver.Unavailable as error:
             self._tell([error], node)
         else:

@@ -13,12 +13,12 @@ from contextlib import contextmanager
 from types import TracebackType
 from typing import Any, TypeVar, cast
 
-from asgiref.sync import sync_to_async
+from asgiref.sync import iscoroutinefunction, sync_to_async
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.transaction import TransactionManagementError
 
 from .gateway import LONGEST_LEASE, LONGEST_NAME, gateway, locks
-from .gateway.connections import fenced, has_read, in_test_transaction, lease_claim
+from .gateway.connections import check_at_commit, fenced, has_read, in_test_transaction, lease_claim
 
 F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")
@@ -51,9 +51,12 @@ class Held:
     def atomic(self) -> Iterator[None]:
         """As ``transaction.atomic(durable=True)``, and it is committed only if the lock is still held then.
 
-        Otherwise it raises LockLost, and nothing of it is kept.
+        Otherwise it raises LockLost, and nothing of it is kept, and no ``on_commit()`` hook runs. The writes of those
+        hooks and the writes that the block queues need the lock, too.
         """
-        with fenced(connections[self._using], self._held), transaction.atomic(using=self._using, durable=True):
+        connection = connections[self._using]
+        with fenced(connection, self._held), transaction.atomic(using=self._using, durable=True):
+            check_at_commit(connection, self._held)
             yield
 
     def __repr__(self) -> str:
@@ -127,7 +130,7 @@ class lock:
         """Decorate; raises TypeError for a generator function, whose body would run after the lock was given back."""
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise TypeError(f"lock() cannot decorate the generator function {function.__qualname__}().")
-        if inspect.iscoroutinefunction(function):
+        if _is_async(function):
 
             @functools.wraps(function)
             async def locked(*args: Any, **kwargs: Any) -> Any:
@@ -139,7 +142,14 @@ class lock:
         @functools.wraps(function)
         def locked_sync(*args: Any, **kwargs: Any) -> Any:
             with self._another():
-                return function(*args, **kwargs)
+                result = function(*args, **kwargs)
+            if inspect.iscoroutine(result):
+                result.close()
+                raise TypeError(
+                    f"lock({self.name!r}) decorates a plain function that returned a coroutine, which would run "
+                    "without the lock: decorate the `async def` function itself."
+                )
+            return result
 
         return cast("F", locked_sync)
 
@@ -186,6 +196,14 @@ class lock:
             held, self._held = self._held, None
         if held is not None:
             held.release(claim=claim, wait=wait)
+
+
+def _is_async(function: Callable[..., Any]) -> bool:
+    """Return whether a call gives a coroutine. ``dispatch()`` of an asynchronous view does, but is not marked so."""
+    method = getattr(function, "func", function)  # method_decorator() passes a partial of the bound method
+    if getattr(method, "__name__", "") == "dispatch" and hasattr(method, "__self__"):
+        return bool(getattr(method.__self__, "view_is_async", False)) or iscoroutinefunction(function)
+    return iscoroutinefunction(function) or iscoroutinefunction(type(function).__call__)
 
 
 def _in_own_thread(work: Callable[[], T]) -> Future[T]:

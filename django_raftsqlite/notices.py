@@ -13,7 +13,7 @@ import random
 import threading
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from math import inf
 from typing import Any, NamedTuple
@@ -124,16 +124,22 @@ class Listener:
             if (notice := self.wait(PATIENCE)) is not None:
                 yield notice
 
-    async def __aiter__(self) -> AsyncIterator[Notice]:
+    def __aiter__(self) -> Listener:
+        return self
+
+    async def aclose(self) -> None:
+        """Do nothing, since a listener holds nothing open. This lets it stand in ``contextlib.aclosing()``."""
+
+    async def __anext__(self) -> Notice:
+        """Return the next notice. A call that is cancelled, as by a timeout, loses none."""
         while True:
             notifier = _notifier(self._using)
             wakeups = notifier.wakeups
             if not self._read:
                 self._read, self._place = await asyncio.to_thread(self._read_page)
             if self._read:
-                yield self._read.popleft()
-            else:
-                await notifier.wait_async(wakeups)
+                return self._read.popleft()
+            await notifier.wait_async(wakeups)
 
     def _read_page(self) -> tuple[deque[Notice], _Place]:
         """Return the next notices, and the place after them. It changes nothing, so a cancelled task loses none."""

@@ -8,7 +8,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from multiprocessing.util import Finalize
 from typing import Any, NamedTuple
@@ -28,7 +28,7 @@ from ..exceptions import (
 )
 from ..node.api import LeaseLost, Node
 from ..node.registry import open_node
-from ..sqlite.entry import Column, Result, Statement
+from ..sqlite.entry import Column, Fence, Result, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.text import CONTROL, traits
 
@@ -63,6 +63,7 @@ class Batch(NamedTuple):
     """Statements that were handed over. ``atomic``: all are kept, or none; otherwise each is for itself.
 
     ``deadline`` is a monotonic time; ``answers`` are cancelled where nobody wants it to be sent any more.
+    ``fences`` are the locks that must be held when it is applied.
     """
 
     statements: Sequence[Asked]
@@ -71,6 +72,7 @@ class Batch(NamedTuple):
     size: int
     answers: Future[list[Answer]]
     limit: Limit | None = None
+    fences: tuple[Fence, ...] = ()
 
     @property
     def groups(self) -> list[int]:
@@ -105,7 +107,7 @@ class Sender:
         self._changed = threading.Condition()
         self._waiting: deque[Batch] = deque()
         self._bytes = 0
-        self._at_work = False
+        self._at_work: list[Batch] = []
         self._closed = False
         self._thread: threading.Thread | None = None
 
@@ -117,6 +119,7 @@ class Sender:
         timeout: float | None = None,
         patient: bool = True,
         limit: Limit | None = None,
+        fences: tuple[Fence, ...] = (),
     ) -> Future[list[Answer]]:
         """Hand statements over, and return at once. The future gets an answer for each, up to what undid them all.
 
@@ -127,7 +130,7 @@ class Sender:
         check(statements)
         seconds = self._timeout if timeout is None else timeout
         deadline = time.monotonic() + seconds
-        batch = Batch(tuple(statements), atomic, deadline, _size(statements), Future(), limit)
+        batch = Batch(tuple(statements), atomic, deadline, _size(statements), Future(), limit, fences)
         with self._changed:
             if not self._has_room(batch) and not (
                 patient and self._changed.wait_for(lambda: self._has_room(batch), seconds)
@@ -145,14 +148,19 @@ class Sender:
         return batch.answers
 
     def execute(
-        self, statements: Sequence[Asked], *, atomic: bool = True, timeout: float | None = None
+        self,
+        statements: Sequence[Asked],
+        *,
+        atomic: bool = True,
+        timeout: float | None = None,
+        fences: tuple[Fence, ...] = (),
     ) -> list[Answer]:
         """Hand statements over and wait for their answers; see :meth:`send`.
 
         Raises Unavailable and LeaseTimeout (surely not executed), and CommitOutcomeUnknown.
         """
         seconds = self._timeout if timeout is None else timeout
-        answers = self.send(statements, atomic=atomic, timeout=seconds)
+        answers = self.send(statements, atomic=atomic, timeout=seconds, fences=fences)
         try:
             return answers.result(seconds + GRACE)
         except TimeoutError:
@@ -166,6 +174,14 @@ class Sender:
             return self._changed.wait_for(
                 lambda: not self._waiting and not self._at_work, self._timeout if timeout is None else timeout
             )
+
+    def flush_fenced(self, fence: Fence) -> None:
+        """Return when the batches under a lock are settled, or their time is up."""
+        with self._changed:
+            fenced = [batch for batch in (*self._at_work, *self._waiting) if fence in batch.fences]
+        if fenced:
+            left = max(batch.deadline for batch in fenced) - time.monotonic()
+            wait([batch.answers for batch in fenced], max(left, 0.0) + GRACE)
 
     @property
     def waiting(self) -> int:
@@ -215,7 +231,7 @@ class Sender:
         taken: list[Batch] = []
         statements = size = 0
         with self._changed:
-            self._at_work = False
+            self._at_work = []
             self._changed.notify_all()
             while not taken:
                 self._changed.wait_for(lambda: self._waiting or self._closed)
@@ -231,7 +247,7 @@ class Sender:
                     self._bytes -= batch.size
                     if batch.answers.set_running_or_notify_cancel():
                         taken.append(batch)
-            self._at_work = True
+            self._at_work = taken
             self._changed.notify_all()
         return taken
 
@@ -245,7 +261,7 @@ class Sender:
             together: list[tuple[Batch, list[Statement]]] = []
             schema = connection.schema()
             for batch in rest:
-                if batch.limit:
+                if batch.limit or batch.fences != rest[0].fences:  # fences belong to the whole request
                     break
                 statements = [connection.plain_statement(*asked, schema) for asked in batch.statements]
                 plain = [statement for statement in statements if statement is not None]
@@ -270,6 +286,7 @@ class Sender:
                     [size for batch in batches for size in batch.groups],
                     timeout=max(max(batch.deadline for batch in batches) - time.monotonic(), SHORTEST),
                     definitions=definitions,
+                    fences=batches[0].fences,
                 )
             )
         except LeaseLost:
@@ -298,6 +315,7 @@ class Sender:
         try:
             connection = Connection(self._ordered, timeout=self._timeout)
             try:
+                connection.fences = batch.fences
                 answers = run(connection, batch)
             finally:
                 connection.close()
@@ -441,6 +459,12 @@ def sender(node: Node, timeout: float) -> Sender:
             found = _senders[node] = Sender(node, timeout)
             node.before_close.append(lambda: _close(node))
         return found
+
+
+def flush_fenced(node: Node, fence: Fence) -> None:
+    """Wait for this process's batches under a lock, if it has any."""
+    if (found := _senders.get(node)) is not None:
+        found.flush_fenced(fence)
 
 
 def _close(node: Node) -> None:

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from .. import dbapi
+from ..sqlite.entry import Fence
 from .locks import Held
 
 
@@ -49,9 +50,30 @@ def knows_entry_time(connection: Any) -> bool:
     return alone and connection.connection.schema().definitions is not None
 
 
+def fences_of(connection: Any) -> tuple[Fence, ...]:
+    """Return the locks that the connection's writes need at present; see :func:`fenced`."""
+    return () if connection.connection is None else tuple(connection.connection.fences)
+
+
+def check_at_commit(connection: Any, held: Held) -> None:
+    """Have the transaction that has just begun raise LockLost at COMMIT, before its hooks, even if it writes nothing.
+
+    Only a COMMIT with writes carries fences to the group. For any other, the first hook asks the leader.
+    """
+    transaction = connection.connection._executor.transaction
+
+    def check() -> None:
+        if not transaction.committed:
+            with connection.wrap_database_errors:
+                held.check()
+
+    if len(connection.atomic_blocks) == 1 and connection.commit_on_exit:  # not within a TestCase's transaction
+        connection.on_commit(check)
+
+
 @contextmanager
 def fenced(connection: Any, held: Held) -> Iterator[None]:
-    """Let the connection commit within the block only while the lock is still held."""
+    """Let the connection write within the block only while the lock is still held."""
     connection.ensure_connection()
     driver = connection.connection
     before, driver.fences = driver.fences, (held.fence,)

@@ -15,18 +15,16 @@ from ..exceptions import CommitOutcomeUnknown, Error, LeaseTimeout, LockLost, Lo
 from ..node.api import Node
 from ..sqlite.entry import Fence
 from ..sqlite.errors import StatementError
-from ..sqlite.locks import LONGEST_NAME, Claim, LockAction, LockRequest, read_claims, read_left
+from ..sqlite.locks import LONGEST_NAME, OVERDUE, Claim, LockAction, LockRequest, read_claims, read_left
+from .batches import flush_fenced
 
 logger = logging.getLogger("django_raftsqlite.locks")
 
 RENEWALS = 3
 """How often a claim is renewed within one lease."""
 
-OVERDUE = 0.5
-"""Part of a lease after which whoever is next takes a renewal to be late, and begins to ask."""
-
 ASK_EVERY = 1.0
-"""Seconds between two such questions; each also moves the time of locks, where nothing else is written."""
+"""Seconds between two questions of a waiter, once the renewal of the claim ahead of it is overdue."""
 
 SHORTEST_LOOK, LONGEST_LOOK = 0.002, 0.05
 """Seconds between two looks at this node's own file, while another one has the lock."""
@@ -70,12 +68,17 @@ class Held:
         self.lost: str | None = None
         self._node = node
         self._wish = wish._replace(act=LockAction.RENEW)
-        self._tell = tell
+        self.tell = tell
         self._over = threading.Event()
         self._release_later = False
         self._thread = threading.Thread(target=self._keep, name=f"raftsqlite-lock {wish.name}", daemon=True)
         node.before_close.append(self.release)
         self._thread.start()
+
+    @property
+    def renewal(self) -> LockRequest:
+        """The request that renews the lock."""
+        return self._wish
 
     def check(self) -> None:
         """Ask the leader whether it is held; this waits for no transaction, nor writes anything.
@@ -107,7 +110,7 @@ class Held:
     def _note(self, renewed: float) -> None:
         if renewed > self.renewed:
             self.renewed = renewed
-            self._tell(renewed)
+            self.tell(renewed)
 
     def _raise_lost(self) -> NoReturn:
         raise LockLost(f"the lock {self.fence.name!r} was lost (token {self.fence.token}): {self.lost}")
@@ -115,8 +118,16 @@ class Held:
     def release(self, *, claim: bytes | None = None, wait: bool = True) -> None:
         """Give it back; never raises for that. ``claim`` is as for :meth:`Node.ask_lock`.
 
-        Without ``wait``, the thread does it: the caller's own transaction may be in the way, and ends first.
+        Writes that were queued under it go first. Without ``wait``, the thread does it: the caller's own transaction
+        may be in the way, and ends first.
         """
+        try:
+            if wait and self.lost is None:
+                flush_fenced(self._node, self.fence)
+        finally:
+            self._release(claim, wait=wait)
+
+    def _release(self, claim: bytes | None, *, wait: bool) -> None:
         self._release_later = not wait
         self._over.set()
         with contextlib.suppress(ValueError):
@@ -145,6 +156,7 @@ class Held:
             except Error as error:
                 logger.debug("the lock %r was not renewed yet: %s", self.fence.name, error)
         if self._release_later:
+            flush_fenced(self._node, self.fence)
             _leave(self._node, self._wish, self.lease, None)
 
 

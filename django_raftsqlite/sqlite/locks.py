@@ -24,6 +24,15 @@ LONGEST_STEP = 1000
 NEW_LINEAGE = 2**32
 """How many numbers a new lineage leaves out: more than can have been given in entries that it does not have."""
 
+CLOCK_TOKENS_SINCE = 4
+"""Since which version of the protocol the numbers of a new lineage begin at the wall clock."""
+
+EARLIEST_CLOCK, LATEST_CLOCK = 2**40, 2**43
+"""Milliseconds since the Unix epoch, in 2004 and 2248: a clock outside of them is wrong."""
+
+OVERDUE = 0.5
+"""Part of a lease after which a renewal counts as late."""
+
 MOST = 10_000
 """Claims, held and waiting, of the whole group."""
 
@@ -160,6 +169,10 @@ class Locks:
         claims = self._changed[name] if name in self._changed else self._known.lines.get(name, ())
         return tuple(claim for claim in claims if claim.until > self.now)
 
+    def claims(self) -> list[Claim]:
+        """The committed claims to all locks that are not over."""
+        return [claim for name in self._known.lines for claim in self.line(name)]
+
     def decide(self, wish: LockRequest) -> Outcome:
         """Do what is asked. The result is one row: the token (0 unless it is held), and whose turn it is."""
         line = self.line(wish.name)
@@ -209,11 +222,18 @@ class Locks:
         now = f"{line[0].who} has it" if line and line[0].held else "its lease is over"
         return f"the lock {fence.name!r} was lost (token {fence.token}): {now}"
 
-    def begin_lineage(self, other: int = 0) -> None:
+    def begin_lineage(self, other: int = 0, clock: int = 0) -> None:
         """The content is another: all locks are free, and all numbers above those given before, here or, up to
-        ``other``, there."""
+        ``other``, there.
+
+        Another lineage may have begun from the same content, and neither knows the other's numbers. So the numbers
+        continue from ``clock`` (ms since the Unix epoch) in microseconds, which no group outruns, and which JSON
+        holds exactly. If there is no clock, or it is behind, they skip :data:`NEW_LINEAGE` instead.
+        """
         self._changed = dict.fromkeys(self._known.lines.keys() | self._changed.keys(), ())
-        self._last = max(self._last, other) + NEW_LINEAGE
+        last = max(self._last, other)
+        usable = EARLIEST_CLOCK < clock < LATEST_CLOCK and clock * 1000 > last
+        self._last = clock * 1000 if usable else last + NEW_LINEAGE
 
     def save(self, connection: apsw.Connection) -> LockState:
         """Write it, within the entry's transaction, and return what is known once that is committed."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -14,7 +15,7 @@ from .copying import PAGES_AT_ONCE, SYNC_BYTES, inspect_copy, need_space, open_c
 from .draft import Draft
 from .entry import DEFINITIONS_SINCE, LOCKS_SINCE, Outcome, Status, encode_outcome
 from .errors import NodeFault
-from .locks import Locks, load_known
+from .locks import CLOCK_TOKENS_SINCE, Locks, load_known
 from .parts import Incomplete
 from .restoring import Restore, give_state, left_tokens, put_together, unfit
 from .tables import (
@@ -102,7 +103,8 @@ class Replacer:
             forget_archive(connection)
             if state.protocol >= LOCKS_SINCE:
                 locks = Locks(load_known(connection), state.time, state.time)
-                locks.begin_lineage(self._machine.last_token)
+                clock = time.time_ns() // 1_000_000 if state.protocol >= CLOCK_TOKENS_SINCE else 0
+                locks.begin_lineage(self._machine.last_token, clock)
                 locks.save(connection)
             if foreign:
                 forget_backups(connection)
@@ -132,10 +134,11 @@ class Replacer:
             self._machine.open()
         self._machine.sync()
 
-    def restore(self, draft: Draft, restore: Restore) -> Decision | None:
+    def restore(self, draft: Draft, restore: Restore, clock: int) -> Decision | None:
         """Replace the content by the file that was sent in parts, in one SQLite transaction.
 
-        Return None when that is done. Otherwise return the refusal, which is the same on all nodes.
+        ``clock`` is the wall clock in the entry. Return None when that is done. Otherwise return the refusal, which
+        is the same on all nodes.
         """
         self._machine.statement = "a restore"
         staged = self._file.path.with_name(f"{self._file.path.name}-restore")
@@ -149,7 +152,7 @@ class Replacer:
             state.version += 1
             draft.defined()
             if state.protocol >= LOCKS_SINCE:
-                locks.begin_lineage(left_tokens(staged))
+                locks.begin_lineage(left_tokens(staged), clock if state.protocol >= CLOCK_TOKENS_SINCE else 0)
             decision = Decision(Outcome(Status.DONE), changed=True, changes=restore.parted.sha256 + restore.lineage)
             draft.record(decision, request)
 

@@ -25,15 +25,20 @@ from django.core.management import CommandError, call_command
 from django.db import DatabaseError, OperationalError, connections, transaction
 from django.db.transaction import TransactionManagementError
 from django.db.utils import ConnectionHandler
-from django.test import TestCase
+from django.test import RequestFactory, TestCase
+from django.utils.decorators import method_decorator
+from django.views import View
 from ledger.models import Event
 
+from django_raftsqlite import batches, later
 from django_raftsqlite import locks as module
 from django_raftsqlite.errors import LockLost, LockTimeout
+from django_raftsqlite.gateway import gateway
 from django_raftsqlite.gateway import locks as driver
 from django_raftsqlite.locks import lock
 from django_raftsqlite.management.commands import raft
 from django_raftsqlite.sqlite import locks as applied
+from tests.support.nodes import eventually
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -118,6 +123,76 @@ def test_the_lock_of_who_died_goes_to_the_next_and_he_cannot_write_any_more(shor
         with pytest.raises(LockLost, match=r"the lock 'a' was lost \(token \d+\)"):
             held.check()
     assert texts() == ["in time"]
+
+
+def test_a_dead_holders_lock_ends_in_an_idle_group_which_then_rests(short: None) -> None:
+    node = gateway("default")
+    with lock("a", lease=0.4) as held:
+        die(held)
+    eventually(lambda: not node.status()["locks"], "the lock is free although nobody asks for it")
+    index = node.wait_for_entry(node.applied_index(), timeout=0.2)  # one tick may be under way
+    assert node.wait_for_entry(index, timeout=0.3) == index
+
+
+def take_away(name: str) -> None:
+    call_command("raft", "unlock", name, "--yes", stdout=StringIO())
+
+
+def test_a_block_without_a_write_runs_no_hook_once_the_lock_is_lost() -> None:
+    hooks: list[str] = []
+    with lock("a") as held:
+        with held.atomic():
+            transaction.on_commit(lambda: hooks.append("held"))
+        take_away("a")
+        with pytest.raises(LockLost), held.atomic():
+            later.insert(Event(text="queued"))
+            transaction.on_commit(lambda: hooks.append("lost"))
+    assert later.flush()
+    assert (hooks, texts()) == (["held"], [])
+
+
+INSERT = "INSERT INTO ledger_event (text, created) VALUES (%s, '2026-01-01')"
+SELECTING = "INSERT INTO ledger_event (text, created) SELECT %s, '2026-01-01'"
+
+
+@pytest.mark.parametrize("sql", [INSERT, SELECTING])
+def test_what_a_block_queues_or_its_hooks_write_needs_the_lock_and_other_writes_do_not(sql: str) -> None:
+    failures: list[Exception] = []
+    with lock("a") as held:
+        with pytest.raises(LockLost), held.atomic():
+            transaction.on_commit(lambda: take_away("a"))
+            batches.send([(sql, ["queued"])], failed=failures.append)
+            transaction.on_commit(lambda: connections["default"].cursor().execute(sql, ["hook"]))
+        batches.send([(sql, ["not under the lock"])])
+    assert batches.flush()
+    assert [type(failure) for failure in failures] == [LockLost]
+    assert texts() == ["not under the lock"]
+
+
+def test_a_lock_is_given_back_after_the_writes_that_were_queued_under_it() -> None:
+    with lock("a") as held, held.atomic():
+        for number in range(20):
+            batches.send([(SELECTING if number % 2 else INSERT, [str(number)])])
+    assert texts() == [str(number) for number in range(20)]
+
+
+def test_an_asynchronous_view_runs_under_its_lock_however_it_is_decorated() -> None:
+    class Report(View):
+        async def get(self, request: Any) -> int:
+            await asyncio.sleep(0)
+            return sum(claim.held for claim in await asyncio.to_thread(claims, "a"))
+
+    views = [
+        lock("a")(Report.as_view()),
+        *(method_decorator(lock("a"), name)(type("Report", (Report,), {})).as_view() for name in ("dispatch", "get")),
+    ]
+
+    async def main() -> list[int]:
+        return await asyncio.gather(*(view(RequestFactory().get("/")) for view in views))
+
+    assert asyncio.run(main()) == [1, 1, 1]
+    with pytest.raises(TypeError, match="would run without the lock"):
+        lock("a")(lambda: asyncio.sleep(0))()
 
 
 def test_the_fence_is_the_blocks_alone() -> None:

@@ -119,6 +119,14 @@ def test_a_listener_that_moves_to_a_lagging_node_hears_nothing_twice() -> None:
     assert payloads(moved) == [3]
 
 
+def test_a_timeout_does_not_end_an_asynchronous_listener() -> None:
+    orders = aiter(listen("orders"))
+    with pytest.raises(TimeoutError):
+        asyncio.run(asyncio.wait_for(anext(orders), 0.01))
+    notify("orders", 5)
+    assert asyncio.run(asyncio.wait_for(anext(orders), 30)).payload == 5
+
+
 def test_a_task_that_is_cancelled_while_it_reads_loses_no_notice(monkeypatch: pytest.MonkeyPatch) -> None:
     orders = listen("orders")
     notify("orders", 1)

@@ -11,7 +11,17 @@ import pytest
 
 from django_raftsqlite.sqlite import locks
 from django_raftsqlite.sqlite.copying import Layout
-from django_raftsqlite.sqlite.entry import Fence, Item, ItemKind, Outcome, RequestId, Status, Transaction
+from django_raftsqlite.sqlite.entry import (
+    Entry,
+    Fence,
+    Item,
+    ItemKind,
+    Outcome,
+    RequestId,
+    Status,
+    Transaction,
+    encode_entry,
+)
 from django_raftsqlite.sqlite.locks import LONGEST_STEP, NEW_LINEAGE, LockAction, LockRequest, SentLockRequest
 from django_raftsqlite.sqlite.parts import Part, encode_part, encode_pieces
 from django_raftsqlite.sqlite.restoring import prepare, send_file
@@ -181,6 +191,31 @@ def test_tokens_grow_over_a_restore_and_a_recovery_which_free_all_locks(
         there.replica.apply(Item(ItemKind.LINEAGE, b"m" * 16), time=there.time)
         assert there.ask(LockAction.TRY, "third") > after + NEW_LINEAGE
         assert there.replica.rows("SELECT name FROM sqlite_schema WHERE name = '_raftsqlite_tokens'") == []
+
+
+def restored(group: Group, backup: Path, clock: int) -> int:
+    """The first token after a restore whose entry has this wall clock."""
+    sent, machine = send_file(backup, b"l" * 16), group.replica.machine
+    entry = Entry(group.time, (item(sent, parts(group.replica, sent)),), True, clock)
+    machine.apply(machine.applied_index + 1, 1, encode_entry(entry))
+    return group.ask(LockAction.TRY, "other")
+
+
+def test_tokens_grow_from_restore_to_restore_of_one_backup_in_whichever_group(
+    group: Group, make_replica: Make, tmp_path: Path
+) -> None:
+    """A clock that is behind or absurd does no harm, and entries of an older protocol give what they gave."""
+    backup, now, new = tmp_path / "backup", 1_800_000_000_000, Group(make_replica())
+    token = group.ask(LockAction.TAKE, "first")
+    prepare(group.replica.path, backup, Layout(4096, "UTF-8"), REGISTRARS)
+    tokens = [restored(group, backup, now)]
+    assert tokens == [token + NEW_LINEAGE + 2]
+    for each in (group, new):
+        each.replica.apply(use_protocol(4), time=each.time)
+    for there, clock in [(group, now), (group, now + 9), (new, now + 20), (new, now - 9), (new, 5), (new, 2**62)]:
+        tokens.append(restored(there, backup, clock))
+    assert tokens == sorted(set(tokens))
+    assert tokens[-1] < 2**53
 
 
 def test_locks_survive_a_restart(group: Group) -> None:

@@ -1,0 +1,38 @@
+"""Keeps the log moving while a lock's holder is silent, so that the lock ends in an idle group too."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+
+from ...sqlite import locks
+
+LOOK, TICK = 0.25, 0.75
+"""Parts of :data:`~...sqlite.locks.LONGEST_STEP` between two looks at the claims, and at least between two ticks."""
+
+
+class OverdueLocks:
+    """Tells the leader when to write a tick: an entry whose only purpose is to let the time of locks pass.
+
+    Ticks begin when a claim has not been renewed for half its lease, as this leader saw it, and end with the claim.
+    Safety does not depend on this class, since a tick counts like any other entry. Owned by the loop thread.
+    """
+
+    def __init__(self, applied: Callable[[], locks.Locks]) -> None:
+        self._applied = applied
+        self._seen: dict[locks.Claim, float] = {}
+        self._looked = self._ticked = -inf
+
+    def tick_is_due(self, now: float, *, leading: bool) -> bool:
+        """Return whether to write a tick at ``now`` (seconds, monotonic)."""
+        step = locks.LONGEST_STEP / 1000
+        if now - self._looked < LOOK * step:
+            return False
+        self._looked = now
+        # A renewal makes another claim of it, since it changes `until`.
+        self._seen = {claim: self._seen.get(claim, now) for claim in self._applied().claims()} if leading else {}
+        overdue = any(now - since > claim.lease / 1000 * locks.OVERDUE for claim, since in self._seen.items())
+        if not overdue or now - self._ticked < TICK * step:
+            return False
+        self._ticked = now
+        return True
