@@ -42,6 +42,7 @@ from .group.lease import LeaseQueue, Turn
 from .group.member_changes import PREFIX as MEMBERS
 from .group.member_changes import MemberChangeSender
 from .group.member_lookup import MemberLookup
+from .group.overdue_locks import OverdueLocks
 from .group.transactions import PREFIX as TRANSACTIONS
 from .group.transactions import EndRequests, Transactions
 from .integrity.divergence import PREFIX as DIVERGENCE
@@ -144,6 +145,7 @@ class HostedNode(Calls):
             halted=suspect is not None,
         )
         self._applied = applier.applied
+        self._overdue_locks = OverdueLocks(applier.locks)
         self._shown = ReadGate(self._note, self._applied)
         self._agreement = Agreement(config, machine)
         raft = raft_config(config, machine.protocol, unlogged=machine.unlogged)
@@ -421,6 +423,8 @@ class HostedNode(Calls):
             self._look_for_idleness(now)
         if self._turns.wanted or self._turns.contested:
             self._core.touch()
+        if self._overdue_locks.tick_is_due(now, leading=view.role == "leader"):
+            self._core.leader.tick_locks()
         if now - self._expired > EXPIRE_EVERY:
             self._expired = now
             if self._applier.state.counts["origins"] > ORIGINS_KEPT:

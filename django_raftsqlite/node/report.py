@@ -92,7 +92,7 @@ class Report:
         tls = self._driver.certificates
         # These parts return untyped dicts.
         protocol: Any = self._protocol.status()
-        locks: Any = self._applier.locks()
+        locks: Any = self._applier.locks().plain()
         archive: Any = None if self._archiver is None else self._archiver.status(view)
         return {
             "node": self._config.address,

@@ -297,8 +297,8 @@ def without_seen(item: Item) -> tuple[Item, SeenChanges | None]:
 class Entry:
     """``time`` is the leader's log time in ms (never goes back).
 
-    ``clock`` is its wall clock, in ms since the Unix epoch: nothing depends on it but which moment somebody means who
-    wants the state of a moment back. 0 where it is not told: before the group uses :data:`CLOCK_SINCE`, and in an
+    ``clock`` is its wall clock, in ms since the Unix epoch: it finds the state of a past moment, and tokens of locks
+    continue from it after a restore. 0 where it is not told: before the group uses :data:`CLOCK_SINCE`, and in an
     entry that no leader wrote.
     """
 

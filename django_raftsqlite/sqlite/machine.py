@@ -530,7 +530,7 @@ class StateMachine:
         draft = self._draft(index, term, entry)
         self.work = Work(0, asked.request) if isinstance(asked, _Abortable) else None
         if isinstance(asked, Restore) and not forced and self._settled(draft, asked.request) is None:
-            refused = self.replacer.restore(draft, asked)
+            refused = self.replacer.restore(draft, asked, entry.clock)
             if refused is None:
                 self.verifications = []
                 return Outcome(Status.DONE)

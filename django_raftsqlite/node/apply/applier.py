@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import apsw
 
@@ -22,6 +22,7 @@ from ...sqlite.aborts import Abort, Cause, RequestFault, Work, aborts_in
 from ...sqlite.copying import Layout
 from ...sqlite.entry import Base
 from ...sqlite.errors import Distrust, NodeFault, NotInGroup
+from ...sqlite.locks import Locks
 from ...sqlite.machine import StateMachine
 from ...sqlite.room import explain, of_disks
 from ...sqlite.summary import requests_in
@@ -314,9 +315,9 @@ class Applier:
         """The archive of the group's log, if it was begun."""
         return self._machine.archive
 
-    def locks(self) -> list[dict[str, Any]]:
+    def locks(self) -> Locks:
         """The locks of the group, as of the newest entry that is applied; any thread."""
-        return self._machine.locks.plain()
+        return self._machine.locks
 
     def is_open(self, origin: bytes) -> bool:
         """Whether the origin's requests are accepted. Apply thread."""

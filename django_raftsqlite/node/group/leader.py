@@ -12,7 +12,7 @@ from ...raft.config import RaftView
 from ...sqlite.entry import CLOCK_SINCE, Entry, Item, ItemKind, encode_entry
 from ..messages import Host, Message, RaftPort
 from ..telemetry.clocks import DeadlineClock, LogTime
-from .sequencer import Lease, Refusal, Sequencer, Write
+from .sequencer import LOCK_TICK, Lease, Refusal, Sequencer, Write
 
 if TYPE_CHECKING:
     from .leader_client import LeaderClient
@@ -146,12 +146,16 @@ class Leader:
             self.sequencer.submit(Write(b"begin archive", item, False, "", float("inf")))
             self.pump()
 
-    def expire_parts(self) -> None:
+    def tick_locks(self) -> None:
+        """As the leader, let the time of locks pass. Any entry would do; this one is known to every release."""
+        self.expire_parts(LOCK_TICK)
+
+    def expire_parts(self, request: bytes = b"expire parts") -> None:
         """As the leader, have parts removed whose author sends no more of them."""
         if self.view.role == "leader" and self.view.established:
             payload: bytes = msgpack.packb([PARTS_IDLE_MILLISECONDS])
             item = Item(ItemKind.EXPIRE_PARTS, payload)
-            self.sequencer.submit(Write(b"expire parts", item, False, "", float("inf")))
+            self.sequencer.submit(Write(request, item, False, "", float("inf")))
             self.pump()
 
     def expire_origins(self) -> None:

@@ -21,6 +21,9 @@ MAX_BATCH_BYTES = 512 * 1024
 RUN = 0.05
 """Seconds for which one node's transactions may follow each other while others wait for the lease."""
 
+LOCK_TICK = b"lock tick"
+"""Names the item that lets the time of locks pass. It queues like a renewal, so it costs no transaction its turn."""
+
 LEASE_GRACE = 1.0  # beyond lease_timeout, which the holder's node enforces itself: it is stopped, or cut off
 
 
@@ -108,7 +111,7 @@ class Sequencer:
         """Queue an autocommit write; a copy of one that is queued or in flight is dropped."""
         if write.request not in self._known:
             self._known.add(write.request)
-            if write.item.kind is ItemKind.LOCK:
+            if write.item.kind is ItemKind.LOCK or write.request == LOCK_TICK:
                 self._locks.append(write)
             else:
                 self._queue.append(write)
