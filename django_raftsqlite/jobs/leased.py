@@ -23,7 +23,7 @@ from types import FrameType
 STOP_AT, KILL_AT = 0.6, 0.9
 """Parts of a lease after which a command is asked to end, and is ended."""
 
-FORWARDED = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+FORWARDED = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 LOOK_EVERY = 0.02
 LONGEST_SLEEP = 0.2
 """Seconds. The timeout of select() does not count the time for which the machine is suspended."""

@@ -81,8 +81,8 @@ def add_verb(verbs: Any) -> ArgumentParser:
         type=int,
         default=ATTEMPTS,
         metavar="N",
-        help="how many times to start it in one period if its machine is lost; a failed command is not retried; "
-        f"default: {ATTEMPTS}",
+        help="how many times to start it in one period if its machine is lost or shut down; a failed command is "
+        f"not retried; default: {ATTEMPTS}",
     )
     return once
 
@@ -99,11 +99,12 @@ def run(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) ->
     name, alias, tell = options["name"], options["database"], command.stderr.write
     if options["attempts"] < 1:
         raise CommandError("--attempts must be at least 1")
-    runner = make_runner(command, config, options)
+    verbose = options["verbosity"] >= 2  # cron mails all output
+    runner = make_runner(command, config, options, verbose=verbose)
     began = time.monotonic()
     lock = runner.wait(options["every"])
     if lock is None:
-        return 0
+        return runner.stop_status
     try:
         held = Held(lock, alias)
         waited = time.monotonic() - began
@@ -113,7 +114,8 @@ def run(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) ->
             elapsed = before.elapsed(log_time - int(waited * 1000), time.time() - waited)
             died = before.ended is None and before.attempt < options["attempts"]
             if elapsed < options["every"] / 2 and not died:
-                tell(f"{name}: nothing to do: {_told(before)}")
+                if verbose or before.ended is None:
+                    tell(f"{name}: nothing to do: {_told(before)}")
                 return 0
             attempt = before.attempt + 1 if elapsed < options["every"] / 2 else 1
             if elapsed > 1.75 * options["every"]:
@@ -123,7 +125,8 @@ def run(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) ->
         status = runner.run(lock, options["command"])
         if status is None:
             raise CommandError(f"{name}: the lock was lost, so another machine may run it again", returncode=1)
-        _note(held, alias, name, this._replace(ended=time.time(), status=status))
+        if not (runner.stopped and status):  # a run that a shutdown cut short is unfinished, as after a crash
+            _note(held, alias, name, this._replace(ended=time.time(), status=status))
         return status
     except LockLost as error:
         raise CommandError(str(error), returncode=1) from error

@@ -58,14 +58,18 @@ def add_arguments(parser: ArgumentParser) -> None:
     )
 
 
-def make_runner(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) -> CommandRunner:
+def make_runner(
+    command: BaseCommand, config: NodeConfig, options: Mapping[str, Any], *, verbose: bool
+) -> CommandRunner:
     """Return the runner for the command. Raises CommandError for bad arguments, and where this is not Linux."""
     if sys.platform != "linux":
         raise CommandError("`raft only` and `raft once` need Linux: on this system, run the command without them")
     if not 1 <= len(options["name"]) <= LONGEST_NAME or not options["name"].isprintable():
         raise CommandError(f"NAME must have 1 to {LONGEST_NAME} characters, all of them printable")
     check_lease(options["lease"])
-    return CommandRunner(Gateway.open(config), options["name"], options["lease"], command.stderr.write)
+    return CommandRunner(
+        Gateway.open(config), options["name"], options["lease"], command.stderr.write, verbose=verbose
+    )
 
 
 def check_lease(lease: float) -> None:
@@ -76,11 +80,11 @@ def check_lease(lease: float) -> None:
 
 def run(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) -> int:
     """Run the command when this machine has the lock, and return its exit status. Raises CommandError."""
-    runner = make_runner(command, config, options)
+    runner = make_runner(command, config, options, verbose=options["verbosity"] >= 1)
     while True:
         held = runner.wait()
         if held is None:
-            return 0
+            return runner.stop_status
         try:
             status = runner.run(held, options["command"])
         finally:
@@ -93,16 +97,21 @@ def run(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) ->
 class CommandRunner:
     """Waits for a lock, and runs commands under it. For the main thread, since it installs signal handlers.
 
-    Signals are for the command; while there is none, they end the wait. ``tell`` gets a line for each beginning and
-    end.
+    Signals are for the command; while there is none, they end the wait. ``stopped`` says that one has asked this
+    process to end, and ``stop_status`` is the exit status after a wait that it ended. ``tell`` gets a line for all
+    that goes wrong, and if ``verbose`` for each beginning and end.
     """
 
-    def __init__(self, node: Gateway, name: str, lease: float, tell: Callable[[str], object]) -> None:
+    def __init__(
+        self, node: Gateway, name: str, lease: float, tell: Callable[[str], object], *, verbose: bool = True
+    ) -> None:
         self._node = node
         self._name = name
         self._lease = lease
         self._tell = tell
-        self._stopped = self._waits = False
+        self._verbose = verbose
+        self.stopped = self._waits = False
+        self.stop_status = 0
         self._guard: subprocess.Popen[bytes] | None = None
         self._pipe: int | None = None
         self._mutex = threading.Lock()  # the pipe is not closed while somebody writes to it
@@ -116,7 +125,7 @@ class CommandRunner:
         trouble = ""
         self._waits = True
         try:
-            while not self._stopped:
+            while not self.stopped:
                 left = max(deadline - time.monotonic(), 0.0)
                 try:
                     return self._node.lock(self._name, lease=self._lease, wait=left, tell=self._pass_on)
@@ -143,7 +152,7 @@ class CommandRunner:
         token = held.fence.token
         # A lease counts from when it was asked for, which may have been before a long transaction.
         deadline = clock() + held.lease
-        while held.lost is None and held.renewed + held.lease / RENEWALS < clock() < deadline and not self._stopped:
+        while held.lost is None and held.renewed + held.lease / RENEWALS < clock() < deadline and not self.stopped:
             time.sleep(LOOK_EVERY)
         read, write = os.pipe()
         try:
@@ -151,14 +160,15 @@ class CommandRunner:
                 self._pipe = write
             arguments = [sys.executable, str(GUARD), str(read), str(self._lease), repr(held.renewed), *command]
             named = self._node.fenced_environment(held)
-            self._tell(f"{self._name}: starting here (token {token})")
+            if self._verbose:
+                self._tell(f"{self._name}: starting here (token {token})")
             guard = self._guard = subprocess.Popen(  # noqa: S603 - the user's own command
                 arguments,
                 pass_fds=[read],
                 start_new_session=True,
                 env={**os.environ, **named, "RAFT_TOKEN": str(token)},
             )
-            if self._stopped:
+            if self.stopped:
                 guard.send_signal(signal.SIGTERM)
             status = guard.wait()
         finally:
@@ -173,7 +183,8 @@ class CommandRunner:
                 os.killpg(guard.pid, signal.SIGKILL)
         lost = overdue or held.lost is not None
         how = "stopped because the lock was not renewed in time" if lost else f"ended with exit status {status}"
-        self._tell(f"{self._name}: {how} (token {token})")
+        if self._verbose or lost or status:
+            self._tell(f"{self._name}: {how} (token {token})")
         return None if lost else 128 - status if status < 0 else status
 
     def _pass_on(self, renewed: float) -> None:
@@ -184,10 +195,11 @@ class CommandRunner:
 
     def _on_signal(self, number: int, _frame: FrameType | None) -> None:
         if self._guard is not None:
-            self._stopped |= number in {signal.SIGTERM, signal.SIGINT}
+            self.stopped |= number in {signal.SIGTERM, signal.SIGINT, signal.SIGQUIT}
             self._guard.send_signal(number)
         elif number not in {signal.SIGUSR1, signal.SIGUSR2}:
-            self._stopped = True
+            self.stopped = True
+            self.stop_status = 0 if number in {signal.SIGTERM, signal.SIGINT} else 128 + number
             if self._waits:
                 raise _Stopped
 

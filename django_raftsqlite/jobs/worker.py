@@ -4,26 +4,28 @@ from __future__ import annotations
 
 import logging
 import random
-import signal
 import time
 import uuid
 from argparse import ArgumentParser
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
 from traceback import format_exception
 from typing import TYPE_CHECKING, Any
 
 from django.apps import apps
 from django.core.management.base import CommandError
 from django.db import OperationalError, close_old_connections, connections
+from django.db.models import Q
 from django.db.transaction import TransactionManagementError
 from django.utils import timezone
 
 from ..errors import LockLost
 from ..gateway import gateway
-from ..locks import Held, lock
-from ..management.service import StopSignals
+from ..gateway.keeper import Keeper
+from ..locks import Held
 from ..retrying import retry
 from .only import check_lease
+from .signals import WorkerSignals
 
 if TYPE_CHECKING:
     from django_tasks_db.models import DBTaskResult, DBTaskResultQuerySet
@@ -36,6 +38,18 @@ LOOK = 1.0
 """Seconds after which a task may be due, although nobody has written."""
 PAUSE = 0.02, 0.1
 """Seconds between two looks, by chance: not all workers look at the same moment."""
+ATTEMPTS = 5
+LOST = " was lost while it ran this task."
+"""Ends a line for each attempt that counts. An unfinished task keeps these lines in its ``traceback``."""
+
+
+class WorkerLost(Exception):
+    """The recorded error of a task whose workers died in all of its attempts."""
+
+
+_WORKER_LOST = f"{__name__}.{WorkerLost.__name__}"
+_UNFINISHED = Q(status__in=["READY", "RUNNING"]) | Q(status="FAILED", exception_class_path=_WORKER_LOST)
+"""Tasks for which no worker has stored a result."""
 
 
 def add_verb(verbs: Any) -> ArgumentParser:
@@ -45,7 +59,19 @@ def add_verb(verbs: Any) -> ArgumentParser:
         help="run the tasks of django-tasks-db, including those left by a worker that was lost",
     )
     worker.add_argument(
-        "--queue", action="append", metavar="NAME", help="only tasks of this queue; may be repeated; default: all"
+        "--queue",
+        "--queue-name",
+        action="append",
+        metavar="NAMES",
+        help="only tasks of these queues, separated by commas; may be repeated; default: *, which is all",
+    )
+    worker.add_argument("--exclude-queues", action="append", metavar="NAMES", help="no tasks of these queues")
+    worker.add_argument(
+        "--attempts",
+        type=int,
+        default=ATTEMPTS,
+        metavar="N",
+        help=f"fail a task when this many workers have died while they ran it; default: {ATTEMPTS}",
     )
     worker.add_argument("--backend", default="default", metavar="ALIAS", help="a key of TASKS; default: default")
     worker.add_argument(
@@ -65,6 +91,8 @@ def run(options: Mapping[str, Any]) -> None:
     check_lease(options["lease"])
     if options["max_tasks"] is not None and options["max_tasks"] < 1:
         raise CommandError("--max-tasks must be at least 1")
+    if options["attempts"] < 1:
+        raise CommandError("--attempts must be at least 1")
     if not apps.is_installed("django_tasks_db"):
         raise CommandError(
             'raft worker needs django-tasks-db: run `pip install django-tasks-db`, add "django_tasks_db" to '
@@ -76,22 +104,44 @@ def run(options: Mapping[str, Any]) -> None:
     backend = options["backend"]
     if backend not in task_backends.settings or not isinstance(task_backends[backend], DatabaseBackend):
         raise CommandError(f'TASKS["{backend}"]["BACKEND"] must be "django_tasks_db.DatabaseBackend"')
-    Worker(
-        options["database"],
-        backend,
-        options["queue"] or (),
-        lease=options["lease"],
-        batch=options["batch"],
-        most=options["max_tasks"],
-        stopped=StopSignals(signal.SIGTERM, signal.SIGINT).within,
-    ).run()
+    known = task_backends[backend].queues
+    queues = _queue_names("--queue", options["queue"], known, backend)
+    excluded = _queue_names("--exclude-queues", options["exclude_queues"], known, backend)
+    if "*" in excluded:
+        raise CommandError("--exclude-queues * would leave no queue: name the queues to leave out")
+    signals = WorkerSignals()
+    try:
+        Worker(
+            options["database"],
+            backend,
+            () if "*" in queues else queues,
+            excluded=excluded,
+            attempts=options["attempts"],
+            lease=options["lease"],
+            batch=options["batch"],
+            most=options["max_tasks"],
+            stopped=signals.within,
+        ).run()
+    finally:
+        signals.restore()
+
+
+def _queue_names(option: str, given: Sequence[str] | None, known: Collection[str], backend: str) -> list[str]:
+    """Split an option's values at commas. Raises CommandError for a name that no task can have."""
+    names = [name.strip() for text in given or () for name in ([text] if text in known else text.split(","))]
+    for name in names:
+        if known and name != "*" and name not in known:  # an empty QUEUES allows any name
+            raise CommandError(
+                f'{option}: there is no queue {name!r}. TASKS["{backend}"]["QUEUES"] has {", ".join(sorted(known))}.'
+            )
+    return names
 
 
 class Worker:
     """Claims one task after the other, under a lock that tells others whether it lives.
 
-    What a task gives is stored under that lock, too. So a task whose worker was lost runs again, and only one of the
-    two can say how it ended. Used by one thread.
+    A task whose worker has lost its lock runs again, and that counts as an attempt. A worker that lives on takes a
+    new lock, and withdraws the attempts of its former ones: only deaths add up to a failure. Used by one thread.
     """
 
     def __init__(
@@ -100,6 +150,8 @@ class Worker:
         backend: str,
         queues: Sequence[str],
         *,
+        excluded: Sequence[str],
+        attempts: int,
         lease: float,
         batch: bool,
         most: int | None,
@@ -109,6 +161,10 @@ class Worker:
 
         self._tasks = DBTaskResult.objects.using(using).filter(backend_name=backend)
         self._queues = queues
+        self._excluded = excluded
+        self._attempts = attempts
+        self._former: set[str] = set()
+        self._unstored: tuple[DBTaskResult[Any, Any], dict[str, Any]] | None = None
         self._batch = batch
         self._left = most
         self._stopped = stopped
@@ -118,11 +174,10 @@ class Worker:
 
     def run(self) -> None:
         """Return when it is told to stop, or when all is done that was asked for."""
-        wrap_errors = connections[self._using].wrap_database_errors
         while not self._stopped(0):
             name = PREFIX + uuid.uuid4().hex
             try:
-                with lock(name, lease=self._lease, using=self._using) as held, wrap_errors:
+                with connections[self._using].wrap_database_errors, self._lock(name) as held:
                     logger.info("%s is waiting for tasks", name)
                     self._work(name, held)
                 return
@@ -132,20 +187,30 @@ class Worker:
                 logger.warning("cannot claim tasks, retrying: %s", error)
                 self._stopped(LOOK)
 
+    @contextmanager
+    def _lock(self, name: str) -> Iterator[Held]:
+        node = gateway(self._using)
+        held = node.lock(name, lease=self._lease, wait=node.config.timeout)
+        try:
+            with closing(Keeper(node.config, held)):
+                yield Held(held, self._using)
+        finally:
+            self._former.add(name)
+            held.release()
+
     def _work(self, name: str, held: Held) -> None:
         node = gateway(self._using)
-        while not self._stopped(0):
+        self._resume(held)
+        while not self._stopped(0) and self._left != 0:
             close_old_connections()
             index = node.wait_for_entry(0, timeout=LOOK)  # at once, unless another process takes over the node
             if time.monotonic() - self._looked > self._lease:
                 self._take_up(name, held)
             task = self._claim(name, held)
             if task is not None:
-                self._execute(task, held)
                 if self._left is not None:
                     self._left -= 1
-                    if self._left <= 0:
-                        return
+                self._execute(task, held)
             elif self._batch and not self._ready().exists():  # a long transaction makes a claim skip all tasks
                 return
             else:
@@ -153,11 +218,13 @@ class Worker:
                 self._stopped(random.uniform(*PAUSE))
 
     def _ready(self) -> DBTaskResultQuerySet:
-        ready = self._tasks.ready()
+        ready = self._tasks.ready().exclude(queue_name__in=self._excluded)
         return ready.filter(queue_name__in=self._queues) if self._queues else ready
 
     def _claim(self, name: str, held: Held) -> DBTaskResult[Any, Any] | None:
         ready = self._ready()
+        if not ready.exists():  # an idle worker asks nothing of the leader
+            return None
         task = None
         for attempt in retry(using=self._using):
             with attempt, held.atomic():
@@ -175,11 +242,53 @@ class Worker:
         alive = {each["name"] for each in gateway(self._using).status()["locks"] if each["holder"]}
         for task in running:
             owner = task.worker_ids[-1]
-            if owner == name or (owner.startswith(PREFIX) and owner not in alive):
+            if owner.startswith(PREFIX) and owner not in alive:
+                self._note_loss(task, owner, held)
+            elif owner == name:
                 with held.atomic():
-                    again = self._mine(task).update(status="READY", started_at=None)
-                if again:
-                    logger.warning("task %s will run again: %s was lost", task.pk, owner)
+                    self._mine(task).update(status="READY", started_at=None)
+
+    def _note_loss(self, task: DBTaskResult[Any, Any], owner: str, held: Held) -> None:
+        """Count an attempt, and make the task ready again or fail it."""
+        lines = [*_losses(task), owner + LOST]
+        failed = len(lines) >= self._attempts
+        changes: dict[str, Any] = {"status": "READY", "started_at": None}
+        if failed:
+            lines.append(f"{_WORKER_LOST}: {len(lines)} workers died while they ran this task; see --attempts")
+            changes = {"status": "FAILED", "exception_class_path": _WORKER_LOST, "finished_at": timezone.now()}
+        changes["traceback"] = "\n".join(lines)
+        with held.atomic():
+            changed = self._mine(task).filter(traceback=task.traceback).update(**changes)
+        if changed and failed:
+            logger.error("task %s has failed: %s", task.pk, lines[-1])
+            try:
+                raise WorkerLost(lines[-1].partition(": ")[2])
+            except WorkerLost:  # receivers of task_finished look for the exception
+                self._announce(task, changes)
+        elif changed:
+            logger.warning("task %s will run again: %s was lost", task.pk, owner)
+
+    def _resume(self, held: Held) -> None:
+        """After a lost lock or an outage, store the result that is left over, and withdraw this worker's attempts."""
+        if self._unstored is not None:
+            self._finish(*self._unstored, held=held)
+        if not self._former:
+            return
+        with held.atomic():
+            for task in self._tasks.filter(_UNFINISHED).exclude(worker_ids=[]):
+                if self._former.isdisjoint(task.worker_ids):
+                    continue
+                lines = [line for line in _losses(task) if line.removesuffix(LOST) not in self._former]
+                changes: dict[str, Any] = {"traceback": "\n".join(lines)}
+                if task.status == "FAILED" or task.worker_ids[-1] in self._former:
+                    changes |= {
+                        "status": "READY",
+                        "started_at": None,
+                        "finished_at": None,
+                        "exception_class_path": "",
+                    }
+                self._tasks.filter(pk=task.pk).update(**changes)
+        self._former.clear()
 
     def _mine(self, task: DBTaskResult[Any, Any]) -> Any:
         """The task's row, as long as nobody else has taken it up."""
@@ -191,14 +300,9 @@ class Worker:
             value = self._call(stored)
         except BaseException as error:  # sys.exit(), too
             # Within the handler, where receivers of task_finished look for the exception.
-            self._finish(stored, held, _failure(error))
-            return
-        try:
-            self._finish(stored, held, {"status": "SUCCESSFUL", "return_value": value})
-        except OperationalError:
-            raise
-        except Exception as error:  # the database refuses the value
-            self._finish(stored, held, _failure(error))
+            self._finish(stored, _failure(error), held=held)
+        else:
+            self._finish(stored, {"status": "SUCCESSFUL", "return_value": value}, held=held)
 
     def _call(self, stored: DBTaskResult[Any, Any]) -> Any:
         from django_tasks_db.compat import TaskContext, normalize_json, task_started  # noqa: PLC0415
@@ -215,16 +319,31 @@ class Worker:
                 connection.connect()
                 raise TransactionManagementError("The task left a transaction open, which has been rolled back.")
 
-    def _finish(self, stored: DBTaskResult[Any, Any], held: Held, outcome: dict[str, Any]) -> None:
-        from django_tasks_db.compat import task_finished  # noqa: PLC0415
-
+    def _finish(self, stored: DBTaskResult[Any, Any], outcome: dict[str, Any], *, held: Held) -> None:
+        """Store how a task ended. If the lock is lost first, :meth:`_resume` tries again under the next one."""
         ended = {"exception_class_path": "", "traceback": "", "return_value": None, "finished_at": timezone.now()}
         ended |= outcome
-        if not self._store(stored, ended, held):
+        self._unstored = stored, ended
+        try:
+            kept = self._store(stored, ended, held)
+        except OperationalError:
+            raise
+        except Exception as error:  # the database refuses the value
+            if ended["status"] == "FAILED":
+                raise
+            self._finish(stored, _failure(error), held=held)
+            return
+        self._unstored = None
+        if kept:
+            self._announce(stored, ended)
+        else:
             logger.warning(
                 "task %s finished, but its result was discarded: it no longer belongs to this worker", stored.pk
             )
-            return
+
+    def _announce(self, stored: DBTaskResult[Any, Any], ended: dict[str, Any]) -> None:
+        from django_tasks_db.compat import task_finished  # noqa: PLC0415
+
         for field, value in ended.items():
             setattr(stored, field, value)
         try:
@@ -233,21 +352,28 @@ class Worker:
             logger.exception("could not send task_finished for task %s", stored.pk)
 
     def _store(self, stored: DBTaskResult[Any, Any], ended: dict[str, Any], held: Held) -> bool:
-        """Store how it ended, for as long as it takes; False where the task is somebody else's by now."""
-        tried = False
+        """Store how it ended, for as long as it takes; False where the task is somebody else's by now.
+
+        The first success counts even then: otherwise workers that always lose their locks over a task would repeat
+        it for ever. A failure does not, since whatever cost the lock may have caused it.
+        """
+        row = self._tasks.filter(pk=stored.pk)
+        unfinished = row.filter(_UNFINISHED) if ended["status"] == "SUCCESSFUL" else self._mine(stored)
         while True:
             try:
                 with held.atomic():
-                    changed = self._mine(stored).update(**ended)
+                    # An earlier try may have been committed without an answer.
+                    return bool(unfinished.update(**ended)) or row.filter(finished_at=ended["finished_at"]).exists()
             except LockLost:
                 raise
             except OperationalError as error:
                 logger.warning("cannot store the result of task %s, retrying: %s", stored.pk, error)
-                tried = True
                 if self._stopped(LOOK):
                     raise
-            else:
-                return bool(changed) or (tried and self._tasks.filter(pk=stored.pk, status=ended["status"]).exists())
+
+
+def _losses(task: DBTaskResult[Any, Any]) -> list[str]:
+    return [line for line in task.traceback.splitlines() if line.endswith(LOST)]
 
 
 def _failure(error: BaseException) -> dict[str, Any]:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import ctypes
+import multiprocessing
 import os
+import signal
 import sys
 import time
 
@@ -75,3 +78,40 @@ def raise_surrogate() -> None:
 @task()
 def leave_transaction_open() -> None:
     transaction.atomic().__enter__()
+
+
+@task()
+def crash() -> None:
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+@task()
+def abandon_pool() -> None:
+    """Leaving the block terminates the pool's child, and waits for it."""
+    with multiprocessing.get_context("fork").Pool(1) as pool:
+        pool.apply_async(time.sleep, [3600])
+
+
+@task()
+def hold_interpreter(place: str, seconds: int) -> None:
+    note.call(1, place)
+    ctypes.PyDLL(None).sleep(seconds)
+
+
+@task()
+def wait_for_file(place: str, awaited: str) -> None:
+    note.call(1, place)
+    while not os.path.exists(awaited):  # noqa: PTH110
+        time.sleep(0.01)
+
+
+@task()
+def fail_twice(place: str) -> None:
+    note.call(0, place)
+    if os.path.getsize(place) < 3 * len("0\n"):  # noqa: PTH202
+        raise RuntimeError("not yet")
+
+
+@task()
+def tick() -> None:
+    """For a schedule."""

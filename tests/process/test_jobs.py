@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.deadlines import scaled
 from tests.support.printing import Printing
 
 from .cluster import ROOT, Cluster, ClusterNode, check_files, node_environment, wait_until
@@ -32,14 +33,18 @@ STATUSES = "SELECT status, count(*) FROM django_tasks_database_dbtaskresult GROU
 class Processes:
     """Processes of the nodes' machines, with the queue in their settings."""
 
-    def __init__(self) -> None:
+    def __init__(self, settings: str = "jobs_settings", **options: bool) -> None:
+        self._variables = {"DJANGO_SETTINGS_MODULE": f"tests.process.{settings}"}
+        self._options = options
         self._started: list[Printing] = []
 
     def start(self, node: ClusterNode, *command: str) -> Printing:
         process = Printing(
             [sys.executable, "-m", *command],
             folder=ROOT,
-            environment=node_environment(node.settings, {"DJANGO_SETTINGS_MODULE": "tests.process.jobs_settings"}),
+            environment=node_environment(
+                {**node.settings, "OPTIONS": node.settings["OPTIONS"] | self._options}, self._variables
+            ),
             deadline=DEADLINE,
             own_session=True,
         )
@@ -137,6 +142,111 @@ call_command("raft", "worker", "--batch")
 """
     processes.run(cluster[0], "django", "shell", "--command", code)
     assert numbers(place) == [0]
+
+
+WORKER = "django", "raft", "worker", "--lease=2"
+TASK = "SELECT status, traceback, json_array_length(worker_ids) FROM django_tasks_database_dbtaskresult"
+
+
+def shell(cluster: Cluster, processes: Processes, code: str) -> None:
+    processes.run(cluster[0], "django", "shell", "--command", f"from tests.process.jobs import *\n{code}")
+
+
+def only_task(cluster: Cluster) -> tuple[str, str, int]:
+    ((status, traceback, claims),) = cluster[0].call("sql", query=TASK)
+    return status, traceback, claims
+
+
+@pytest.mark.parametrize("cluster", [1], indirect=True)
+def test_a_task_that_kills_its_workers_fails_after_its_attempts(cluster: Cluster, processes: Processes) -> None:
+    shell(cluster, processes, "crash.enqueue()")
+    workers = [processes.start(cluster[0], *WORKER, "--attempts=2") for _ in range(3)]
+    wait_until("the task has failed", lambda: only_task(cluster)[0] == "FAILED", DEADLINE)
+    _, traceback, claims = only_task(cluster)
+    assert claims == 2 and "WorkerLost: 2 workers died" in traceback
+    assert sorted(worker.end(signal.SIGTERM) for worker in workers) == [-signal.SIGKILL, -signal.SIGKILL, 0]
+
+
+@pytest.mark.parametrize("cluster", [1], indirect=True)
+def test_a_worker_that_was_only_paused_uses_up_no_attempt(
+    cluster: Cluster, processes: Processes, tmp_path: Path
+) -> None:
+    """It was taken for dead, and its task for failed. Its success counts all the same."""
+    place, go = tmp_path / "begun", tmp_path / "go"
+    shell(cluster, processes, f"wait_for_file.enqueue({str(place)!r}, {str(go)!r})")
+    first = processes.start(cluster[0], *WORKER)
+    wait_until("the task has begun", lambda: numbers(place) == [1], DEADLINE)
+    os.kill(first.pid, signal.SIGSTOP)
+    processes.start(cluster[0], *WORKER, "--attempts=1")
+    wait_until("the task has failed", lambda: only_task(cluster)[0] == "FAILED", DEADLINE)
+    go.touch()
+    os.kill(first.pid, signal.SIGCONT)
+    wait_until("the task has succeeded", lambda: only_task(cluster) == ("SUCCESSFUL", "", 1), DEADLINE)
+
+
+@pytest.mark.parametrize("cluster", [1], indirect=True)
+def test_a_claim_whose_answer_was_lost_uses_up_no_attempt(
+    cluster: Cluster, processes: Processes, tmp_path: Path
+) -> None:
+    place = tmp_path / "done"
+    code = f"""
+from django.core.management import call_command
+from django_raftsqlite.errors import CommitOutcomeUnknown
+from django_raftsqlite.jobs.worker import Worker
+def unanswered(self, *arguments, real=Worker._claim, error=CommitOutcomeUnknown):
+    type(self)._claim = real
+    real(self, *arguments)
+    raise error("no answer")
+Worker._claim = unanswered
+note.enqueue(1, {str(place)!r})
+call_command("raft", "worker", "--batch", "--attempts=1")
+"""
+    shell(cluster, processes, code)
+    assert (only_task(cluster), numbers(place)) == (("SUCCESSFUL", "", 2), [1])
+
+
+@pytest.mark.parametrize("cluster", [1], indirect=True)
+def test_a_task_that_holds_the_interpreter_lock_for_several_leases_runs_once(
+    cluster: Cluster, processes: Processes, tmp_path: Path
+) -> None:
+    place, lease = tmp_path / "begun", scaled(2)
+    for _ in range(2):
+        processes.start(cluster[0], *WORKER, f"--lease={lease}")
+    shell(cluster, processes, f"hold_interpreter.enqueue({str(place)!r}, {int(3.5 * lease)})")
+    wait_until("the task has ended", lambda: only_task(cluster)[0] == "SUCCESSFUL", DEADLINE)
+    assert numbers(place) == [1]
+
+
+@pytest.mark.parametrize("cluster", [1], indirect=True)
+def test_a_pool_can_be_terminated_and_a_second_signal_fails_the_task(
+    cluster: Cluster, processes: Processes, tmp_path: Path
+) -> None:
+    place = tmp_path / "begun"
+    shell(cluster, processes, f"abandon_pool.enqueue(); note_twice.enqueue(1, {str(place)!r}, 3600)")
+    worker = processes.start(cluster[0], *WORKER)
+    wait_until("the second task has begun", lambda: numbers(place) == [1], DEADLINE)
+    os.kill(worker.pid, signal.SIGQUIT)
+    worker.end(signal.SIGTERM)
+    assert dict(cluster[0].call("sql", query=STATUSES)) == {"FAILED": 1, "SUCCESSFUL": 1}
+    assert any("stopped by a second signal" in line for line in worker.lines)
+
+
+@pytest.mark.parametrize("cluster", [1], indirect=True)
+def test_queues_are_named_as_for_db_worker(cluster: Cluster, processes: Processes, tmp_path: Path) -> None:
+    place = tmp_path / "done"
+    code = f"""
+import pytest
+from django.core.management import CommandError, call_command
+with pytest.raises(CommandError, match="there is no queue 'mial'.* has default, mail, slow"):
+    call_command("raft", "worker", "--batch", "--queue=default,mial")
+for options in ["--queue=mail, default"], ["--queue-name=*", "--exclude-queues=mail,slow"], []:
+    for number, queue in enumerate(["default", "mail", "slow"], 1):
+        note.using(queue_name=queue).enqueue(number, {str(place)!r})
+    call_command("raft", "worker", "--batch", *options)
+    note.call(0, {str(place)!r})
+"""
+    shell(cluster, processes, code)
+    assert numbers(place) == [1, 2, 0, 1, 0, 3, 2, 3, 1, 2, 3, 0]
 
 
 class Crew:

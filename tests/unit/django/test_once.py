@@ -31,10 +31,10 @@ def run() -> Iterator[Run]:
     """Run `manage.py raft ...`; its exit status, and what it said."""
     handlers = {number: signal.getsignal(number) for number in FORWARDED}
 
-    def run(*arguments: str) -> tuple[int, str]:
+    def run(*arguments: str, verbosity: int = 1) -> tuple[int, str]:
         said = StringIO()
         with pytest.raises(SystemExit) as ended:
-            call_command("raft", *arguments, stderr=said)
+            call_command("raft", *arguments, stderr=said, verbosity=verbosity)
         return int(str(ended.value.code)), said.getvalue()
 
     yield run
@@ -48,9 +48,9 @@ def nightly(run: Run, tmp_path: Path) -> Iterator[Callable[..., tuple[int, str]]
     done = tmp_path / "done"
     done.touch()
 
-    def nightly(exit_status: int = 0, *options: str) -> tuple[int, str]:
-        command = ("sh", "-c", f"echo x >> {done}; exit {exit_status}")
-        status, said = run("once", "nightly", "--every", "day", *options, "--", *command)
+    def nightly(exit_status: int = 0, *options: str, verbosity: int = 1, then: str = "") -> tuple[int, str]:
+        command = ("sh", "-c", f"echo x >> {done}; {then} exit {exit_status}")
+        status, said = run("once", "nightly", "--every", "day", *options, "--", *command, verbosity=verbosity)
         assert status in {0, exit_status}
         return done.read_text().count("x"), said
 
@@ -73,18 +73,30 @@ def test_a_command_has_its_token_and_its_exit_status_is_handed_on(run: Run, tmp_
     assert f'"beat", {token}]' in fence and os.path.realpath(connection.settings_dict["NAME"]) in fence
 
 
-def test_sigterm_is_passed_on_to_the_command(run: Run) -> None:
-    script = f"trap 'exit 5' TERM; kill -TERM {os.getpid()}; while :; do sleep 0.01; done"
+@pytest.mark.parametrize("name", ["TERM", "QUIT"])
+def test_a_signal_is_passed_on_to_the_command(run: Run, name: str) -> None:
+    if signal.getsignal(signal.SIGQUIT) is signal.SIG_IGN:  # as in a shell's background job
+        signal.signal(signal.SIGQUIT, signal.SIG_DFL)
+    script = f"trap 'exit 5' {name}; kill -{name} {os.getpid()}; while :; do sleep 0.01; done"
     assert run("only", "beat", "--", "sh", "-c", script)[0] == 5
 
 
 def test_a_command_runs_once_in_a_period(nightly: Callable[..., tuple[int, str]]) -> None:
     assert nightly(4)[0] == 1
-    count, said = nightly()
+    count, said = nightly(verbosity=2)
     assert count == 1, "it failed, but it had its run"
     assert "nothing to do: the last run started" in said and "ended with exit status 4" in said
     change("log_time = log_time - 50000000, started = started - 50000")
     assert nightly()[0] == 2
+
+
+def test_once_is_silent_when_there_is_nothing_to_say(nightly: Callable[..., tuple[int, str]]) -> None:
+    assert [nightly(), nightly()] == [(1, ""), (1, "")]
+
+
+def test_a_run_that_a_shutdown_cuts_short_is_started_again(nightly: Callable[..., tuple[int, str]]) -> None:
+    assert nightly(143, then=f"kill -TERM {os.getpid()}; while :; do sleep 0.01; done;")[0] == 1
+    assert [nightly()[0], nightly()[0]] == [2, 2]
 
 
 def test_a_run_whose_machine_was_lost_is_taken_up_a_few_times(nightly: Callable[..., tuple[int, str]]) -> None:

@@ -1,0 +1,51 @@
+"""The signals that stop a worker."""
+
+from __future__ import annotations
+
+import os
+import signal
+import threading
+from types import FrameType
+
+from ..management.service import StopSignals
+
+STOPPING = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
+
+
+class WorkerSignals(StopSignals):
+    """As in ``db_worker``: the first signal lets the task finish, the second fails it, and the third kills.
+
+    A child that a task forks gets the earlier handlers back, so that ``terminate()`` ends it. For the main thread.
+    """
+
+    def __init__(self) -> None:
+        self._earlier = {number: signal.getsignal(number) for number in STOPPING}
+        self._asked = False
+        self._forking = threading.local()
+        super().__init__(*STOPPING)
+        os.register_at_fork(before=self._block, after_in_parent=self._unblock, after_in_child=self._in_child)
+
+    def restore(self) -> None:
+        """Put the earlier handlers back, except where a task has installed its own."""
+        for number, handler in self._earlier.items():
+            if signal.getsignal(number) == self._on_signal:
+                signal.signal(number, signal.SIG_DFL if handler is None else handler)
+
+    def _on_signal(self, number: int, frame: FrameType | None) -> None:
+        if self._asked:
+            for each in STOPPING:
+                signal.signal(each, signal.SIG_DFL)
+            raise SystemExit(f"the worker was stopped by a second signal ({signal.Signals(number).name})")
+        self._asked = True
+        super()._on_signal(number, frame)
+
+    def _block(self) -> None:
+        """Hold signals back during a fork: one that reached the child before its handlers would be lost."""
+        self._forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, STOPPING)
+
+    def _unblock(self) -> None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, self._forking.mask)
+
+    def _in_child(self) -> None:
+        self.restore()
+        self._unblock()
