@@ -1,7 +1,7 @@
 """``python -m tests.django_suite.third_party``: suites of packages that use the ORM, on our engine and on sqlite3.
 
 Each is run from its source distribution through the overlay: the engine of ``DATABASES`` is the only difference, and
-the results of the two runs are compared.
+the results of the two runs are compared. Tests that only make sense on our engine run once, and must all pass.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ class Package:
     """A package at a version, what its tests need, and the command that runs them.
 
     ``lacking`` is a folder with the modules that its tests import and its source distribution does not have.
-    ``django`` is the oldest series that both it and this backend support.
+    ``django`` is the oldest series that both it and this backend support. Without ``compared``, the tests run
+    on our engine alone.
     """
 
     project: str
@@ -34,6 +35,7 @@ class Package:
     command: tuple[str, ...]
     lacking: Path | None = None
     django: str = "5.2"
+    compared: bool = True
 
 
 PACKAGES = {
@@ -100,6 +102,24 @@ PACKAGES = {
         ("pytest==8.*", "pytest-django", "pytest-timeout", "django-celery-beat==2.9.0", "ephem"),
         (*PYTEST, "-p", "raftsuite.django_celery_beat_plugin", "--ds=raftsuite.django_celery_beat_settings"),
     ),
+    "channels-redis": Package(
+        "channels-redis",
+        "channels_redis",
+        "4.3.0",
+        ("pytest", "pytest-asyncio", "pytest-timeout", "async-timeout", "channels", "redis"),
+        (*PYTEST, "-p", "raftsuite.channels_redis_plugin", "--config-file=setup.cfg", "tests/test_core.py"),
+        compared=False,
+    ),
+    # Its source distribution has no tests, so these are ours.
+    "django-ox": Package(
+        "django-ox",
+        "django_ox",
+        "1.9.1",
+        ("pytest", "pytest-timeout", "hypothesis", "psutil", "django-ox==1.9.1"),
+        (*PYTEST, str(HERE / "ox_outage.py")),
+        django="6.1",
+        compared=False,
+    ),
 }
 
 
@@ -126,6 +146,11 @@ def _run(package: Package, django: str | None, python: str | None) -> bool:
     print(f"{package.project} {package.version}", flush=True)
     # The tests import their own package from beside them, not one that is installed.
     path = [source, *([package.lacking] if package.lacking else [])]
+    if not package.compared:
+        report = run_tests(environment, package.command, source, ONE_NODE, path=path)
+        passed = report["tests"] > len(report["skipped"]) and not report["failures"] and not report["errors"]
+        print("PASS" if passed else "FAIL: the tests above", flush=True)
+        return passed
     theirs = run_tests(environment, package.command, source, SQLITE3, path=path)
     ours = run_tests(environment, package.command, source, ONE_NODE, path=path)
     baseline = Baseline.of(theirs)

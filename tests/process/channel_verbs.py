@@ -1,0 +1,91 @@
+"""A node process with a channel layer, for tests and for the benchmark. With a ``port``, the layer is Redis'."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import threading
+import time
+from collections.abc import Coroutine
+from typing import Any
+
+from django.db import connection
+
+from .worker import main
+
+_loop = asyncio.new_event_loop()
+_heard: dict[str, list[asyncio.Task[list[Any]]]] = {}
+
+
+@functools.cache
+def _layer(port: int | None, capacity: int) -> Any:
+    if port is None:
+        from django_raftsqlite.channels import GroupLayer
+
+        return GroupLayer(capacity=capacity)
+    from channels_redis.core import RedisChannelLayer
+
+    return RedisChannelLayer(hosts=[("127.0.0.1", port)], capacity=capacity)
+
+
+def _run(work: Coroutine[Any, Any, Any]) -> Any:
+    return asyncio.run_coroutine_threadsafe(work, _loop).result()
+
+
+def listen(group: str, listeners: int, port: int | None = None, capacity: int = 100) -> None:
+    """Have so many consumers join a group, and read until a message says "end"."""
+    layer = _layer(port, capacity)
+
+    async def read(channel: str) -> list[Any]:
+        values = []
+        while (value := (await layer.receive(channel))["value"]) != "end":
+            values.append(value)
+        await layer.group_discard(group, channel)
+        return values
+
+    async def join() -> None:
+        for _ in range(listeners):
+            channel = await layer.new_channel()
+            await layer.group_add(group, channel)
+            _heard.setdefault(group, []).append(asyncio.create_task(read(channel)))
+
+    _run(join())
+
+
+def send(group: str, values: list[Any], pause: float = 0, port: int | None = None, capacity: int = 100) -> None:
+    async def each() -> None:
+        for value in values:
+            await _layer(port, capacity).group_send(group, {"type": "chat.message", "value": value})
+            await asyncio.sleep(pause)
+
+    _run(each())
+
+
+def heard(group: str) -> dict[str, Any]:
+    """Wait for the end: what each consumer has got, and the monotonic time."""
+
+    async def gather() -> list[list[Any]]:
+        return await asyncio.gather(*_heard.pop(group))
+
+    return {"values": _run(gather()), "at": time.monotonic()}
+
+
+def flush() -> bool:
+    from django_raftsqlite import batches
+
+    return batches.flush()
+
+
+def open_node() -> None:
+    connection.cursor().execute("SELECT 1")
+
+
+def finish() -> None:
+    """Nothing is left to end."""
+
+
+VERBS = {"open": open_node, "listen": listen, "send": send, "heard": heard, "flush": flush}
+threading.Thread(target=_loop.run_forever, daemon=True).start()
+
+if __name__ == "__main__":
+    main("tests.process.channel_verbs")
