@@ -133,7 +133,7 @@ http-clients: $(INSTALLED)  ## The test suites of rqlite's clients that PyPI has
 schemas: $(INSTALLED)  ## The migrations of Wagtail and contrib: the same schema as on sqlite3, with a quarter of the table rebuilds at most.
 	$(BIN)/python -m tests.django_suite.schemas
 
-third-party: $(INSTALLED)  ## The tests of Django REST framework, django-filter and four task packages, on sqlite3 and on this backend. Needs Python 3.12, too.
+third-party: $(INSTALLED)  ## The tests of Django REST framework, django-filter, channels_redis and five task packages on this backend. Needs Python 3.12, too.
 	$(BIN)/python -m tests.django_suite.third_party
 
 clean:
