@@ -423,7 +423,9 @@ class HostedNode(Calls):
             self._look_for_idleness(now)
         if self._turns.wanted or self._turns.contested:
             self._core.touch()
-        if self._overdue_locks.tick_is_due(now, leading=view.role == "leader"):
+        applying = self._busy.here() is not None or any(told.get("applying") for told in heard.values())
+        behind = self._applied.index < view.last_index
+        if self._overdue_locks.tick_is_due(now, counting=view.role == "leader" and not applying, behind=behind):
             self._core.leader.tick_locks()
         if now - self._expired > EXPIRE_EVERY:
             self._expired = now

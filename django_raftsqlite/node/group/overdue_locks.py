@@ -23,16 +23,21 @@ class OverdueLocks:
         self._seen: dict[locks.Claim, float] = {}
         self._looked = self._ticked = -inf
 
-    def tick_is_due(self, now: float, *, leading: bool) -> bool:
-        """Return whether to write a tick at ``now`` (seconds, monotonic)."""
+    def tick_is_due(self, now: float, *, counting: bool, behind: bool) -> bool:
+        """Return whether to write a tick at ``now`` (seconds, monotonic).
+
+        ``counting`` is false unless this node leads, and while any member applies a long entry, for which a holder
+        may be waiting; all claims then start afresh. ``behind`` says that the log may hold renewals that are not
+        applied yet.
+        """
         step = locks.LONGEST_STEP / 1000
         if now - self._looked < LOOK * step:
             return False
         self._looked = now
         # A renewal makes another claim of it, since it changes `until`.
-        self._seen = {claim: self._seen.get(claim, now) for claim in self._applied().claims()} if leading else {}
+        self._seen = {claim: self._seen.get(claim, now) for claim in self._applied().claims()} if counting else {}
         overdue = any(now - since > claim.lease / 1000 * locks.OVERDUE for claim, since in self._seen.items())
-        if not overdue or now - self._ticked < TICK * step:
+        if not overdue or behind or now - self._ticked < TICK * step:
             return False
         self._ticked = now
         return True

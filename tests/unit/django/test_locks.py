@@ -180,7 +180,7 @@ def test_an_asynchronous_view_runs_under_its_lock_however_it_is_decorated() -> N
     class Report(View):
         async def get(self, request: Any) -> int:
             await asyncio.sleep(0)
-            return sum(claim.held for claim in await asyncio.to_thread(claims, "a"))
+            return sum(held for _, _, held, *_ in await asyncio.to_thread(claims, "a"))
 
     views = [
         lock("a")(Report.as_view()),
