@@ -7,6 +7,7 @@ import os
 import pickle
 import select
 import signal
+import struct
 import subprocess
 import sys
 from pathlib import Path
@@ -15,10 +16,13 @@ from ..exceptions import Error
 from ..node.api import NodeConfig
 from ..node.registry import open_node
 from ..sqlite.errors import StatementError
-from .locks import RENEWALS, Held
+from .locks import RENEWALS, Held, clock
 
 LATE = 1.25 / RENEWALS
 """Part of a lease after which the keeper renews a lock in its holder's place."""
+STARTUP = 30.0
+"""Seconds that the process may take to start."""
+_RENEWED = struct.Struct("d")
 _MAIN = f"import sys; sys.path[:] = sys.argv[1:]; from {__name__} import main; main()"
 
 
@@ -32,38 +36,47 @@ class Keeper:
         self._process = subprocess.Popen(  # noqa: S603 - this interpreter
             [sys.executable, "-c", _MAIN, *map(str, sys.path)],
             stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
             start_new_session=True,
             bufsize=0,
         )
         assert self._process.stdin is not None
         self._pipe = self._process.stdin
         guest = NodeConfig(config.name, config.address, config.peers, timeout=config.timeout, host=False)
-        self._pipe.write(pickle.dumps((os.getpid(), guest, held.renewal)))
+        self._pipe.write(pickle.dumps((os.getpid(), guest, held.renewal, held.renewed)))
         os.set_blocking(self._pipe.fileno(), False)
         held.tell = self._renewed
 
+    def wait_until_ready(self) -> None:
+        """Wait until the process has imported what it needs, or has failed to. Later calls return at once."""
+        select.select([self._process.stdout], [], [], STARTUP)  # nobody reads the byte, so it stays there
+
     def close(self) -> None:
         """End the process."""
-        self._process.kill()
-        self._process.wait()
-        self._pipe.close()
+        with self._process:  # closes the pipes, and waits
+            self._process.kill()
 
-    def _renewed(self, _when: float) -> None:
+    def _renewed(self, when: float) -> None:
         with contextlib.suppress(OSError, ValueError):  # the keeper has ended, or the pipe is closed
-            self._pipe.write(b".")
+            self._pipe.write(_RENEWED.pack(when))
 
 
 def main() -> None:
     """Renew the lock whenever its holder is late, until the holder or the lock is gone."""
     signal.signal(signal.SIGTERM, signal.SIG_IGN)  # systemd may signal all processes, while the holder finishes
-    holder, config, renewal = pickle.load(sys.stdin.buffer)  # noqa: S301 - from the parent process
+    holder, config, renewal, renewed = pickle.load(sys.stdin.buffer)  # noqa: S301 - from the parent process
+    os.write(sys.stdout.fileno(), b".")
     while True:
-        if select.select([sys.stdin], [], [], renewal.lease / 1000 * LATE)[0]:
-            if not os.read(sys.stdin.fileno(), 4096):
+        left = renewed + renewal.lease / 1000 * LATE - clock()
+        if select.select([sys.stdin], [], [], max(left, 0.0))[0]:
+            if not (told := os.read(sys.stdin.fileno(), 512 * _RENEWED.size)):
                 return
-        elif os.getppid() != holder:  # its forked children may keep the pipe open
+            renewed = max(renewed, *_RENEWED.unpack(told[-_RENEWED.size :]))
+            continue
+        if os.getppid() != holder:  # its forked children may keep the pipe open
             return
-        elif not _is_stopped(holder):
+        renewed = clock()
+        if not _is_stopped(holder):
             with contextlib.suppress(Error, StatementError):
                 token, _ = open_node(config).ask_lock(renewal, timeout=config.timeout)
                 if not token:

@@ -177,9 +177,9 @@ class Worker:
         while not self._stopped(0):
             name = PREFIX + uuid.uuid4().hex
             try:
-                with connections[self._using].wrap_database_errors, self._lock(name) as held:
+                with connections[self._using].wrap_database_errors, self._lock(name) as (held, keeper):
                     logger.info("%s is waiting for tasks", name)
-                    self._work(name, held)
+                    self._work(name, held, keeper)
                 return
             except LockLost as error:
                 logger.warning("%s is restarting: another worker may have taken over its task (%s)", name, error)
@@ -188,17 +188,17 @@ class Worker:
                 self._stopped(LOOK)
 
     @contextmanager
-    def _lock(self, name: str) -> Iterator[Held]:
+    def _lock(self, name: str) -> Iterator[tuple[Held, Keeper]]:
         node = gateway(self._using)
         held = node.lock(name, lease=self._lease, wait=node.config.timeout)
         try:
-            with closing(Keeper(node.config, held)):
-                yield Held(held, self._using)
+            with closing(Keeper(node.config, held)) as keeper:
+                yield Held(held, self._using), keeper
         finally:
             self._former.add(name)
             held.release()
 
-    def _work(self, name: str, held: Held) -> None:
+    def _work(self, name: str, held: Held, keeper: Keeper) -> None:
         node = gateway(self._using)
         self._resume(held)
         while not self._stopped(0) and self._left != 0:
@@ -210,6 +210,7 @@ class Worker:
             if task is not None:
                 if self._left is not None:
                     self._left -= 1
+                keeper.wait_until_ready()
                 self._execute(task, held)
             elif self._batch and not self._ready().exists():  # a long transaction makes a claim skip all tasks
                 return

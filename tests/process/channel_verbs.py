@@ -25,7 +25,9 @@ def _layer(port: int | None, capacity: int) -> Any:
         return GroupLayer(capacity=capacity)
     from channels_redis.core import RedisChannelLayer
 
-    return RedisChannelLayer(hosts=[("127.0.0.1", port)], capacity=capacity)
+    return RedisChannelLayer(
+        hosts=[{"address": f"redis://127.0.0.1:{port}", "max_connections": 10_000}], capacity=capacity
+    )
 
 
 def _run(work: Coroutine[Any, Any, Any]) -> Any:

@@ -113,7 +113,7 @@ def test_a_task_whose_worker_was_killed_runs_again(cluster: Cluster, processes: 
         f"enqueue(5, {str(place)!r}); note_twice.enqueue(9, {str(place)!r}, 3600)"
     )
     processes.run(cluster[0], "django", "shell", "--command", code)
-    processes.run(cluster[0], *worker, "--batch", "--queue=another")
+    processes.run(cluster[0], *worker, "--batch", "--queue=mail")
     assert not numbers(place)
     first = processes.start(cluster[0], *worker)
     wait_until("the last task has begun", lambda: 9 in numbers(place), DEADLINE)
