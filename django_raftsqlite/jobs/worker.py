@@ -19,7 +19,7 @@ from django.db.models import Q
 from django.db.transaction import TransactionManagementError
 from django.utils import timezone
 
-from ..errors import LockLost
+from ..errors import LockLost, WriteAborted
 from ..gateway import gateway
 from ..gateway.keeper import Keeper
 from ..locks import Held
@@ -183,6 +183,8 @@ class Worker:
                 return
             except LockLost as error:
                 logger.warning("%s is restarting: another worker may have taken over its task (%s)", name, error)
+            except WriteAborted:
+                raise  # each further attempt would hold up the whole group
             except OperationalError as error:
                 logger.warning("cannot claim tasks, retrying: %s", error)
                 self._stopped(LOOK)
@@ -327,10 +329,9 @@ class Worker:
         self._unstored = stored, ended
         try:
             kept = self._store(stored, ended, held)
-        except OperationalError:
-            raise
-        except Exception as error:  # the database refuses the value
-            if ended["status"] == "FAILED":
+        except Exception as error:  # unless it is an outage, the database refuses the value
+            outage = isinstance(error, OperationalError) and not isinstance(error, WriteAborted)
+            if outage or ended["status"] == "FAILED":
                 raise
             self._finish(stored, _failure(error), held=held)
             return
@@ -365,7 +366,7 @@ class Worker:
                 with held.atomic():
                     # An earlier try may have been committed without an answer.
                     return bool(unfinished.update(**ended)) or row.filter(finished_at=ended["finished_at"]).exists()
-            except LockLost:
+            except (LockLost, WriteAborted):
                 raise
             except OperationalError as error:
                 logger.warning("cannot store the result of task %s, retrying: %s", stored.pk, error)

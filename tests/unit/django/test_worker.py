@@ -1,0 +1,34 @@
+"""A worker does not send a write again that the group has aborted."""
+
+from __future__ import annotations
+
+from unittest.mock import MagicMock
+
+import pytest
+
+from django_raftsqlite.errors import WriteAborted
+from django_raftsqlite.jobs.worker import Worker
+
+
+def finish(*answers):
+    """Finish a successful task whose UPDATEs get these answers, and return what they were to store."""
+    worker = object.__new__(Worker)
+    worker._tasks, worker._mine, worker._announce = MagicMock(), MagicMock(), MagicMock()
+    worker._stopped = lambda _seconds: pytest.fail("it waits in order to try again")
+    update = MagicMock(side_effect=answers)
+    worker._tasks.filter().filter().update = worker._mine().update = update
+    held = MagicMock()
+    held.atomic().__exit__.return_value = False
+    worker._finish(MagicMock(), {"status": "SUCCESSFUL", "return_value": "large"}, held=held)
+    return [call.kwargs for call in update.call_args_list]
+
+
+def test_a_task_whose_result_was_aborted_is_stored_as_failed():
+    _, failure = finish(WriteAborted("no room"), 1)
+    assert (failure["status"], failure["return_value"]) == ("FAILED", None)
+    assert failure["exception_class_path"].endswith("WriteAborted")
+
+
+def test_a_failure_that_is_aborted_too_is_raised():
+    with pytest.raises(WriteAborted):
+        finish(WriteAborted("no room"), WriteAborted("no room"))
