@@ -6,8 +6,10 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Callable
+from typing import TypeGuard
 
 from ..messages import Message
 
@@ -15,6 +17,7 @@ WEIGHT = 0.2
 """Of the latest measurement in what is told."""
 FORGOTTEN = 10.0
 """Seconds after which what a member said last is not answered any more."""
+_MONOTONIC = time.CLOCK_MONOTONIC
 
 
 class Clocks:
@@ -64,26 +67,42 @@ class Clocks:
             known.pop(peer, None)
 
 
+def uptime() -> int:
+    """Return the milliseconds of the machine's monotonic clock, which all of its processes share.
+
+    freezegun moves `time.monotonic()` by decades; neither it nor time-machine changes this clock.
+    """
+    return int(time.clock_gettime(_MONOTONIC) * 1000)
+
+
+def is_log_time(value: object) -> TypeGuard[int]:
+    """Return whether a value from a file or from another member can be a log time."""
+    return type(value) is int and 0 <= value < 2**50
+
+
 class LogTime:
-    """The time in log entries, by which unused origins and parts of transactions expire.
+    """The time in log entries, by which keys, cache entries, unused origins and parts of transactions expire.
 
     Milliseconds that continue from the newest entry's time, as fast as this machine's monotonic clock. Not the wall
     clock: a leader whose clock is an hour ahead would make everybody look idle for an hour. ``applied`` returns the
-    time of the newest applied entry.
+    time of the newest applied entry. Any thread may use it.
     """
 
     def __init__(self, applied: Callable[[], int]) -> None:
         self._applied = applied
-        self._ahead = applied() - self._elapsed()
+        self._lock = threading.Lock()
+        self._ahead = applied() - uptime()
 
     def now(self) -> int:
         """Never less than before, nor than the newest entry's."""
-        elapsed = self._elapsed()
-        self._ahead = max(self._ahead, self._applied() - elapsed)
-        return elapsed + self._ahead
+        return self.advance(self._applied())
 
-    def _elapsed(self) -> int:
-        return int(time.monotonic() * 1000)
+    def advance(self, reached: int) -> int:
+        """Continue from a time that another host has reached, unless this clock is further. Return the time."""
+        with self._lock:
+            elapsed = uptime()
+            self._ahead = max(self._ahead, reached - elapsed)
+            return elapsed + self._ahead
 
 
 class DeadlineClock:
