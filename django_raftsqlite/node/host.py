@@ -33,6 +33,7 @@ from .apply.speculation import ScratchLane
 from .apply.stuck import Stuck
 from .busy import Busy
 from .calls import Calls
+from .clock_file import ClockFile
 from .events import Events
 from .facts import handshake_facts
 from .group.aborts import Aborts
@@ -60,11 +61,11 @@ from .log.archive_fetch import EntryFetcher
 from .log.retention import PREFIX, Upkeep
 from .members_file import is_alone
 from .messages import Message
-from .protocol import VERIFY, Protocol
+from .protocol import SHARED_CLOCK, VERIFY, Protocol
 from .report import Report
 from .startup import open_machine, raft_config
 from .telemetry.catching_up import CatchingUp
-from .telemetry.clocks import LogTime
+from .telemetry.clocks import LogTime, is_log_time
 from .telemetry.measures import Measures
 
 if TYPE_CHECKING:
@@ -158,6 +159,7 @@ class HostedNode(Calls):
             name=str(config.name),
         )
         self._log_time = LogTime(lambda: machine.time)
+        self._clock_file = ClockFile(config, self._log_time, driver)
         self._core = core = LeaderClient(
             address,
             self,
@@ -233,6 +235,7 @@ class HostedNode(Calls):
         elif self._driver.mismatch is not None:
             self._trust.distrust(self._driver.mismatch)
         self._upkeep.start()
+        self._clock_file.start()
         if self._seeker is not None:
             self._seeker.start()
         if self._archiver is not None:
@@ -258,6 +261,7 @@ class HostedNode(Calls):
         self._verification.close()
         self._applier.close()
         self._agreement.tick()
+        self._clock_file.close()
         self._events.close(OBSERVER_TIMEOUT)
         if self.failed is None and self.suspect is None:
             self._note.keep(self._applier.whole)
@@ -290,7 +294,8 @@ class HostedNode(Calls):
         return self._agreement.compare(here, there)
 
     def progress(self) -> Message:
-        return self._report.progress()
+        shared = {"log_time": self._log_time.now()} if self.protocol_used >= SHARED_CLOCK else {}
+        return {**self._report.progress(), **shared}
 
     def order_verification(self) -> None:
         if self._protocol.used >= VERIFY:
@@ -336,6 +341,8 @@ class HostedNode(Calls):
                 check_item(ItemKind(message["kind"]), message["data"], message["id"], message.get("solo"))
                 if not message.get("budget", 0.0) >= 0:  # NaN is neither more nor less
                     raise ValueError("a request has so many seconds")
+            elif kind == "node.progress" and is_log_time(reached := message.get("log_time")):
+                self._log_time.advance(reached)
             self._core.on_message(peer, message)
 
     def on_view(self, view: RaftView) -> None:
@@ -413,7 +420,7 @@ class HostedNode(Calls):
         self._divergence.tick(view, heard, suspect=self.suspect is not None)
         self._verification.tick(view, heard)
         self._doubt.tick(view, heard)
-        self._log_time.now()  # it continues from the newest entry's time, also where the next one comes in an hour
+        self._clock_file.tick()
         now = time.monotonic()
         in_the_way = self._lane.limit(wanted=self._turns.wanted)
         holder = self._turns.holder

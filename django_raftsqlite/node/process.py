@@ -18,13 +18,16 @@ from ..sqlite.restoring import send_file
 from ..sqlite.tables import read_time
 from .api import NOBODY, UNLIMITED, Allowance, Author, Backend, BackendSession, Moved, NodeConfig
 from .backends import Backends
+from .clock_file import host_time
 from .exactly_once import Origin, RequestSender
 from .group.staleness import ASK_AT, moment
 from .status_types import NodeStatus
 from .telemetry import tracing
-from .telemetry.clocks import LogTime
+from .telemetry.clocks import LogTime, uptime
 
 LOST = "the write was committed, but its rows (over 64 KiB) were lost with the leader that first sent it"
+FOLLOW_EVERY = 250
+"""Milliseconds between two looks at the host's clock."""
 
 
 class ProcessNode:
@@ -42,6 +45,7 @@ class ProcessNode:
         self._ordered: ProcessNode | None = None
         self.before_close: list[Callable[[], object]] = []
         self._log_time: LogTime | None = None
+        self._follow_at = 0
         self._as_of = -inf  # the newest moment of which it is known that all committed before it is applied
 
     @property
@@ -208,8 +212,8 @@ class ProcessNode:
     def log_time(self, *, writes: bool = False) -> int:
         """What `raftsqlite_time()` would give about now; see :class:`~.telemetry.clocks.LogTime`. Raises as status.
 
-        ``writes``: not less than when this process first wrote. In a group at rest, a node that was started again
-        knows only the time of the newest entry, until there is another one.
+        ``writes``: not less than when this process first wrote. A node whose machine was restarted lags behind
+        the group's time until it hears from another member.
         """
         if writes:
             self.settling.need_origin(time.monotonic() + self.config.timeout)
@@ -217,6 +221,9 @@ class ProcessNode:
         if clock is None:
             begun = int(self.status().get("log_time", 0))  # a host of an older release does not tell it
             clock = self._log_time = LogTime(lambda: max(begun, self._newest_time()))
+        if (elapsed := uptime()) >= self._follow_at:
+            self._follow_at = elapsed + FOLLOW_EVERY
+            clock.advance(host_time(self.config.folder))
         return clock.now()
 
     def _newest_time(self) -> int:

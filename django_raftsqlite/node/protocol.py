@@ -20,6 +20,8 @@ ARCHIVE = 2
 """Archives of the log, which an entry begins."""
 CLAIM_BACKUP = 3
 """Databases that know which backups are theirs."""
+SHARED_CLOCK = 4
+"""Members that tell each other their log time."""
 LOCKS = 3
 """Locks of the group."""
 LEAVE_ARCHIVE = 3

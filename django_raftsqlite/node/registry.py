@@ -32,6 +32,12 @@ def open_node(config: NodeConfig) -> ProcessNode:
         return node
 
 
+def find_node(config: NodeConfig) -> ProcessNode | None:
+    """Return this process's node for ``config.name`` if it is open."""
+    node = _nodes.get(Path(os.path.realpath(config.name)))
+    return None if node is None or node.closed else node
+
+
 def attach_node(config: NodeConfig) -> AttachedNode | None:
     """The node as its host's guest, to look at it: None when no process hosts it. The caller closes it.
 

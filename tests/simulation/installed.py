@@ -18,7 +18,7 @@ import apsw
 import pysyncobj.syncobj as library
 
 from django_raftsqlite.common import files, priority
-from django_raftsqlite.node import calls, host, process
+from django_raftsqlite.node import calls, clock_file, host, process
 from django_raftsqlite.node.integrity import note, suspect
 from django_raftsqlite.node.log import archive, snapshot_source, snapshot_target
 from django_raftsqlite.raft import driver, flatfile, pinned
@@ -153,11 +153,12 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
         put(archive, "os", Substitute(archive.os, urandom=chance.randbytes))
         put(process, "os", Substitute(process.os, urandom=simulation.restores.urandom))
         put(note, "boot", lambda: str(simulation.machine_of_process(world.process).power_failures))
+        put(clock_file, "boot", str)  # simulated processes share no monotonic clock
         system = disk.Calls(world, vfs.disks)
         for each in (snapshot_source, snapshot_target, copying, wal, raft_log, flatfile):
             put(each, "os", system)
         simulated = _files_on(system)
-        for each in (snapshot_target, copying, wal, note, suspect, raft_log, flatfile):
+        for each in (clock_file, snapshot_target, copying, wal, note, suspect, raft_log, flatfile):
             put(each, "files", simulated)
         put(library, "monotonicTime", threads.time.monotonic)
         put(library, "random", chance)

@@ -30,8 +30,8 @@ def set_time(*classes: type, **functions: Callable[..., float]) -> None:
 
 
 class Clock:
-    """``time.monotonic()`` returns ``now`` in the modules of these classes."""
+    """The monotonic clock returns ``now`` in the modules of these classes."""
 
     def __init__(self, *classes: type, now: float = 1000.0) -> None:
         self.now = now
-        set_time(*classes, monotonic=lambda: self.now)
+        set_time(*classes, monotonic=lambda: self.now, clock_gettime=lambda _: self.now)
