@@ -204,6 +204,13 @@ def user_session() -> UserSession | None:
     return _session.get()
 
 
+used_databases: dict[str, NodeConfig] = {}
+"""The aliases that this process has read or written, with their nodes."""
+
+before_read: list[Callable[[str, bool], None]] = []
+"""Functions that are called before each read, with its alias and whether the read may be delayed."""
+
+
 class AliasUsage:
     """The questions and reports of one alias's connection. ``default`` is what the settings require of its reads."""
 
@@ -219,7 +226,11 @@ class AliasUsage:
         if session is not None:
             session.used.setdefault(alias, self._node)
         setting = None if frame is None else frame.settings.get(alias) or frame.settings.get(None)
-        if setting is not None and setting.level == "local":
+        local = setting is not None and setting.level == "local"
+        used_databases[alias] = self._node
+        for prepare in before_read:
+            prepare(alias, not local)
+        if local:
             return LOCAL
         given = setting.seen if setting is not None and setting.seen is not None else session and session.seen
         seen = given.get(alias) if given else None
@@ -232,6 +243,7 @@ class AliasUsage:
     def committed(self) -> None:
         """Something was, or may have been, committed."""
         note_commit()
+        used_databases[self._alias] = self._node
         self.wrote()
 
     def wrote(self) -> None:

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import json
 import secrets
+import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import nullcontext, suppress
 from datetime import timedelta
@@ -24,9 +25,10 @@ from typing import Any, Final, NamedTuple, TypeVar
 from django.db import DEFAULT_DB_ALIAS, DataError, Error, OperationalError, connections, transaction
 
 from . import batches
+from .configuration import TEST
 from .consistency import reads
 from .gateway import Gateway, OwnTable
-from .gateway.connections import knows_entry_time
+from .gateway.connections import in_tests, knows_entry_time
 
 T = TypeVar("T")
 
@@ -217,7 +219,7 @@ class Namespace:
 
     def _write(self, sql: str, values: Mapping[str, Any], *, creates: bool = True) -> tuple[int, list[Any]]:
         """Run a write, and return its row count and its rows."""
-        exact = knows_entry_time(connections[self.using])
+        exact = knows_entry_time(connections[self.using]) and not self._follows_wall_clock()
         if exact:
             sql = sql.format(now="raftsqlite_time()")
         else:
@@ -242,7 +244,13 @@ class Namespace:
             cursor.execute(sql, {"namespace": self.name, **values})
             return cursor.rowcount, cursor.fetchall() if cursor.description else []
 
+    def _follows_wall_clock(self) -> bool:
+        """Return whether this is a test database, whose tests may freeze or move the time."""
+        return in_tests() and bool(connections.settings[self.using].get(TEST))
+
     def _log_time(self, *, writes: bool = False) -> int:
+        if self._follows_wall_clock():
+            return int(time.time() * 1000)
         connection = connections[self.using]
         node = Gateway.behind(connection)
         with connection.wrap_database_errors:

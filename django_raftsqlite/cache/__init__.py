@@ -1,8 +1,12 @@
 """Django's cache in a Raft group: ``BACKEND = "django_raftsqlite.cache.GroupCache"``, see docs/cache.md.
 
-:mod:`~.backend` is what Django calls, :mod:`~.process` what a process knows of a cache, :mod:`~.store` the way to
-its node, :mod:`~.statements` its SQL, :mod:`~.upkeep` what is thrown away, :mod:`~.values` how values are kept, and
-:mod:`~.lock` a lock on top of it. :mod:`~.memory` stands in for the node in tests without a database.
+- :mod:`~.standard` has Django's interface, :mod:`~.backend` adds django-redis's, and :mod:`~.lock` is its lock.
+  :mod:`~.options` reads the settings, and :mod:`~.values` signs values.
+- :mod:`~.process` is what a process knows of a cache, and :mod:`~.registry` finds it. :mod:`~.outage` decides how
+  long a write waits, and :mod:`~.owed` keeps the keys whose writes were dropped.
+- :mod:`~.ordering`, :mod:`~.transactions` and :mod:`~.restores` keep the cache in step with the site's database.
+- :mod:`~.store` is the way to the node, :mod:`~.statements` has the SQL, and :mod:`~.upkeep` removes old entries.
+  :mod:`~.memory` stands in for the node in tests without a database.
 """
 
 from .backend import GroupCache

@@ -5,15 +5,23 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
+import threading
 import time
+from collections.abc import Iterator
+from contextlib import suppress
+from hashlib import blake2b
+from math import inf
 from types import TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from asgiref.sync import sync_to_async
 from django.db import Error, NotSupportedError, OperationalError
+from django.utils.encoding import force_bytes
 
-if TYPE_CHECKING:
-    from .backend import GroupCache
+from .. import exceptions
+from ..gateway import uptime
+from .registry import process_cache
+from .standard import StandardCache, awaited
+from .statements import ADD, EXTEND, RELEASE, RENEW, Asked
 
 logger = logging.getLogger("django_raftsqlite.cache")
 
@@ -25,77 +33,194 @@ class Lock:
     raises OperationalError. The entry ends after ``timeout``, whether the holder is done or not, so that the lock of
     a machine that died is free again. So it saves work that is done twice; it does not protect data. Nothing keeps
     a holder from writing whose time was over: that is what ``select_for_update()`` is for.
+
+    Threads and tasks may share the object, and each keeps the token that it acquired with. One that has no token
+    acts for the latest holder, unless ``thread_local`` is True.
     """
 
     def __init__(
         self,
-        cache: GroupCache,
+        cache: StandardCache,
         key: Any,
         version: int | None,
         *,
         timeout: float | None,
         sleep: float,
         blocking_timeout: float | None,
+        blocking: bool = True,
+        thread_local: bool | None = None,
     ) -> None:
+        self.name = cache.make_and_validate_key(key, version=version)
+        self.timeout = timeout
+        self.sleep = sleep
+        self.blocking = blocking
+        self.blocking_timeout = blocking_timeout
+        self.thread_local = thread_local
         self._cache = cache
         self._key = key
         self._version = version
-        self._timeout = timeout
-        self._sleep = sleep
-        self._blocking_timeout = blocking_timeout
-        self._mine = 0
+        self._tokens: dict[object, int] = {}
 
-    def acquire(self, *, blocking: bool = True) -> bool:
-        """Take it, if need be when its turn has come; False if it did not come."""
-        deadline = self._deadline(blocking=blocking)
-        while not self._try():
-            if time.monotonic() >= deadline:
-                return False
-            time.sleep(self._sleep)
-        return True
+    # ---- taking it
 
-    async def aacquire(self, *, blocking: bool = True) -> bool:
-        """See acquire()."""
-        deadline = self._deadline(blocking=blocking)
-        while not await sync_to_async(self._try)():
-            if time.monotonic() >= deadline:
-                return False
-            await asyncio.sleep(self._sleep)
-        return True
+    def acquire(
+        self,
+        sleep: float | None = None,
+        blocking: bool | None = None,
+        blocking_timeout: float | None = None,
+        token: str | bytes | None = None,
+    ) -> bool:
+        """Take the lock, and return False if its turn did not come. The arguments override the lock's own."""
+        mine = _number(token)
+        for pause in self._pauses(sleep, blocking, blocking_timeout):
+            if pause:
+                time.sleep(pause)
+            if self._try(mine, threading.Event()):
+                self._tokens[self._caller()] = mine
+                return True
+        return False
 
-    def release(self) -> bool:
-        """Give it back; False if its time was over."""
-        mine, self._mine = self._mine, 0
-        return bool(mine) and self._cache._delete_if(self._key, mine, self._version)
+    async def aacquire(
+        self,
+        sleep: float | None = None,
+        blocking: bool | None = None,
+        blocking_timeout: float | None = None,
+        token: str | bytes | None = None,
+    ) -> bool:
+        """See acquire(). A task that is cancelled meanwhile does not keep the lock."""
+        mine, cancelled = _number(token), threading.Event()
+        for pause in self._pauses(sleep, blocking, blocking_timeout):
+            await asyncio.sleep(pause)
+            try:
+                taken = await awaited(self._try, mine, cancelled)
+            except asyncio.CancelledError:
+                cancelled.set()  # the thread goes on
+                self._abandon(mine)
+                raise
+            if taken:
+                self._tokens[self._caller()] = mine
+                return True
+        return False
 
-    async def arelease(self) -> bool:
-        """See release()."""
-        return await sync_to_async(self.release)()
+    def _pauses(self, sleep: float | None, blocking: bool | None, limit: float | None) -> Iterator[float]:
+        """Yield the seconds to sleep before each attempt."""
+        limit = self.blocking_timeout if limit is None else limit
+        deadline = inf if limit is None else uptime() + limit * 1000
+        yield 0.0
+        while (self.blocking if blocking is None else blocking) and (left := deadline - uptime()) > 0:
+            yield min(self.sleep if sleep is None else sleep, left / 1000)
 
-    def _deadline(self, *, blocking: bool) -> float:
-        if not blocking:
-            return 0.0
-        return float("inf") if self._blocking_timeout is None else time.monotonic() + self._blocking_timeout
-
-    def _try(self) -> bool:
-        # A look costs the group nothing.
-        if self._cache.has_key(self._key, version=self._version):
+    def _try(self, mine: int, cancelled: threading.Event) -> bool:
+        if self._cache._look(self.name)[0] is not None:  # a look costs the group nothing
             return False
-        mine = secrets.randbits(62) + 1
-        added = self._cache._add(self._key, mine, self._timeout, self._version, lasting=True)
+        try:
+            added = self._cache._put_if(ADD, self._key, mine, self.timeout, self._version, lasting=True)
+        except BaseException:
+            self._abandon(mine)  # the write may still be committed
+            raise
         if added is None:
             raise NotSupportedError(
                 f"cache.lock({self._key!r}) needs a group whose members all run a release that has GroupCache: "
                 "upgrade the others first"
             )
-        if added:
-            self._mine = mine
+        if added and cancelled.is_set():
+            self._abandon(mine)
         return added
+
+    # ---- holding it
+
+    def locked(self) -> bool:
+        """Return whether anybody holds the lock, as far as this machine knows."""
+        return self._holder() is not None
+
+    def owned(self) -> bool:
+        """Return whether the caller holds the lock, as far as this machine knows."""
+        mine = self._token()
+        return mine is not None and self._holder() == mine
+
+    def extend(self, additional_time: float, replace_ttl: bool = False) -> bool:
+        """Add seconds to the time that is left, or replace it. Raises OperationalError if the lock is not held."""
+        return self._prolong(self._token(), additional_time, RENEW if replace_ttl else EXTEND)
+
+    def reacquire(self) -> bool:
+        """Start the lock's ``timeout`` again. Raises OperationalError if the lock is not held."""
+        return self._prolong(self._token(), self.timeout, RENEW)
+
+    async def aextend(self, additional_time: float, replace_ttl: bool = False) -> bool:
+        """See extend()."""
+        return await awaited(self._prolong, self._token(), additional_time, RENEW if replace_ttl else EXTEND)
+
+    def _holder(self) -> object:
+        with self._cache._errors():
+            return process_cache(self._cache._alias).get(self._cache._space, self.name, lasting=True)
+
+    def _prolong(self, mine: int | None, seconds: float | None, sql: str) -> bool:
+        if self.timeout is None:
+            raise OperationalError(f"cache.lock({self._key!r}) has no timeout to extend")
+        milliseconds = self._cache._milliseconds(seconds)
+        if mine is None or not self._changes((sql, (milliseconds, self._cache._space, self.name, mine))):
+            raise OperationalError(f"cache.lock({self._key!r}) cannot be extended: it is not held, or has expired")
+        return True
+
+    # ---- giving it back
+
+    def release(self) -> bool:
+        """Give the lock back; return False if it was not held, or its time was over."""
+        mine = self._token(forget=True)
+        return mine is not None and self._changes(self._release(mine))
+
+    async def arelease(self) -> bool:
+        """See release(). The lock is given back even if the task is cancelled meanwhile."""
+        mine = self._token(forget=True)
+        if mine is None:
+            return False
+        try:
+            return await awaited(self._changes, self._release(mine))
+        except asyncio.CancelledError:
+            self._abandon(mine)
+            raise
+
+    def _release(self, mine: int) -> Asked:
+        return RELEASE, (self._cache._space, self.name, mine)
+
+    def _abandon(self, mine: int) -> None:
+        """Queue a release behind this process's earlier writes, without waiting."""
+        with suppress(exceptions.Error):  # then the lock ends with its timeout
+            process_cache(self._cache._alias).store.batches.send([self._release(mine)], patient=False)
+
+    def _changes(self, asked: Asked) -> bool:
+        done = self._cache._execute([asked])
+        return done is not None and bool(done[-1].rows)
+
+    # ---- whose it is
+
+    def _caller(self) -> object:
+        if self.thread_local is False:
+            return None
+        with suppress(RuntimeError):  # there is no event loop
+            if not self.thread_local:
+                return asyncio.current_task()
+        return threading.current_thread()
+
+    def _token(self, *, forget: bool = False) -> int | None:
+        caller = self._caller()
+        if caller not in self._tokens and not self.thread_local:
+            caller = next(reversed(list(self._tokens)), None)
+        return self._tokens.pop(caller, None) if forget else self._tokens.get(caller)
+
+    # ---- as a context manager
 
     def _entered(self, acquired: bool) -> Lock:
         if not acquired:
-            raise OperationalError(f"cache.lock({self._key!r}) was not free within {self._blocking_timeout} s")
+            within = f" within {self.blocking_timeout} s" if self.blocking else ""
+            raise OperationalError(f"cache.lock({self._key!r}) was not free{within}")
         return self
+
+    def _left(self, outcome: bool | Error) -> None:
+        if isinstance(outcome, Error):
+            logger.warning("cache.lock(%r) stays taken for up to %s s: %s", self._key, self.timeout, outcome)
+        elif not outcome:
+            logger.warning("cache.lock(%r) expired after %s s, before its holder was done", self._key, self.timeout)
 
     def __enter__(self) -> Lock:
         return self._entered(self.acquire())
@@ -107,14 +232,21 @@ class Lock:
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         try:
-            if not self.release():
-                logger.warning(
-                    "cache.lock(%r) expired after %s s, before its holder was done", self._key, self._timeout
-                )
+            self._left(self.release())
         except Error as problem:
-            logger.warning("cache.lock(%r) stays taken for up to %s s: %s", self._key, self._timeout, problem)
+            self._left(problem)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        await sync_to_async(self.__exit__)(kind, error, traceback)
+        try:
+            self._left(await self.arelease())
+        except Error as problem:
+            self._left(problem)
+
+
+def _number(token: str | bytes | None) -> int:
+    """Return the value of the lock's entry: a number for the caller's token, or a random one."""
+    if token is None:
+        return secrets.randbits(62) + 1
+    return int.from_bytes(blake2b(force_bytes(token), digest_size=7).digest(), "big")

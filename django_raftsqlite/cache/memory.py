@@ -3,31 +3,30 @@
 from __future__ import annotations
 
 import threading
-import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future
+from pathlib import Path
 from typing import Any
 
 import apsw
 
-from ..gateway import Result, from_reader, memory_database
+from ..gateway import Availability, Result, from_reader, memory_database
 from .statements import Asked
-from .store import Batches
-
-
-def _time() -> int:
-    return int(time.monotonic() * 1000)
+from .store import Batches, wall_time
 
 
 class MemoryStore:
     """An in-memory :class:`~.store.Store` for tests, which never touches the site's cache. Any thread may use it."""
 
     closed = False
+    folder: Path | None = None
+    timeout = 0.0
+    alone = wall_clock = True
 
     def __init__(self) -> None:
         self.batches: Batches = self
         self._lock = threading.Lock()
-        self._connection = memory_database(_time)
+        self._connection = memory_database(wall_time)
 
     def look(self, sql: str, values: tuple[Any, ...]) -> list[Any]:
         """See Store."""
@@ -58,9 +57,19 @@ class MemoryStore:
 
     def time(self) -> int:
         """See Store."""
-        return _time()
+        return wall_time()
 
     def catch_up(self) -> None:
+        """See Store."""
+
+    def read_barrier(self, timeout: float) -> None:
+        """See Store."""
+
+    def availability(self) -> Availability:
+        """See Store."""
+        return "leader"
+
+    def on_close(self, callback: Callable[[], object]) -> None:
         """See Store."""
 
     def wrote(self) -> None:

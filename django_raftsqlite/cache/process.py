@@ -2,30 +2,30 @@
 
 from __future__ import annotations
 
-import os
-import sys
+import logging
 import threading
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import Future
+from concurrent import futures
 from contextlib import contextmanager, suppress
 from functools import partial
 from math import inf
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from django.core.exceptions import ImproperlyConfigured
+import apsw
 from django.db import connections
 
-from ..common.wording import listed
-from ..configuration import TEST
 from ..exceptions import Error, Unavailable
-from ..gateway import LogTime, Result, gateway, keep_for_ever
+from ..gateway import Result, uptime
 from ..gateway.batches import Answer
-from ..gateway.connections import has_node
-from .memory import MemoryStore
-from .statements import CLEAR_PASSING, ENTRIES, GET, Asked, Stored, deletes, looks
-from .store import NodeStore, Store
+from .ordering import Marks
+from .outage import Outage
+from .owed import Key, OwedFile, adopt_orphans
+from .statements import CLEAR_PASSING, ENTRIES, GET, KEYS, MARKS, Asked, Stored, deletes, looks
+from .store import Store
 from .upkeep import Upkeep
+
+logger = logging.getLogger("django_raftsqlite.cache")
 
 PAUSE = 1.0
 """Seconds until what was dropped is tried again."""
@@ -37,42 +37,76 @@ LONGEST = 10.0
 """Seconds that a thread waits for another one that computes a value, or for the answer to what was sent before."""
 NOTED_AT_ONCE = 100
 """Reads that are counted together."""
+FOLLOW_EVERY = 250
+"""Milliseconds between two looks at the node's clock."""
+LOGGED_EVERY = 10_000
+"""Milliseconds between two lines in the log about dropped writes."""
+KEYS_AT_ONCE = 1000
 
 
 class Change(NamedTuple):
-    """What this process did last to a key: ``stored`` is None where it is gone. ``ends`` is a monotonic time."""
+    """What this process did last to a key: ``stored`` is None where it is gone. See :meth:`ProcessCache.end`."""
 
     stored: Stored | None
     ends: float = inf
 
 
 GONE = Change(None)
-Key = tuple[str, str | None]
-"""Space and key; None stands for all keys of a space that were not changed since, but for lasting ones."""
+
+
+class Sent(NamedTuple):
+    """A write that was handed over."""
+
+    changes: Mapping[Key, Change]
+    statements: Sequence[Asked]
+    answers: futures.Future[list[Answer]]
 
 
 class ProcessCache:
     """What all threads of a process know of one cache.
 
     ``_changes`` has what was sent and is not applied yet, so that the process reads what it wrote, and what it could
-    not send: those keys are hidden until the group has deleted them. Any thread may look into it; ``_lock`` is for
-    changes, in the order in which they are handed over, and is never held while something is waited for.
+    not send. Those keys are *owed*: they are hidden until the group has deleted them, which a thread keeps asking for
+    until :meth:`close`. Any thread may look into ``_changes``; ``_lock`` is for changes, in the order in which they
+    are handed over, and is never held while the group is waited for.
     """
 
-    def __init__(self, store: Store, name: object) -> None:
+    def __init__(self, alias: str, store: Store, name: object) -> None:
         self.name = name
         self.store = store
-        self.upkeep = Upkeep(store.look, self._now)
-        self._newest = 0
-        self._time: LogTime | None = None
-        self._ready = False
+        self.now = store.time if store.wall_clock else self._log_time
+        self.upkeep = Upkeep(store.look, self.now)
+        self._alias = alias
+        self._elapsed = store.time if store.wall_clock else uptime
+        self._outage = Outage(store)
+        self.marks = Marks(alias, store, self._outage, partial(self._hand_over, {}))
+        self._newest = self._follow_at = self._log_at = 0
+        self._ahead = -(2**62)
+        self._ready = self._closed = False
         self._lock = threading.RLock()
         self._settling = threading.Condition(self._lock)
         self._changes: dict[Key, Change] = {}
         self._owed: dict[Key, Change] = {}
-        self._delete_dropped_at = 0.0
+        self._owed_file = OwedFile(store.folder)
+        self._latest: futures.Future[list[Answer]] | None = None
+        self._wake = threading.Event()
         self._reads = [0, 0]  # misses and hits
         self._computing: dict[Key, tuple[threading.Event, int]] = {}
+        if store.folder is not None:
+            adopt_orphans(store.folder, self._adopt)
+            store.on_close(self.close)
+            threading.Thread(target=self._repay, name="raftsqlite-cache", daemon=True).start()
+
+    def close(self) -> None:
+        """End the thread, and leave what is still owed to another process of this machine."""
+        self._closed = True
+        self._wake.set()
+        with self._lock:
+            self._owed_file.close()
+
+    def disown(self) -> None:
+        """Close a forked child's copy of the parent's file."""
+        self._owed_file.close()
 
     # ---- reads
 
@@ -81,12 +115,13 @@ class ProcessCache:
         if self._changes and not lasting:
             change = self._changed(space, key)
             if change is not None:
-                return change.stored if time.monotonic() < change.ends else None
+                return change.stored if self._elapsed() < change.ends else None
         rows = self.store.look(GET, (space, key))
+        self.marks.seen = object()
         if not rows:
             return None
         stored, expires, self._newest = rows[0]
-        return stored if expires is None or expires > self._now() else None
+        return stored if expires is None or expires > self.now() else None
 
     def get_many(self, space: str, keys: Iterable[str]) -> dict[str, Stored]:
         """Return what is kept of these keys."""
@@ -96,25 +131,47 @@ class ProcessCache:
             change = self._changed(space, key) if self._changes else None
             if change is None:
                 left.append(key)
-            elif change.stored is not None and time.monotonic() < change.ends:
+            elif change.stored is not None and self._elapsed() < change.ends:
                 found[key] = change.stored
         for asked in looks(space, left):
             for key, stored, expires, newest in self.store.look(*asked):
                 self._newest = newest
-                if expires is None or expires > self._now():
+                if expires is None or expires > self.now():
                     found[key] = stored
+        self.marks.seen = object()
         return found
 
-    def seconds_left(self, space: str, key: str) -> float:
+    def milliseconds_left(self, space: str, key: str) -> float:
         """How long an entry still lives: 0 if there is none, infinite if it has no end."""
         change = self._changed(space, key) if self._changes else None
         if change is not None:
-            return 0.0 if change.stored is None else max(change.ends - time.monotonic(), 0.0)
+            return 0 if change.stored is None else max(change.ends - self._elapsed(), 0)
         rows = self.store.look(GET, (space, key))
         if not rows:
-            return 0.0
+            return 0
         _, expires, self._newest = rows[0]
-        return inf if expires is None else max(expires - self._now(), 0) / 1000
+        return inf if expires is None else max(expires - self.now(), 0)
+
+    def candidates(self, space: str, glob: str) -> Iterator[str]:
+        """Yield each key that fits an SQLite pattern and may have an entry."""
+        pending = {key for key in self.pending(space) if apsw.strglob(glob, key) == 0}
+        yield from pending
+        after = ""
+        while rows := self.store.look(KEYS, (space, after, glob, KEYS_AT_ONCE)):
+            yield from (key for (key,) in rows if key not in pending)
+            (after,) = rows[-1]
+        self.marks.seen = object()
+
+    def pending(self, space: str) -> list[str]:
+        """Return the keys of a space whose writes are on their way."""
+        with self._lock:
+            return [
+                key for (where, key), change in self._changes.items() if where == space and key and change != GONE
+            ]
+
+    def end(self, milliseconds: int | None) -> float:
+        """Return when a timeout is over, for a :class:`Change`."""
+        return inf if milliseconds is None else self._elapsed() + milliseconds
 
     def differs(self, space: str, key: str) -> bool:
         """Whether the group may have something else for a key than this process reads, and keep it.
@@ -149,60 +206,109 @@ class ProcessCache:
             yield
 
     def _changed(self, space: str, key: str) -> Change | None:
-        if self._owed and time.monotonic() >= self._delete_dropped_at:
-            self._delete_dropped()
         return self._changes.get((space, key)) or self._changes.get((space, None))
 
-    def _now(self) -> int:
-        """The log time, which continues from that of the newest entry that a read has seen."""
-        if self._time is None:
-            self._newest = max(self._newest, self.store.time())
-            self._time = LogTime(lambda: self._newest)
-        return self._time.now()
+    def _log_time(self) -> int:
+        """Return the node's log time, but no less than that of the newest entry that a read has seen."""
+        elapsed = uptime()
+        if elapsed >= self._follow_at:
+            self._ahead = max(self._ahead, self.store.time() - uptime())
+            self._follow_at = elapsed + FOLLOW_EVERY
+        return max(elapsed + self._ahead, self._newest)
 
     # ---- writes
 
-    def send(self, changes: Mapping[Key, Change], statements: Sequence[Asked]) -> bool:
-        """Hand writes over, and return at once. Never raises; False where they were dropped."""
-        with suppress(Error):  # what is sent now will tell
-            if not self._prepare():
-                return False
-        return self._hand_over(changes, statements)
-
-    def _hand_over(self, changes: Mapping[Key, Change], statements: Sequence[Asked]) -> bool:
-        with self._lock:
-            self._changes.update(changes)
-            for key in changes:
-                self._owed.pop(key, None)
+    def send(self, changes: Mapping[Key, Change], statements: Sequence[Asked]) -> Sent | None:
+        """Hand a write over, and wait only if the queue is full. Never raises; None where it was dropped."""
+        trouble: object = "its group does not answer"
+        if not self._outage.lasts():
             try:
-                answers = self.store.batches.send(statements, patient=False)
-            except Error:
-                self._drop(changes)
+                if not self._prepare():
+                    return None
+            except Error as error:
+                trouble = error
             else:
-                answers.add_done_callback(partial(self._settled, changes))
-                return True
-        self.store.note("dropped")
-        return False
+                statements = [*self.marks.raised(), *statements]
+                while True:
+                    latest = self._latest
+                    if (sent := self._hand_over(changes, statements)) is not None:
+                        return sent
+                    if latest is self._latest and (latest is None or latest.done() or not self._await(latest)):
+                        break
+        self.owe(changes, trouble)
+        return None
 
-    def execute(self, statements: Sequence[Asked], *, after: Sequence[Key] = ()) -> Result | None:
-        """Write, and return the last statement's result; None while the group takes none yet. Raises its error.
+    def wait(self, sent: Sent, *, again: bool = True) -> list[Result] | None:
+        """Wait until this node has applied a write, and return the results. Never raises; None if it was dropped."""
+        changes, statements, answers = sent
+        if not self._await(answers):
+            # It may still arrive, after what others have written meanwhile. So its keys are deleted behind it.
+            if not answers.cancel():
+                self._drop(changes, "its group does not answer")
+            return None
+        error = _error_of(answers)
+        if error is None:
+            self._applied(changes)  # the callback may come later, when another process has changed the key
+            return [answer for answer in answers.result() if isinstance(answer, Result)]
+        if again and ENTRIES.is_missing(error):
+            self._ready = False
+            repeated = self.send({key: Change(*change) for key, change in changes.items()}, statements)
+            return None if repeated is None else self.wait(repeated, again=False)
+        self._drop(changes, None)
+        return None
+
+    def execute(
+        self, statements: Sequence[Asked], *, after: Sequence[Key] = (), marked: bool = True
+    ) -> list[Result] | None:
+        """Write, and return the results; None while the group takes none yet. Raises a statement's error.
 
         ``after``: not before the group knows what this process has sent about these keys. If that was dropped, the
-        group has an old value, which nobody is to add to.
+        group has an old value, which nobody is to add to. ``marked``: the write raises the marks.
         """
         for key in after:
-            if key in self._changes:
+            if key in self._changes and self._prepare():
                 self._settle(key)
         for last in (False, True):
             if not self._prepare():
                 return None
-            answer = self.store.batches.execute(statements)[-1]
-            if isinstance(answer, Result):
-                return answer
-            if last or not ENTRIES.is_missing(answer):
-                raise answer
+            answers = self.store.batches.execute([*(self.marks.raised() if marked else ()), *statements])
+            self._outage.end()
+            self.marks.seen = object()
+            if isinstance(answers[-1], Result):
+                return [answer for answer in answers if isinstance(answer, Result)]
+            if last or not ENTRIES.is_missing(answers[-1]):
+                raise answers[-1]
             self._ready = False
         return None
+
+    def owe(self, keys: Iterable[Key], why: object) -> None:
+        """Hide keys whose write could not be made, and delete them later. ``why`` is for the log."""
+        changes = {key: Change(None) for key in keys}
+        with self._lock:
+            self._changes.update(changes)
+            self._drop(changes, None)
+        self._report(why)
+
+    def _await(self, answers: futures.Future[list[Answer]]) -> bool:
+        def done(seconds: float) -> bool:
+            with suppress(TimeoutError, futures.CancelledError):
+                answers.exception(seconds)
+            return answers.done()
+
+        return done(0.0) or self._outage.wait(done, self.store.timeout)
+
+    def _hand_over(self, changes: Mapping[Key, Change], statements: Sequence[Asked]) -> Sent | None:
+        """Queue a write, or return None if there is no room."""
+        with self._lock:
+            try:
+                answers = self._latest = self.store.batches.send(statements, patient=False)
+            except Error:
+                return None
+            self._changes.update(changes)
+            for key in changes:
+                self._owed.pop(key, None)
+            answers.add_done_callback(partial(self._settled, changes))
+        return Sent(changes, statements, answers)
 
     def _settle(self, key: Key) -> None:
         """Return when the group knows what was sent about a key. Raises Unavailable."""
@@ -220,54 +326,94 @@ class ProcessCache:
 
     def _prepare(self) -> bool:
         """Whether the group takes writes. The first one makes the table."""
-        deadline = time.monotonic() + BEGINNING
+        deadline = uptime() + BEGINNING * 1000
         while not self._ready:
-            exists = self.store.look(ENTRIES.lookup, ())
+            missing = [table for table in (ENTRIES, MARKS) if not self.store.look(table.lookup, ())]
             if self.store.has_protocol():
-                if not exists:
-                    self.store.batches.send(ENTRIES.statements, patient=False)
+                for table in missing:
+                    self.store.batches.send(table.statements, patient=False)
                 self._ready = True
-            elif self.store.awaits_protocol() and time.monotonic() < deadline:
+            elif self.store.awaits_protocol() and uptime() < deadline:
                 time.sleep(0.005)
             else:
                 return False
         return True
 
-    def _settled(self, changes: Mapping[Key, Change], answers: Future[list[Answer]]) -> None:
+    def _settled(self, changes: Mapping[Key, Change], answers: futures.Future[list[Answer]]) -> None:
         """What was sent is applied on this node, or never will be."""
-        error: BaseException | None = answers.exception()
+        error = _error_of(answers)
         if error is None:
-            error = next((answer for answer in answers.result() if isinstance(answer, Exception)), None)
-        with self._lock:
-            if error is None:
-                for key, change in changes.items():
-                    if self._changes.get(key) is change:
-                        del self._changes[key]
-                self._settling.notify_all()
-                return
+            self._applied(changes)
+        else:
             if ENTRIES.is_missing(error):  # the group was restored, say
                 self._ready = False
-            self._drop(changes)
-            self._settling.notify_all()
-        self.store.note("dropped")
+            self._drop(changes, error)
 
-    def _drop(self, changes: Mapping[Key, Change]) -> None:
+    def _applied(self, changes: Mapping[Key, Change]) -> None:
+        self._outage.end()
+        with self._lock:
+            done = [key for key, change in changes.items() if self._changes.get(key) is change]
+            for key in done:
+                del self._changes[key]
+            self._owed_file.discard(done)
+            self._settling.notify_all()
+            if self._owed:
+                self._wake.set()
+
+    # ---- writes that were dropped
+
+    def _drop(self, changes: Mapping[Key, Change], why: object) -> None:
         """Hide these keys: what the group has of them is older than what was to be written."""
-        for key, change in changes.items():
-            if self._changes.get(key) is change:
+        with self._lock:
+            dropped = [key for key, change in changes.items() if self._changes.get(key) is change]
+            for key in dropped:
                 self._changes[key] = self._owed[key] = GONE
-        if len(self._owed) > MOST_OWED:
-            for key in self._owed:
-                self._changes.pop(key, None)
-            self._owed = {(space, None): GONE for space, _ in self._owed}
-            self._changes.update(self._owed)
+            if len(self._owed) > MOST_OWED:
+                single = [key for key in self._owed if key[1] is not None]
+                self._owed = {(space, None): GONE for space, _ in self._owed}
+                self._changes.update(self._owed)
+                for key in single:
+                    self._changes.pop(key, None)
+                self._owed_file.add(self._owed)
+                self._owed_file.discard(single)
+            else:
+                self._owed_file.add(dropped)
+            if self._closed:
+                self._owed_file.close()
+            self._settling.notify_all()
+        self._report(why)
+
+    def _report(self, why: object) -> None:
+        if why is None:
+            return
+        self.store.note("dropped")
+        if (moment := uptime()) >= self._log_at:
+            self._log_at = moment + LOGGED_EVERY
+            logger.warning(
+                "writes to the cache in database %r are dropped, and their keys will be deleted: %s", self._alias, why
+            )
+
+    def _adopt(self, keys: list[Key]) -> None:
+        with self._lock:
+            self.owe([key for key in keys if key not in self._changes], None)
+
+    def _repay(self) -> None:
+        """Keep deleting what this process owes, and what processes that have ended owed."""
+        while not self._closed and self.store.folder is not None:
+            adopt_orphans(self.store.folder, self._adopt)
+            if self._owed and not self._closed:
+                self._delete_dropped()
+            self._wake.wait(PAUSE)
+            self._wake.clear()
 
     def _delete_dropped(self) -> bool:
         """Delete the keys whose writes were dropped, so that no stale value stays. Return False if that fails too."""
-        self._delete_dropped_at = time.monotonic() + PAUSE
-        with suppress(Error):
+        try:
             if not self._prepare():
                 return False
+        except Error:
+            return False
+        marks = self.marks.raised()
         with self._lock:
             owed = {key: Change(None) for key in self._owed}
             spaces: dict[str, list[str]] = {}
@@ -279,67 +425,10 @@ class ProcessCache:
                     spaces.setdefault(space, []).append(key)
             for space, keys in spaces.items():
                 statements += deletes(space, keys)
-            return not statements or self._hand_over(owed, statements)
+            return not statements or self._hand_over(owed, marks + statements) is not None
 
 
-_mutex = threading.Lock()
-_caches: dict[str, ProcessCache] = {}
-
-
-def process_cache(alias: str) -> ProcessCache:
-    """Return this process's view of the cache in a database. Raises ImproperlyConfigured."""
-    return _current(alias) or _open(alias)
-
-
-def _current(alias: str) -> ProcessCache | None:
-    local = _caches.get(alias)
-    # A test runner puts another database in the place of this one.
-    return local if local is not None and local.name is _name_of(alias) and not local.store.closed else None
-
-
-def _open(alias: str) -> ProcessCache:
-    with _mutex:
-        if (local := _current(alias)) is not None:  # another thread was first, and may have sent something
-            return local
-        wrapper = wrapper_of(alias)
-        store: Store
-        if _in_tests() and not wrapper.settings_dict.get(TEST):
-            store = MemoryStore()
-        else:
-            store = NodeStore(alias, gateway(alias))
-        local = _caches[alias] = ProcessCache(store, _name_of(alias))
-        return local
-
-
-def wrapper_of(alias: str) -> Any:
-    """This thread's wrapper of the database in which a cache is, not connected. Raises ImproperlyConfigured."""
-    found: Any = connections[alias] if alias in connections.settings else None
-    if found is None or not has_node(found):
-        raise ImproperlyConfigured(
-            f"CACHES: this GroupCache needs the django_raftsqlite database {alias!r}. Add "
-            f'DATABASES["{alias}"] = {{"ENGINE": "django_raftsqlite", "NAME": BASE_DIR / "cache.sqlite3"}}, or set '
-            f'"LOCATION" to another alias; DATABASES has {listed(connections.settings)}.'
-        )
-    return found
-
-
-def _name_of(alias: str) -> object:
-    settings_dict = connections.settings[alias]
-    return None if _in_tests() and not settings_dict.get(TEST) else settings_dict["NAME"]
-
-
-def _in_tests() -> bool:
-    """Whether Django's test environment is set up, in which nothing may reach the site's own cache."""
-    module = sys.modules.get("django.test.utils")
-    return module is not None and hasattr(getattr(module, "_TestState", None), "saved_data")
-
-
-def _forget_in_child() -> None:
-    """A forked child has a node of its own; what its parent has sent, the parent knows."""
-    global _mutex, _caches  # noqa: PLW0603 - it may be held by a thread that does not exist here
-    _mutex = threading.Lock()
-    keep_for_ever(_caches)
-    _caches = {}
-
-
-os.register_at_fork(after_in_child=_forget_in_child)
+def _error_of(answers: futures.Future[list[Answer]]) -> BaseException | None:
+    if answers.cancelled():
+        return Unavailable("its group does not answer", "no leader")
+    return answers.exception() or next((answer for answer in answers.result() if isinstance(answer, Exception)), None)

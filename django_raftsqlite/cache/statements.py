@@ -37,17 +37,34 @@ ENTRIES = OwnTable(
     " WHERE lasting = 0",
 )
 """``lasting`` entries (sessions) are not thrown out before they end."""
+MARKS = OwnTable(
+    "raftsqlite_cache_marks",
+    """CREATE TABLE IF NOT EXISTS raftsqlite_cache_marks(
+            alias TEXT PRIMARY KEY,
+            lineage BLOB NOT NULL,
+            version INTEGER NOT NULL
+        ) STRICT, WITHOUT ROWID""",
+)
+"""For each of the site's databases, the newest state that a writer of the cache had: see :mod:`~.ordering`."""
 
 # ---- reads, of this node's file; the time of the newest entry comes along
 
 GET = f"SELECT value, expires, {ENTRY_TIME} FROM raftsqlite_cache WHERE space = ? AND key = ?"
 _GET_MANY = f"SELECT key, value, expires, {ENTRY_TIME} FROM raftsqlite_cache WHERE space = ? AND key IN ({{marks}})"
-EXPIRED = "SELECT id FROM raftsqlite_cache WHERE expires <= ? ORDER BY expires, id LIMIT ?"
+KEYS = "SELECT key FROM raftsqlite_cache WHERE space = ? AND key > ? AND key GLOB ? ORDER BY key LIMIT ?"
+MARK = "SELECT lineage, version FROM raftsqlite_cache_marks WHERE alias = ?"
+EXPIRED = (
+    "SELECT count(*), max(expires)"
+    " FROM (SELECT expires FROM raftsqlite_cache WHERE expires <= ? ORDER BY expires LIMIT ?)"
+)
 FILLED = (
     "SELECT count(*), total(size) FROM raftsqlite_cache"
     " WHERE space = ? AND lasting = 0 AND (expires IS NULL OR expires > ?)"
 )
-OLDEST = "SELECT key, size FROM raftsqlite_cache WHERE space = ? AND lasting = 0 ORDER BY written, id LIMIT ?"
+OLDEST = (
+    "SELECT key, size FROM raftsqlite_cache"
+    " WHERE space = ? AND lasting = 0 AND (expires IS NULL OR expires > ?) ORDER BY written, id LIMIT ?"
+)
 
 # ---- writes
 
@@ -57,6 +74,18 @@ VALUES (?, ?, raftsqlite_time() + ?, raftsqlite_time(), ?, ?, ?)
 ON CONFLICT (space, key) DO UPDATE SET expires = excluded.expires, written = excluded.written, size = excluded.size,
 lasting = excluded.lasting, value = excluded.value"""
 ADD = f"{SET} WHERE raftsqlite_cache.expires <= excluded.written RETURNING 1"
+UPDATE = (
+    "UPDATE raftsqlite_cache SET expires = raftsqlite_time() + ?3, written = raftsqlite_time(), size = ?4,"
+    f" lasting = ?5, value = ?6 WHERE space = ?1 AND key = ?2 AND {_ALIVE} RETURNING 1"
+)
+"""Takes the parameters of SET, and never creates an entry."""
+PERSIST = (
+    "UPDATE raftsqlite_cache SET expires = NULL WHERE space = ? AND key = ? AND expires > raftsqlite_time()"
+    " RETURNING 1"
+)
+_OWNED = f"WHERE space = ? AND key = ? AND value = ? AND {_ALIVE} RETURNING 1"
+RENEW = f"UPDATE raftsqlite_cache SET expires = raftsqlite_time() + ? {_OWNED}"
+EXTEND = f"UPDATE raftsqlite_cache SET expires = expires + ? {_OWNED}"
 TOUCH = (
     "UPDATE raftsqlite_cache SET expires = raftsqlite_time() + ?, written = raftsqlite_time()"
     f" WHERE space = ? AND key = ? AND {_ALIVE} RETURNING 1"
@@ -66,22 +95,29 @@ INCREASE = (
     f" WHERE space = ? AND key = ? AND {_ALIVE} AND typeof(value) = 'integer' AND typeof(value + ?) = 'integer'"
     " RETURNING value"
 )
-REPLACE = (
-    "UPDATE raftsqlite_cache SET value = ?, size = ?, written = raftsqlite_time()"
-    f" WHERE space = ? AND key = ? AND value = ? AND {_ALIVE} RETURNING 1"
-)
-RELEASE = f"DELETE FROM raftsqlite_cache WHERE space = ? AND key = ? AND value = ? AND {_ALIVE}"
-_DELETE = "DELETE FROM raftsqlite_cache WHERE space = ? AND key IN ({marks})"
-DELETE_LIKE = "DELETE FROM raftsqlite_cache WHERE space = ? AND key GLOB ?"
+REPLACE = f"UPDATE raftsqlite_cache SET value = ?, size = ?, written = raftsqlite_time() {_OWNED}"
+RELEASE = f"DELETE FROM raftsqlite_cache {_OWNED}"
+_DELETE = f"DELETE FROM raftsqlite_cache WHERE space = ? AND key IN ({{marks}}) RETURNING {_ALIVE}"
+DELETE_LIKE = "DELETE FROM raftsqlite_cache WHERE space = ? AND key GLOB ? AND (expires IS NULL OR expires > ?)"
+DELETE_PASSING_LIKE = "DELETE FROM raftsqlite_cache WHERE space = ? AND key GLOB ? AND lasting = 0"
 CLEAR = "DELETE FROM raftsqlite_cache WHERE space = ?"
 CLEAR_PASSING = "DELETE FROM raftsqlite_cache WHERE space = ? AND lasting = 0"
-BURY = "DELETE FROM raftsqlite_cache WHERE id IN (?, ?) AND expires <= raftsqlite_time()"
+CLEAR_ALL_PASSING = "DELETE FROM raftsqlite_cache WHERE lasting = 0"
+BURY = "DELETE FROM raftsqlite_cache WHERE expires <= min(?, raftsqlite_time())"
+SET_MARK = "INSERT OR REPLACE INTO raftsqlite_cache_marks VALUES (?, ?, ?)"
+RAISE_MARK = (
+    "INSERT INTO raftsqlite_cache_marks VALUES (?, ?, ?) ON CONFLICT (alias) DO UPDATE SET version = excluded.version"
+    " WHERE lineage = excluded.lineage AND version < excluded.version"
+)
+REPLACE_MARK = (
+    "UPDATE raftsqlite_cache_marks SET lineage = ?, version = ? WHERE alias = ? AND lineage = ? AND version = ?"
+)
 
 _COUNTS = (1, 10, 100)
 
 
 def deletes(space: str, keys: Sequence[str]) -> list[Asked]:
-    """Statements that delete these keys."""
+    """Statements that delete these keys. Each returned row says whether its entry was still alive."""
     return _of_some(_DELETE, space, keys)
 
 

@@ -4,20 +4,21 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future
+from pathlib import Path
 from typing import Any, Protocol
 
 from ..consistency import AliasUsage
 from ..exceptions import Error, Unavailable
-from ..gateway import LOCAL, Gateway
+from ..gateway import LOCAL, Availability, Gateway, uptime
 from ..gateway.batches import Answer
 from .statements import ENTRIES, Asked
 
 logger = logging.getLogger("django_raftsqlite.cache")
 
-PAUSE = 1.0
-"""Seconds until a node that could not be read is tried again."""
+PAUSE = 1000
+"""Milliseconds until a node that could not be read is tried again."""
 
 
 class Batches(Protocol):
@@ -29,9 +30,17 @@ class Batches(Protocol):
 
 
 class Store(Protocol):
-    """Where the table is."""
+    """Where the table is.
+
+    ``folder`` is the node's, or None if there is no node. ``alone``: no other machine shares the table.
+    ``wall_clock``: entries expire by `time.time()`, which a test may freeze or move in both directions.
+    """
 
     batches: Batches
+    folder: Path | None
+    timeout: float
+    alone: bool
+    wall_clock: bool
 
     @property
     def closed(self) -> bool: ...
@@ -44,6 +53,15 @@ class Store(Protocol):
 
     def catch_up(self) -> None:
         """Return when what the user of this request has seen can be read."""
+
+    def read_barrier(self, timeout: float) -> None:
+        """Return when every write that has returned on any machine can be read. Raises PEP 249's exceptions."""
+
+    def availability(self) -> Availability:
+        """Return whether the node can write."""
+
+    def on_close(self, callback: Callable[[], object]) -> None:
+        """Call a function when the store is closed."""
 
     def wrote(self) -> None:
         """The user of this request is to read what was written, wherever the next request arrives."""
@@ -61,12 +79,17 @@ class Store(Protocol):
 class NodeStore:
     """The table on this machine's node, read without a Django connection: no transaction has a part in it."""
 
+    wall_clock = False
+
     def __init__(self, alias: str, node: Gateway) -> None:
+        self.folder: Path | None = node.config.folder
+        self.timeout = node.config.timeout
+        self.alone = node.config.closed
         self._alias = alias
         self._node = node
         self._usage = AliasUsage(alias, LOCAL, node.config)
         self._trouble: tuple[Any, ...] | None = None
-        self._again = 0.0
+        self._again = 0
         self.batches: Batches = node.batches
 
     @property
@@ -75,7 +98,7 @@ class NodeStore:
 
     def look(self, sql: str, values: tuple[Any, ...]) -> list[Any]:
         """See Store. While the node cannot be read, nobody waits for it again and again."""
-        if self._trouble is not None and time.monotonic() < self._again:
+        if self._trouble is not None and uptime() < self._again:
             raise Unavailable(*self._trouble)
         try:
             rows = self._node.rows(sql, values)
@@ -83,7 +106,7 @@ class NodeStore:
             if self._trouble is None:
                 logger.warning("the cache in database %r cannot be read: %s", self._alias, error)
             self._trouble = str(error), error.reason
-            self._again = time.monotonic() + PAUSE
+            self._again = uptime() + PAUSE
             raise
         except Error as error:
             if not ENTRIES.is_missing(error):
@@ -106,6 +129,18 @@ class NodeStore:
             return
         self._node.catch_up(freshness, self._node.config.timeout)
 
+    def read_barrier(self, timeout: float) -> None:
+        """See Store."""
+        self._node.read_barrier(timeout=timeout)
+
+    def availability(self) -> Availability:
+        """See Store."""
+        return self._node.availability()
+
+    def on_close(self, callback: Callable[[], object]) -> None:
+        """See Store."""
+        self._node.on_close(callback)
+
     def wrote(self) -> None:
         """See Store."""
         self._usage.wrote()
@@ -121,3 +156,35 @@ class NodeStore:
     def note(self, what: str, count: int = 1) -> None:
         """See Store."""
         self._node.note(what, count)
+
+
+def wall_time() -> int:
+    """Return `time.time()` in milliseconds."""
+    return int(time.time() * 1000)
+
+
+class TestDatabaseStore(NodeStore):
+    """The table in a test database, where the test's wall clock takes the place of the log time."""
+
+    wall_clock = True
+
+    def __init__(self, alias: str, node: Gateway) -> None:
+        super().__init__(alias, node)
+        self.batches = self
+
+    def time(self) -> int:
+        """See Store."""
+        return wall_time()
+
+    def send(self, statements: Sequence[Asked], *, patient: bool = True) -> Future[list[Answer]]:
+        """See Batches."""
+        return self._node.batches.send(_at_wall_time(statements), patient=patient)
+
+    def execute(self, statements: Sequence[Asked]) -> list[Answer]:
+        """See Batches."""
+        return self._node.batches.execute(_at_wall_time(statements))
+
+
+def _at_wall_time(statements: Sequence[Asked]) -> list[Asked]:
+    now = f"({wall_time()})"
+    return [(sql.replace("raftsqlite_time()", now), values) for sql, values in statements]

@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-import time
-from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any, NamedTuple
 
+from ..gateway import uptime
 from .statements import BURY, EXPIRED, FILLED, OLDEST, Asked, deletes
 
-LOOK_EVERY = 1.0
-"""Seconds, at least, between two looks at what others wrote."""
-AT_ONCE = 5000
-"""Expired entries that one look finds."""
-EVICTED_AT_ONCE = 1000
+LOOK_EVERY = 1000
+"""Milliseconds, at least, between two looks at what others wrote."""
+AT_ONCE = 1000
+"""Entries that one write removes, and more if it is large itself."""
+SHARE = 16
+"""A process looks again when it has written this fraction of the size limit, since others fill the same room."""
+ROW = 100
+"""Bytes that an entry takes besides its key and its value, more or less."""
 
 
 class Limits(NamedTuple):
@@ -34,7 +35,7 @@ class _Room:
     def __init__(self) -> None:
         self.entries: float = 0
         self.size: float = 0
-        self.until = 0.0
+        self.until = 0
 
 
 class Upkeep:
@@ -46,51 +47,42 @@ class Upkeep:
     def __init__(self, look: Callable[[str, tuple[Any, ...]], list[Any]], now: Callable[[], int]) -> None:
         self._look = look
         self._now = now
-        self._expired: deque[int] = deque()
-        self._next_look = 0.0
         self._rooms: dict[tuple[str, Limits], _Room] = {}
 
-    def bury(self, writes: int = 1) -> list[Asked]:
-        """Two expired entries for each write: there are fewer and fewer, and no write takes long."""
-        expired = self._expired
-        if not expired:
-            moment = time.monotonic()
-            if moment < self._next_look:
-                return []
-            self._next_look = moment + LOOK_EVERY
-            expired.extend(number for (number,) in self._look(EXPIRED, (self._now(), AT_ONCE)))
-        found: list[Asked] = []
-        with suppress(IndexError):  # there are no more
-            for _ in range(writes):
-                first = expired.popleft()
-                found.append((BURY, (first, expired.popleft() if expired else first)))
-        return found
-
     def make_room(self, space: str, limits: Limits, entries: int, size: int) -> list[Asked]:
-        """Throw out what was set longest ago, if so many entries and bytes more would be too many."""
+        """Return the statements to run before so many entries and bytes are written.
+
+        They remove what has expired, and then what was set longest ago if the space would still be too full.
+        """
         room = self._rooms.get((space, limits)) or self._rooms.setdefault((space, limits), _Room())
         room.entries -= entries
         room.size -= size
-        began = time.monotonic()
+        began = uptime()
         if room.entries >= 0 and room.size >= 0 and began < room.until:
             return []
-        count, total = (self._look(FILLED, (space, self._now())) or [(0, 0)])[0]
-        gone = self._oldest(space, limits, count, max(count + entries - limits.entries, 0), total + size)
+        most = AT_ONCE + 2 * entries
+        expired, buried = (self._look(EXPIRED, (self._now(), most)) or [(0, None)])[0]
+        statements: list[Asked] = [(BURY, (buried,))] if expired else []
+        staying = space, buried if expired else -1
+        count, total = (self._look(FILLED, staying) or [(0, 0)])[0]
+        gone = self._oldest(staying, limits, count, count + entries - limits.entries, total + size, written=size)
         room.entries = limits.entries - count + len(gone) - entries
-        room.size = limits.size - total + sum(gone.values()) - size
-        ended = time.monotonic()
-        room.until = ended + max(LOOK_EVERY, 100 * (ended - began))
-        return deletes(space, list(gone)) if gone else []
+        room.size = min(limits.size - total + sum(gone.values()) - size, limits.size / SHARE)
+        ended = uptime()
+        room.until = ended if expired == most else ended + max(LOOK_EVERY, 100 * (ended - began))
+        return statements + deletes(space, list(gone))
 
-    def _oldest(self, space: str, limits: Limits, count: int, over: float, size: float) -> dict[str, int]:
+    def _oldest(
+        self, staying: tuple[str, int], limits: Limits, count: int, over: float, size: float, *, written: int
+    ) -> dict[str, int]:
         """The keys to be thrown out, with their sizes. ``over``: how many entries there are too many."""
         number = 0
-        if over:
+        if over > 0:
             number = int(max(count // limits.share, min(over, count))) if limits.share else count
         excess = max(size - limits.size, limits.size / 8) if size > limits.size else 0.0
         gone: dict[str, int] = {}
         if number or excess:
-            for key, each in self._look(OLDEST, (space, max(number, EVICTED_AT_ONCE))):
+            for key, each in self._look(OLDEST, (*staying, max(number, AT_ONCE + written // ROW))):
                 if len(gone) >= number and excess <= 0:
                     break
                 gone[key] = each

@@ -11,9 +11,8 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.utils.module_loading import import_string
 
-from ..cache import GroupCache
-from ..cache.backend import alias_of
-from ..cache.process import wrapper_of
+from ..cache.backend import group_caches
+from ..cache.registry import wrapper_of
 from ..configuration import configure
 from ..middleware import SessionConsistencyMiddleware
 
@@ -22,10 +21,8 @@ IN_THE_CACHE = ("django.contrib.sessions.backends.cache", "django.contrib.sessio
 
 def of_caches() -> Iterator[checks.CheckMessage]:
     """What is wrong with each cache that is a GroupCache; no node is opened."""
-    for alias, given in settings.CACHES.items():
-        if not is_a(given.get("BACKEND", ""), GroupCache):
-            continue
-        location = alias_of(given.get("LOCATION"))
+    for alias, location in group_caches().items():
+        given = settings.CACHES[alias]
         try:
             import_string(given["BACKEND"])(location, given)
             wrapper_of(location)
@@ -45,7 +42,7 @@ def of_caches() -> Iterator[checks.CheckMessage]:
             yield checks.Error(
                 f'CACHES["{alias}"]["OPTIONS"]["wait"] is False, but this cache holds sessions: users will be '
                 "logged out when their next request reaches another node.",
-                hint='Remove "wait": by default, only writes of sessions are waited for.',
+                hint='Remove "wait", or set it to "sessions" so that only writes of sessions wait.',
                 id="raftsqlite.E014",
             )
         elif sessions and IN_THE_CACHE[0] == settings.SESSION_ENGINE and _may_miss_sessions(location):

@@ -14,13 +14,13 @@ from ..dbapi.errors import from_reader
 from ..dbapi.freshness import LOCAL, Freshness, SeenState
 from ..node.api import Ended, NodeConfig
 from ..node.status_types import NodeStatus
-from ..node.telemetry.clocks import LogTime
+from ..node.telemetry.clocks import uptime
 from ..sqlite.connections import Connection as SQLiteConnection
 from ..sqlite.entry import Fence, Result, Row, SQLiteValue
 from ..sqlite.forking import keep_for_ever
 from ..sqlite.locks import LONGEST_LEASE, LONGEST_NAME
 from ..sqlite.tables import PREFIX
-from .access import Gateway, gateway
+from .access import Availability, Gateway, Position, gateway
 from .files import DatabaseFile
 from .tables import ENTRY_TIME, OwnTable, memory_database
 
@@ -30,16 +30,17 @@ __all__ = [
     "LONGEST_LEASE",
     "LONGEST_NAME",
     "PREFIX",
+    "Availability",
     "Connection",
     "DatabaseFile",
     "Ended",
     "Fence",
     "Freshness",
     "Gateway",
-    "LogTime",
     "NodeConfig",
     "NodeStatus",
     "OwnTable",
+    "Position",
     "Result",
     "Row",
     "SQLiteConnection",
@@ -49,4 +50,5 @@ __all__ = [
     "gateway",
     "keep_for_ever",
     "memory_database",
+    "uptime",
 ]

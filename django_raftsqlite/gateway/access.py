@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal, NamedTuple
 
 import apsw
 from django.db import connections
@@ -20,7 +20,7 @@ from ..exceptions import Error, Unavailable
 from ..node import fences
 from ..node.api import NodeConfig
 from ..node.process import ProcessNode
-from ..node.registry import open_node
+from ..node.registry import attach_node, find_node, open_node
 from ..node.status_types import NodeStatus
 from ..sqlite.connections import Connection as SQLiteConnection
 from ..sqlite.copying import copy_database
@@ -29,6 +29,20 @@ from ..sqlite.tables import load_state, read_base, read_protocol
 from . import batches, locks
 from .connections import has_node
 from .files import DatabaseFile
+
+Availability = Literal["leader", "election", "down"]
+"""Whether a node can write: it has a leader, it reaches enough voters to get one, or neither."""
+
+
+class Position(NamedTuple):
+    """How far a database is. ``version`` counts its transactions, and a restore changes ``lineage``."""
+
+    lineage: bytes
+    version: int
+
+    def includes(self, other: Position) -> bool:
+        """Return whether this state has everything that the other one has."""
+        return self.lineage == other.lineage and self.version >= other.version
 
 
 def gateway(alias: str) -> Gateway:
@@ -58,6 +72,12 @@ class Gateway:
         return cls(open_node(config))
 
     @classmethod
+    def find(cls, config: NodeConfig) -> Gateway | None:
+        """Return the gateway to the node with this configuration, or None if this process has not opened it."""
+        node = find_node(config)
+        return None if node is None else cls(node)
+
+    @classmethod
     def behind(cls, connection: Any) -> Gateway:
         """Connect a Django connection, and return the gateway to its node without reading the settings again."""
         connection.ensure_connection()
@@ -72,6 +92,10 @@ class Gateway:
     def closed(self) -> bool:
         """Whether the node was closed. The caller then needs a new gateway."""
         return self._node.closed
+
+    def on_close(self, callback: Callable[[], object]) -> None:
+        """Call a function when the node is closed, after the queued writes are settled."""
+        self._node.before_close.insert(0, callback)
 
     # ---- reading this node's file
 
@@ -117,6 +141,15 @@ class Gateway:
     def lineage(reader: SQLiteConnection) -> bytes:
         """Return the lineage of the state that a reader sees. A restore changes it."""
         return read_base(reader).lineage
+
+    def position(self) -> Position:
+        """Return the state that a read would see if it began now."""
+        with borrowed(self._node.readers) as reader:
+            return Position(*read_base(reader)[:2])
+
+    def reach(self, position: Position, *, timeout: float) -> bool:
+        """Wait until this node includes a state, or return False if the group does not. Raises as a read barrier."""
+        return self._node.reach(*position, timeout=timeout)
 
     def applied_index(self) -> int:
         """Return the index of the newest log entry in this node's file."""
@@ -184,6 +217,24 @@ class Gateway:
     def status(self) -> NodeStatus:
         """Return what `manage.py raft status` shows."""
         return self._node.status()
+
+    def availability(self) -> Availability:
+        """Return whether the node can write. This neither raises nor waits for a host to appear."""
+        try:
+            host = attach_node(self.config)
+            if host is None:
+                return "down"
+            with closing(host):
+                status = host.status()
+        except Error:
+            return "down"
+        if status["role"] == "failed" or status["suspect"] or status["stuck"]:
+            return "down"
+        voters = [member["reachable"] for member in status["members"] if member["role"] != "learner"]
+        majority = self.config.closed or 2 * sum(voters) > len(voters)
+        if status["leader_reachable"] and (majority or status["role"] != "leader"):
+            return "leader"
+        return "election" if majority else "down"
 
     def note(self, what: str, count: int = 1) -> None:
         """Count something for the metrics. This never waits or raises."""

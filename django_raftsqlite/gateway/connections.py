@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import sys
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
@@ -14,6 +15,18 @@ from .locks import Held
 def has_node(connection: Any) -> bool:
     """Return whether a Django connection uses this backend."""
     return connection.Database is dbapi
+
+
+def in_tests() -> bool:
+    """Return whether Django's test environment is set up."""
+    module = sys.modules.get("django.test.utils")
+    return module is not None and hasattr(getattr(module, "_TestState", None), "saved_data")
+
+
+def will_commit(connection: Any) -> bool:
+    """Return whether an ``atomic()`` block is open that runs its ``on_commit`` hooks when it ends."""
+    blocks = connection.atomic_blocks
+    return bool(blocks) and connection.commit_on_exit and not getattr(blocks[0], "_from_testcase", False)
 
 
 def in_test_transaction(connection: Any) -> bool:
@@ -32,6 +45,18 @@ def in_own_transaction(connection: Any) -> bool:
 def has_read(connection: Any) -> bool:
     """Return whether the open transaction has read anything."""
     return connection.connection is not None and bool(connection.connection.has_read)
+
+
+def snapshot(connection: Any) -> tuple[tuple[bytes, int], Callable[[], bool]] | None:
+    """Describe the snapshot of a transaction that has read but not written, or return None if there is none.
+
+    The result has its lineage and version, and a function that tells whether the transaction has read more since.
+    """
+    transaction = None if connection.connection is None else connection.connection._executor.transaction
+    if transaction is None or transaction.base is None or transaction.session is not None:
+        return None
+    before, script = transaction._script._bytes, transaction._script
+    return transaction.base[:2], lambda: script._bytes != before or script._unrepeatable is not None
 
 
 def lease_claim(connection: Any) -> bytes | None:

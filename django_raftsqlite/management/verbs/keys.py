@@ -90,8 +90,9 @@ def _set(namespace: Namespace, options: Mapping[str, Any], _out: OutputWrapper) 
     value: Any = options["value"]
     if value is None:
         value = _standard_input()
-        with suppress(UnicodeDecodeError):  # then it is kept as bytes
-            value = value.decode()
+        if not options["json"]:  # which finds the encoding itself
+            with suppress(UnicodeDecodeError):  # then it is kept as bytes
+                value = value.decode()
     if options["json"]:
         try:
             value = json.loads(value)

@@ -9,19 +9,25 @@ import threading
 import time
 import warnings
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
+import freezegun
 import pytest
+import time_machine
 from django.core.cache import CacheKeyWarning
+from django.core.cache.backends.locmem import LocMemCache
 from django.core.exceptions import ImproperlyConfigured
 from django.db import NotSupportedError, OperationalError, connections
 from django.test import SimpleTestCase, override_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
 
-from django_raftsqlite.cache import GroupCache, backend, process
+from django_raftsqlite.cache import GroupCache, backend, outage, process, registry
+from django_raftsqlite.cache.options import MAX_VALUE_BYTES, SESSIONS
 from django_raftsqlite.cache.statements import TABLE
 from django_raftsqlite.configuration import TEST, configure
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, Unavailable
@@ -62,8 +68,21 @@ def make(node: ProcessNode, request: pytest.FixtureRequest) -> Callable[..., Gro
 
 
 @pytest.fixture
-def cache(make: Callable[..., GroupCache]) -> GroupCache:
-    return make()
+def wait() -> str | None:
+    """OPTIONS["wait"] of the fixture ``cache``."""
+    return None
+
+
+@pytest.fixture
+def cache(make: Callable[..., GroupCache], wait: str | None) -> GroupCache:
+    return make(wait=wait)
+
+
+@pytest.fixture
+def leaderless(node: ProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The node says that it has no leader, whenever a write takes long."""
+    monkeypatch.setattr(outage, "BRIEF", 0.05)
+    monkeypatch.setattr(registry.process_cache("cache").store, "availability", lambda: "down")
 
 
 @pytest.fixture
@@ -80,7 +99,7 @@ def hold(node: ProcessNode, monkeypatch: pytest.MonkeyPatch) -> Iterator[threadi
     monkeypatch.setattr(ordered, "submit_groups", held)
     yield go
     go.set()
-    process.process_cache("cache").store.batches.flush()  # type: ignore[attr-defined]
+    registry.process_cache("cache").store.batches.flush()  # type: ignore[attr-defined]
 
 
 def rows(node: ProcessNode, cache: GroupCache, what: str = "key") -> list[Any]:
@@ -102,6 +121,7 @@ def test_a_read_opens_no_connection_and_writes_nothing(cache: GroupCache, node: 
     assert connections["cache"].connection is None
 
 
+@pytest.mark.parametrize("wait", ["sessions"])
 def test_what_was_sent_is_read_at_once(cache: GroupCache, hold: threading.Event) -> None:
     cache.set("a", [1])
     cache.set_many({"b": 2, "c": 3})
@@ -115,12 +135,14 @@ def test_what_was_sent_is_read_at_once(cache: GroupCache, hold: threading.Event)
     assert cache.get("b") == 4
 
 
+@pytest.mark.parametrize("wait", ["sessions"])
+@pytest.mark.usefixtures("leaderless")
 def test_what_cannot_be_sent_is_deleted_later_and_hidden_until_then(
     cache: GroupCache, node: ProcessNode, hold: threading.Event, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An old value must not come back because a new one, or its end, was dropped."""
     monkeypatch.setattr(batches, "MOST_WAITING", 1)
-    monkeypatch.setattr(process, "PAUSE", 0.0)
+    monkeypatch.setattr(process, "PAUSE", 0.01)
     hold.set()
     cache.set_many({"a": "old", "b": "old", "c": "old"})
     rows(node, cache)
@@ -145,14 +167,16 @@ def test_what_cannot_be_sent_is_deleted_later_and_hidden_until_then(
     assert cache.get("a") == "newer"
 
 
+@pytest.mark.parametrize("wait", ["sessions"])
+@pytest.mark.usefixtures("leaderless")
 def test_too_much_to_be_deleted_is_a_cache_to_be_emptied_but_for_sessions(
     cache: GroupCache, node: ProcessNode, hold: threading.Event, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(batches, "MOST_WAITING", 1)
-    monkeypatch.setattr(process, "PAUSE", 0.0)
+    monkeypatch.setattr(process, "PAUSE", 0.01)
     monkeypatch.setattr(process, "MOST_OWED", 5)
     hold.set()
-    session = f"{backend.SESSIONS}cache1"
+    session = f"{SESSIONS}cache1"
     cache.set("other", "old")
     cache.set(session, "somebody")
     hold.clear()
@@ -200,6 +224,7 @@ def acts(chance: random.Random, cache: GroupCache, key: str, known: set[int], nu
     return known
 
 
+@pytest.mark.parametrize("wait", [None, "sessions"])
 @pytest.mark.parametrize("seed", [*range(6), 212, 430, 550, 578])
 def test_an_old_value_never_comes_back(
     cache: GroupCache, node: ProcessNode, monkeypatch: pytest.MonkeyPatch, seed: int
@@ -220,7 +245,7 @@ def test_an_old_value_never_comes_back(
         return answers
 
     monkeypatch.setattr(ordered, "submit_groups", sometimes)
-    monkeypatch.setattr(process, "PAUSE", 0.0)
+    monkeypatch.setattr(process, "PAUSE", 0.01)
     monkeypatch.setattr(batches, "MOST_WAITING", 2)
     monkeypatch.setattr(process, "MOST_OWED", chance.choice([1, 100]))
     known: dict[str, set[int]] = {key: set() for key in "abc"}
@@ -232,8 +257,7 @@ def test_an_old_value_never_comes_back(
     troubled = False
 
     def told() -> bool:
-        cache.get("a")  # any use of the cache has it try again
-        return not process.process_cache("cache")._changes
+        return not registry.process_cache("cache")._changes
 
     eventually(told, "the group knows what was dropped")
     for key in rows(node, cache):
@@ -296,28 +320,190 @@ def test_to_count_keeps_the_end_and_loses_nothing(cache: GroupCache) -> None:
     assert cache.decr("n") == 2**63 - 2
 
 
-def test_expired_entries_are_buried_two_by_two(
+def test_expired_entries_go_faster_than_they_come_and_before_any_live_one(
+    make: Callable[..., GroupCache], node: ProcessNode
+) -> None:
+    cache = make(MAX_ENTRIES=1502)
+    cache.set("live", 1)
+    cache.set_many({f"old{number}": 1 for number in range(1500)}, timeout=0)
+    cache.set_many({"a": 1, "b": 1})
+    assert [key.rpartition(":")[2] for key in rows(node, cache)] == ["live", "a", "b"]
+
+
+def test_expired_entries_count_for_the_size(make: Callable[..., GroupCache], node: ProcessNode) -> None:
+    cache = make(MAX_BYTES=2**20)
+    for number in range(40):
+        cache.set(f"key{number}", "x" * 90_000, timeout=0)
+        assert sum(rows(node, cache, "size")) <= 2**20
+
+
+def test_a_page_of_a_few_megabytes_is_cached_unless_the_option_forbids_it(make: Callable[..., GroupCache]) -> None:
+    page = "x" * 3_000_000
+    assert make().set_many({"page": page}) == []
+    assert make().get("page") == page
+    assert make(MAX_VALUE_BYTES=1000).set_many({"page": "x" * 1000}) == ["page"]
+    assert make(MAX_BYTES=2**20).set_many({"page": page, "other": page[:900_000]}) == ["page"]
+
+
+@pytest.mark.parametrize("wait", [None, "sessions"])
+def test_a_loop_that_outruns_the_group_loses_no_write(
     cache: GroupCache, node: ProcessNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    upkeep = process.process_cache("cache").upkeep
-    write(node, f"DELETE FROM {TABLE}")  # of other tests, too
-    upkeep._expired.clear()
-    cache.set_many({f"old{number}": 1 for number in range(6)}, timeout=0.001)
-    assert len(rows(node, cache)) == 6
-    time.sleep(0.002)
-    left = []
-    for number in range(4):
-        monkeypatch.setattr(upkeep, "_next_look", 0.0)
-        cache.set(f"new{number}", 1)
-        left.append(len([key for key in rows(node, cache) if ":old" in key]))
-    assert left == [4, 2, 0, 0]
+    monkeypatch.setattr(batches, "MOST_WAITING", 3)
+    for number in range(60):
+        cache.set(f"key{number}", number)
+    assert len(rows(node, cache)) == 60
+    for number in range(60):
+        cache.delete(f"key{number}")
+    assert rows(node, cache) == []
+
+
+def test_a_slow_group_is_waited_for(
+    cache: GroupCache, node: ProcessNode, hold: threading.Event, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = registry.process_cache("cache").store
+    availability, answers = store.availability, []
+
+    def asked() -> str:
+        answers.append(availability())
+        if len(answers) == 3:
+            hold.set()
+        return answers[-1]
+
+    monkeypatch.setattr(outage, "BRIEF", 0.001)
+    monkeypatch.setattr(store, "availability", asked)
+    cache.set("a", 1)
+    assert read(node, f"SELECT value FROM {TABLE} WHERE space = ?", cache.key_prefix) == [(1,)]
+    assert set(answers) == {"leader"}
+
+
+def test_without_a_leader_only_the_first_write_waits_and_all_are_made_up_for_by_deleting(
+    cache: GroupCache,
+    node: ProcessNode,
+    hold: threading.Event,
+    request: pytest.FixtureRequest,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    hold.set()
+    cache.set_many({"first": "old", "set": "old", "deleted": "old", "other": "old"})
+    hold.clear()
+    request.getfixturevalue("leaderless")
+    registry.process_cache("cache")._log_at = 0
+    cache.set("first", "late")
+    assert "writes to the cache in database 'cache' are dropped" in caplog.text
+    with mock.patch.object(process.ProcessCache, "_await", side_effect=AssertionError("it waits again")):
+        assert cache.set_many({"set": "late"}) == ["set"]
+        assert cache.delete("deleted")
+    assert cache.get_many(["first", "set", "deleted", "other"]) == {"other": "old"}
+    hold.set()
+    eventually(lambda: len(rows(node, cache)) == 1, "the keys are deleted without another call")
+    assert cache.get_many(["first", "set", "deleted", "other"]) == {"other": "old"}
+    eventually(lambda: not list(node.config.folder.glob("*.owed")), "nothing is owed any more")
+
+
+def test_a_pattern_that_cannot_be_deleted_empties_the_cache_later(
+    cache: GroupCache, node: ProcessNode, hold: threading.Event, request: pytest.FixtureRequest
+) -> None:
+    hold.set()
+    cache.set("page:1", "old")
+    hold.clear()
+    request.getfixturevalue("leaderless")
+    cache.set("first", 1)
+    assert cache.delete_pattern("page:*") == 0
+    assert cache.get("page:1") is None
+    hold.set()
+    eventually(lambda: rows(node, cache) == [], "the cache is emptied")
+
+
+def test_what_a_killed_process_owed_is_deleted_by_another(cache: GroupCache, node: ProcessNode) -> None:
+    cache.set_many({"a": "old", "b": "old"})
+
+    def owe_and_die() -> None:
+        local = registry.process_cache("cache")
+        local._delete_dropped = lambda: False  # type: ignore[method-assign]
+        local._outage.lasts = lambda: True  # type: ignore[method-assign]
+        cache.delete("a")
+
+    in_child(owe_and_die)
+    eventually(lambda: len(rows(node, cache)) == 1, "the key is deleted")
+    assert cache.get_many(["a", "b"]) == {"b": "old"}
+
+
+@pytest.mark.parametrize(
+    ("call", "result", "left"),
+    [
+        (lambda cache: cache.has_key("a"), False, None),
+        (lambda cache: cache.ttl("a"), 0, None),
+        (lambda cache: cache.touch("a"), False, None),
+        (lambda cache: cache.persist("a"), False, None),
+        (lambda cache: cache.keys("*"), [], None),
+        (lambda cache: cache.delete("a"), False, None),
+        (lambda cache: cache.set("a", "new", xx=True), False, None),
+        (lambda cache: cache.add("a", "new"), True, "new"),
+        (lambda cache: cache.get_or_set("a", "new"), "new", "new"),
+        (lambda cache: cache.incr("a", ignore_key_check=True), 1, 1),
+        (lambda cache: cache.lock("a").acquire(blocking=False) and cache.delete("a"), True, None),
+    ],
+)
+def test_an_unreadable_entry_is_missing_for_every_method(
+    make: Callable[..., GroupCache], call: Callable[[GroupCache], Any], result: Any, left: Any
+) -> None:
+    with override_settings(SECRET_KEY="another"):
+        make().set("a", "unreadable")
+    assert call(make()) == result
+    assert make().get("a") == left
+
+
+def test_the_names_of_other_columns_and_tables_do_not_matter(cache: GroupCache, node: ProcessNode) -> None:
+    write(node, 'CREATE TABLE "changes" (exchanges, changes text)')
+    node.readers.schema.forget()
+    assert cache.set_many({"a": 1, "b": 2}) == []
+    assert len(rows(node, cache)) == 2
+
+
+@pytest.mark.parametrize("test_database", [True, False])
+def test_a_test_that_freezes_or_moves_the_time_sees_what_locmem_would_show(
+    cache: GroupCache, monkeypatch: pytest.MonkeyPatch, test_database: bool
+) -> None:
+    def story(cache: Any) -> list[Any]:
+        cache.set_many({"minute": 1}, 60)
+        cache.set("hour", 1, 3600)
+        with freezegun.freeze_time() as frozen:
+            seen = [cache.get("hour"), cache.get("minute")]
+            cache.set("second", 1, 1)
+            seen.append(cache.get("second"))
+            frozen.tick(2)
+            seen += [cache.get("second"), cache.add("second", 2, 1)]
+        with time_machine.travel(time.time() + 120):
+            seen += [cache.get("hour"), cache.touch("minute"), cache.get("minute")]
+        with freezegun.freeze_time("2001-01-01"):
+            cache.set("past", 1, 60)
+            seen += [cache.get("past"), cache.get("hour")]
+        return [*seen, cache.get("past"), cache.get("hour")]
+
+    monkeypatch.setitem(connections.settings["cache"], TEST, test_database)
+    monkeypatch.setattr(registry, "_caches", {})
+    monkeypatch.setattr(registry, "in_tests", lambda: True)
+    try:
+        assert story(cache) == story(LocMemCache(cache.key_prefix, {}))
+    finally:
+        cache.clear()
+        registry.process_cache("cache").close()
+
+
+def test_a_process_that_freezes_the_time_expires_nothing_for_the_group(cache: GroupCache) -> None:
+    cache.set("hour", 1, 3600)
+    with freezegun.freeze_time():
+        cache.set("other", 1)
+        assert cache.get("hour") == 1
+    assert cache.get("hour") == 1
 
 
 def test_what_was_set_last_stays_and_so_do_sessions_and_locks(
     make: Callable[..., GroupCache], node: ProcessNode
 ) -> None:
     cache = make(MAX_ENTRIES=10, wait=True)
-    sessions = [f"{backend.SESSIONS}cache{number}" for number in range(20)]
+    sessions = [f"{SESSIONS}cache{number}" for number in range(20)]
     for key in sessions:
         cache.set(key, "somebody")
     assert cache.lock("job").acquire()
@@ -331,16 +517,13 @@ def test_what_was_set_last_stays_and_so_do_sessions_and_locks(
     assert len(kept) <= 20 + 1 + 10
 
 
-def test_a_cache_keeps_to_its_size(
-    make: Callable[..., GroupCache], node: ProcessNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(backend, "LARGEST", 10_000)
-    cache = make(MAX_BYTES=10_000, wait=True)
+def test_a_cache_keeps_to_its_size(make: Callable[..., GroupCache], node: ProcessNode) -> None:
+    cache = make(MAX_BYTES=2**20)
     for number in range(40):
-        cache.set(f"key{number}", "x" * 900)
+        cache.set(f"key{number}", "x" * 90_000)
     sizes = rows(node, cache, "size")
     assert len(sizes) > 5
-    assert sum(sizes) <= 10_000
+    assert sum(sizes) <= 2**20
     assert cache.get("key39")
 
 
@@ -348,11 +531,11 @@ def test_what_is_too_large_is_refused_and_its_old_value_goes(
     cache: GroupCache, caplog: pytest.LogCaptureFixture
 ) -> None:
     cache.set("a", "small")
-    cache.set("a", "x" * backend.LARGEST)
-    assert "but the cache takes at most 1048576" in caplog.text
+    cache.set("a", "x" * MAX_VALUE_BYTES)
+    assert 'but OPTIONS["MAX_VALUE_BYTES"] is 8388608' in caplog.text
     assert cache.get("a") is None
-    assert not cache.add("a", "x" * backend.LARGEST)
-    assert cache.set_many({"a": "x" * backend.LARGEST, "b": 1}) == ["a"]
+    assert not cache.add("a", "x" * MAX_VALUE_BYTES)
+    assert cache.set_many({"a": "x" * MAX_VALUE_BYTES, "b": 1}) == ["a"]
     assert cache.get_many(["a", "b"]) == {"b": 1}
 
 
@@ -421,6 +604,78 @@ def test_a_lock_is_one_holders_until_it_is_released_or_its_time_is_over(
     assert not other.release()
 
 
+def test_only_its_holder_can_extend_a_lock(cache: GroupCache) -> None:
+    lock, other = cache.lock("job", timeout=100), cache.lock("job", blocking=False)
+    assert lock.acquire(token="mine")
+    assert (lock.owned(), other.owned(), other.locked(), other.acquire()) == (True, False, True, False)
+    assert lock.extend(100)
+    assert 100 < (cache.ttl("job") or 0) <= 200
+    assert lock.reacquire()
+    assert 10 < (cache.ttl("job") or 0) <= 100
+    assert lock.extend(0, replace_ttl=True)
+    assert other.acquire()
+    with pytest.raises(OperationalError, match="not held, or has expired"):
+        lock.extend(100)
+    assert not lock.release()
+    assert other.owned()
+
+
+@pytest.mark.parametrize(("thread_local", "released"), [(None, True), (False, True), (True, False)])
+def test_another_thread_may_release_a_lock_unless_it_is_thread_local(
+    cache: GroupCache, thread_local: bool | None, released: bool
+) -> None:
+    lock = cache.lock("job", thread_local=thread_local)
+    assert lock.acquire()
+    with ThreadPoolExecutor() as pool:
+        assert pool.submit(lock.release).result() is released
+    assert lock.locked() is not released
+
+
+def test_a_thread_whose_time_was_over_does_not_release_the_next_holder_of_a_shared_lock(cache: GroupCache) -> None:
+    lock = cache.lock("job")
+    assert lock.acquire()
+    cache.expire("job", 0)
+    with ThreadPoolExecutor() as pool:
+        assert pool.submit(lock.acquire).result()
+    assert not lock.release()
+    assert lock.locked()
+
+
+@pytest.mark.parametrize("step", ["_put_if", "_execute"], ids=["acquiring", "releasing"])
+def test_a_cancelled_task_does_not_keep_a_lock(
+    cache: GroupCache, node: ProcessNode, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    reached, go, done = threading.Event(), threading.Event(), threading.Event()
+    original = getattr(cache, step)
+
+    def slow(*arguments: Any, **options: Any) -> Any:
+        reached.set()
+        assert go.wait(30)
+        try:
+            return original(*arguments, **options) if step == "_put_if" else None
+        finally:
+            done.set()
+
+    async def work() -> None:
+        async with cache.lock("job"):
+            monkeypatch.setattr(cache, step, slow)
+
+    async def cancel() -> None:
+        if step == "_put_if":
+            monkeypatch.setattr(cache, step, slow)
+        task = asyncio.create_task(work())
+        await asyncio.to_thread(reached.wait, 30)
+        task.cancel()
+        await asyncio.wait([task], timeout=0.1)
+        go.set()
+        with pytest.raises(asyncio.CancelledError):
+            await task
+
+    asyncio.run(cancel())
+    assert done.wait(30)
+    eventually(lambda: rows(node, cache) == [], "the lock is free")
+
+
 def test_asynchronous_code_has_all_of_it(cache: GroupCache) -> None:
     async def use_it() -> None:
         async with cache.lock("job"):
@@ -454,8 +709,6 @@ def test_a_table_that_is_gone_is_made_again(cache: GroupCache, node: ProcessNode
     assert cache.get("a") == 2
     batches.sender(node, 10.0).flush()
     write(node, f"DROP TABLE {TABLE}")
-    cache.set("a", 3)  # is lost: nobody waits for its answer
-    batches.sender(node, 10.0).flush()
     cache.set("a", 4)
     assert rows(node, cache, "value") == [4]
 
@@ -500,10 +753,11 @@ def test_a_node_that_cannot_be_read_is_an_empty_cache(
     assert len(asked) == 1, "each page would wait"
     assert "the cache in database 'cache' cannot be read: its content differs" in caplog.text
     monkeypatch.undo()
-    monkeypatch.setattr(process.process_cache("cache").store, "_again", 0.0)
+    monkeypatch.setattr(registry.process_cache("cache").store, "_again", 0)
     assert cache.get("a") == 1
 
 
+@pytest.mark.parametrize("wait", ["sessions"])
 def test_a_forked_child_uses_the_cache_and_sends_nothing_of_its_parent(
     cache: GroupCache, node: ProcessNode, hold: threading.Event
 ) -> None:
@@ -515,12 +769,6 @@ def test_a_forked_child_uses_the_cache_and_sends_nothing_of_its_parent(
         assert cache.add("child", 1)
 
     in_child(check)
-    print(
-        read(node, "select * from raftsqlite_cache"),
-        read(node, "select * from _raftsqlite_state"),
-        process._caches["cache"]._changes,
-        process._caches["cache"]._time.now(),
-    )
     assert cache.get("child") == 1
     assert cache.get("n") == 1
 
@@ -556,6 +804,7 @@ def test_a_test_without_this_database_has_a_cache_of_its_own(cache: GroupCache, 
         ("nowhere", {}, "needs the django_raftsqlite database 'nowhere'"),
         ("cache", {"WAIT": True}, "has no option 'WAIT'"),
         ("cache", {"wait": "yes"}, "OPTIONS\\[\"wait\"\\] of a GroupCache is 'yes'"),
+        ("cache", {"MAX_VALUE_BYTES": 2**30}, "use a number of bytes up to OPTIONS"),
         ("cache", {"MAX_BYTES": "64M"}, "OPTIONS\\[\"MAX_BYTES\"\\] of a GroupCache is '64M'"),
     ],
 )
@@ -570,13 +819,13 @@ def test_without_a_location_it_is_in_the_database_called_cache(cache: GroupCache
 
 
 def test_threads_that_begin_together_share_what_was_sent(node: ProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    first = process.process_cache("cache")
+    first = registry.process_cache("cache")
 
     @contextmanager
     def behind_another_thread() -> Iterator[None]:
-        process._caches["cache"] = first
+        registry._caches["cache"] = first
         yield
 
-    monkeypatch.setattr(process, "_caches", {})
-    monkeypatch.setattr(process, "_mutex", behind_another_thread())
-    assert process.process_cache("cache") is first
+    monkeypatch.setattr(registry, "_caches", {})
+    monkeypatch.setattr(registry, "_mutex", behind_another_thread())
+    assert registry.process_cache("cache") is first

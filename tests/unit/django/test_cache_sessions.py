@@ -8,11 +8,15 @@ from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 from django.contrib.auth import login, logout
 from django.contrib.auth.models import User
-from django.core.cache import cache
+from django.contrib.sessions.backends import cached_db
+from django.contrib.sessions.backends.base import UpdateError
+from django.contrib.sessions.backends.cache import SessionStore
+from django.core.cache import cache, caches
 from django.db import connections
 from django.http import HttpRequest, HttpResponse
 from django.test import Client, override_settings
@@ -50,7 +54,7 @@ def count(request: HttpRequest) -> HttpResponse:
 
 
 def page(request: HttpRequest) -> HttpResponse:
-    """What a page does with a cache, on which nobody waits."""
+    """What a page does with a cache, and can do without."""
     cache.set("a", 1)
     cache.set_many({"b": 1, "c": 2})
     cache.touch("b")
@@ -160,6 +164,36 @@ def test_a_node_that_lags_answers_503_and_logs_nobody_out(site: Site, monkeypatc
     assert client.get("/who/").content == b"anna"
 
 
+def test_a_page_that_waits_for_its_writes_gets_no_cookie(site: Site) -> None:
+    response = Client().get("/page/")
+    assert response.content == b"4 1"
+    assert not response.cookies
+    assert not response.has_header("Vary")
+
+
+def test_a_session_that_is_deleted_while_it_is_saved_stays_deleted(site: Site) -> None:
+    session = SessionStore()
+    session.create()
+    get = cache.get
+
+    def get_before_a_logout(key: str) -> Any:
+        found = get(key)
+        SessionStore(session.session_key).delete()
+        return found
+
+    with mock.patch.object(caches["default"], "get", get_before_a_logout), pytest.raises(UpdateError):
+        session.save()
+    assert cache.get(session.cache_key) is None
+
+
+def test_cached_db_still_fills_the_cache_with_set(site: Site) -> None:
+    with override_settings(SESSION_ENGINE=cached_db.__name__, CACHES={"default": CACHE}):
+        session = cached_db.SessionStore()
+        session["user"] = "anna"
+        session.save()
+        assert cache.get(session.cache_key) == {"user": "anna"}
+
+
 def test_who_is_only_counted_gets_no_cookie(site: Site) -> None:
     """Else no page with a counter could be kept by a proxy."""
     response = Client().get("/count/")
@@ -168,7 +202,8 @@ def test_who_is_only_counted_gets_no_cookie(site: Site) -> None:
     assert not response.has_header("Vary")
 
 
-def test_a_group_without_a_leader_delays_no_page(tmp_path: Path) -> None:
+@pytest.mark.parametrize("wait", [None, pytest.param("sessions", marks=pytest.mark.slow)])
+def test_a_group_without_a_leader_delays_no_page(tmp_path: Path, wait: str | None) -> None:
     with running(tmp_path, timeout=2.0) as site:
         client = Client()
         client.get("/enter/")
@@ -176,8 +211,10 @@ def test_a_group_without_a_leader_delays_no_page(tmp_path: Path) -> None:
             close_node(node.config.name)
         status = site.nodes[0].status
         eventually(lambda: status()["leader"] is None, "the last node knows no leader")
-        for number in range(300):  # more writes than may wait, each of which would take two seconds
-            assert client.get("/page/").content in ({b"4 1"} if number < 100 else {b"4 1", b"4"}), number
+        options = {"default": {**CACHE, "OPTIONS": {"wait": wait}}}
+        with override_settings(CACHES=options):
+            for number in range(300 if wait else 60):  # each write would take two seconds
+                assert client.get("/page/").content in ({b"4 1"} if wait and number < 100 else {b"4 1", b"4"}), number
         assert client.get("/who/").content == b"anna"
         assert site.nodes[0].figures()["counters"]["dropped"]
 

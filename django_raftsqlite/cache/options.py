@@ -1,0 +1,76 @@
+"""The settings of a GroupCache."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import cache
+from importlib import import_module
+from typing import Any, Literal, NamedTuple
+
+from django.core.exceptions import ImproperlyConfigured
+
+from ..common.wording import listed
+
+MIB = 1024 * 1024
+MAX_BYTES = 64 * MIB
+"""The default size of a cache in the database."""
+MAX_VALUE_BYTES = 8 * MIB
+"""The default size of the largest value."""
+
+SESSIONS = "django.contrib.sessions."
+"""What the keys of Django's own session engines begin with."""
+
+NAMES = ("wait", "MAX_BYTES", "MAX_VALUE_BYTES", "MAX_ENTRIES", "CULL_FREQUENCY")
+
+
+class Options(NamedTuple):
+    """The options that are not Django's own. ``wait`` is None by default."""
+
+    wait: bool | Literal["sessions"] | None
+    max_bytes: int
+    max_value_bytes: int
+
+
+def read_options(given: Mapping[str, Any]) -> Options:
+    """Check a cache's ``OPTIONS``. Raises ImproperlyConfigured."""
+    for name in given:
+        if name not in NAMES:
+            raise ImproperlyConfigured(f"CACHES: GroupCache has no option {name!r}, only {listed(NAMES)}.")
+    wait = given.get("wait")
+    if not isinstance(wait, bool | None) and wait != "sessions":
+        raise _wrong("wait", wait, 'True, False or "sessions", or leave it out')
+    size = given.get("MAX_BYTES", MAX_BYTES)
+    if type(size) is not int or size < MIB:
+        raise _wrong("MAX_BYTES", size, f"a number of bytes, at least {MIB}")
+    largest = given.get("MAX_VALUE_BYTES", min(MAX_VALUE_BYTES, size))
+    if type(largest) is not int or not 0 < largest <= size:
+        raise _wrong("MAX_VALUE_BYTES", largest, f'a number of bytes up to OPTIONS["MAX_BYTES"], which is {size}')
+    return Options(wait, size, largest)
+
+
+def _wrong(name: str, value: object, expected: str) -> ImproperlyConfigured:
+    return ImproperlyConfigured(f'CACHES: OPTIONS["{name}"] of a GroupCache is {value!r}: use {expected}.')
+
+
+def alias_of(location: object) -> str:
+    """The database that a cache's LOCATION stands for."""
+    return str(location or "cache")
+
+
+class SessionKeys(NamedTuple):
+    """Prefixes of keys: of ``all`` sessions, and of those that the engine ``owns``, with no copy in a database."""
+
+    all: tuple[str, ...]
+    owns: tuple[str, ...]
+
+
+@cache
+def session_keys(engine: str) -> SessionKeys:
+    """Return what the keys of a session engine begin with."""
+    standard = import_module(f"{SESSIONS}backends.cache").SessionStore
+    if engine.startswith(SESSIONS):
+        return SessionKeys((SESSIONS,), (standard.cache_key_prefix,) if engine == standard.__module__ else ())
+    store = import_module(engine).SessionStore
+    prefix = getattr(store, "cache_key_prefix", SESSIONS)
+    # Django's save() creates a session with add(), so its set() only ever changes one.
+    return SessionKeys((SESSIONS, prefix), (prefix,) if prefix and store.save is standard.save else ())

@@ -1,0 +1,511 @@
+"""Django's cache interface."""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from math import inf
+from typing import Any, NamedTuple, ParamSpec, TypeVar
+
+from asgiref.sync import sync_to_async
+from django.conf import settings
+from django.contrib.sessions.backends.base import UpdateError
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+from django.db import DataError, Error, connections
+
+from .. import exceptions
+from ..consistency import user_session
+from ..gateway import Result
+from ..gateway.connections import in_own_transaction, lease_claim
+from .options import alias_of, read_options, session_keys
+from .ordering import Miss
+from .owed import Key
+from .process import Change, ProcessCache
+from .registry import process_cache
+from .statements import (
+    ADD,
+    CLEAR,
+    DELETE_PASSING_LIKE,
+    INCREASE,
+    PERSIST,
+    RELEASE,
+    REPLACE,
+    SET,
+    TOUCH,
+    UPDATE,
+    Asked,
+    Stored,
+    deletes,
+)
+from .transactions import AfterCommit, after_commit, open_transactions
+from .upkeep import ROW, Limits
+from .values import MISSING, Values, fits
+
+logger = logging.getLogger("django_raftsqlite.cache")
+
+MOST_MISSES = 10_000
+"""Misses that a cache object remembers until their keys are set."""
+_LONGEST = 2**53
+"""Milliseconds."""
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+Written = list[Result] | bool
+"""The results of a write that was waited for. Otherwise True if it is on its way, and False if it was dropped."""
+
+_portable = re.compile(r"[^\x00-\x20\x7f]{1,250}").fullmatch
+
+
+class Kept(NamedTuple):
+    """A value as its statement has it."""
+
+    size: int
+    lasting: int
+    stored: Stored
+
+
+class StandardCache(BaseCache):
+    """All methods of BaseCache. Django makes one object for each thread or task."""
+
+    def __init__(self, location: str, params: dict[str, Any]) -> None:
+        super().__init__(params)
+        options = params.get("OPTIONS", {})
+        self._wait, size, self._largest = read_options(options)
+        limited = "MAX_ENTRIES" in options or "max_entries" in params
+        self._limits = Limits(self._max_entries if limited else inf, size, self._cull_frequency)
+        self._alias = alias_of(location)
+        self._space = self.key_prefix
+        self._sessions, self._own_sessions = session_keys(settings.SESSION_ENGINE)
+        self._values = Values(self._space, [settings.SECRET_KEY, *settings.SECRET_KEY_FALLBACKS])
+        self._misses: dict[str, Miss] = {}
+
+    def validate_key(self, key: str) -> None:
+        """As Django does, at a fraction of the time for keys that are in order."""
+        if _portable(key) is None:
+            super().validate_key(key)
+
+    # ---- reads
+
+    def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
+        """See BaseCache."""
+        name = self.make_and_validate_key(key, version=version)
+        local = process_cache(self._alias)
+        session = self._is_session(key)
+        if self._wait is True or (session and self._wait is not False):
+            stored = self._get_newest(local, name, session=session)
+        else:
+            try:
+                stored = local.get(self._space, name, lasting=session)
+            except exceptions.Error:  # a page needs no cache
+                stored = None
+        value = MISSING if stored is None else self._values.load(name, stored)
+        local.count(1, found=value is not MISSING)
+        if value is not MISSING:
+            return value
+        if not self._is_own_session(key):
+            self._missed(local, [name])
+        return default
+
+    def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
+        """See BaseCache."""
+        names = {self.make_and_validate_key(key, version=version): key for key in keys}
+        local = process_cache(self._alias)
+        try:
+            if self._wait is True:
+                local.store.catch_up()
+            found = local.get_many(self._space, names)
+        except exceptions.Error:
+            found = {}
+        values = {names[name]: self._values.load(name, stored) for name, stored in found.items()}
+        values = {key: value for key, value in values.items() if value is not MISSING}
+        local.count(len(values), found=True)
+        if len(values) < len(names):
+            local.count(len(names) - len(values), found=False)
+            self._missed(local, [name for name, key in names.items() if key not in values])
+        return values
+
+    def _get_newest(self, local: ProcessCache, name: str, *, session: bool) -> Stored | None:
+        """As the user of this request has left it, on whatever node. Raises only for a session.
+
+        Django takes a session that cannot be read for one that has ended, and deletes its cookie. So the middleware
+        is told, which then answers in the place of the view.
+        """
+        try:
+            with self._errors():
+                local.store.catch_up()
+                return local.get(self._space, name, lasting=session)
+        except Error as error:
+            if not session:
+                return None
+            user = user_session()
+            if user is not None:
+                user.unread = error
+            raise
+
+    def _missed(self, local: ProcessCache, names: Collection[str]) -> None:
+        """Remember what is needed to tell whether the values for these keys come from old rows."""
+        if len(self._misses) > MOST_MISSES:
+            self._misses = dict([*self._misses.items()][-MOST_MISSES // 2 :])
+        self._misses.update(dict.fromkeys(names, local.marks.missed(open_transactions())))
+
+    def _look(self, name: str) -> tuple[Stored | None, list[Asked]]:
+        """Return this machine's entry if it is readable, and otherwise the statement that removes exactly that."""
+        try:
+            stored = process_cache(self._alias).get(self._space, name)
+        except exceptions.Error:
+            stored = None
+        if stored is None or self._values.load(name, stored) is not MISSING:
+            return stored, []
+        return None, [(RELEASE, (self._space, name, stored))]
+
+    # ---- writes that a page can do without
+
+    def set(  # type: ignore[override]  # it returns something with nx and xx
+        self,
+        key: Any,
+        value: Any,
+        timeout: Any = DEFAULT_TIMEOUT,
+        version: int | None = None,
+        *,
+        nx: bool = False,
+        xx: bool = False,
+    ) -> bool | None:
+        """See BaseCache. With ``nx`` the key must be missing, with ``xx`` it must exist; the result says if it did.
+
+        Raises UpdateError for a session that was deleted, as Django's database sessions do.
+        """
+        if nx and xx:
+            raise ValueError("set() takes nx=True or xx=True, not both")
+        if nx or xx:
+            return bool(self._put_if(ADD if nx else UPDATE, key, value, timeout, version))
+        if self._is_own_session(key):
+            if self._wait is False:
+                self._put({key: value}, UPDATE, timeout, version)
+            elif self._put_if(UPDATE, key, value, timeout, version) is False:
+                raise UpdateError
+        else:
+            self._put({key: value}, SET, timeout, version)
+        return None
+
+    def set_many(
+        self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> list[Any]:
+        """See BaseCache."""
+        return self._put(data, SET, timeout, version)[0]
+
+    def get_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
+        """See BaseCache. Of the threads of a process that miss a value at the same time, one computes it.
+
+        If several processes do, the first one's value stays.
+        """
+        value = self.get(key, MISSING, version=version)
+        if value is not MISSING:
+            return value
+        local, name = process_cache(self._alias), self.make_key(key, version=version)
+        with local.computing(self._space, name):
+            if self._look(name)[0] is not None:  # somebody else was first
+                value = self.get(key, MISSING, version=version)
+            if value is MISSING:
+                value = default() if callable(default) else default
+                _, done = self._put({key: value}, SET if local.differs(self._space, name) else ADD, timeout, version)
+                if isinstance(done, list) and not done[-1].rowcount:
+                    return self.get(key, value, version=version)
+        return value
+
+    def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+        """See BaseCache."""
+        return self._touch(key, self._milliseconds(timeout), version)
+
+    def _touch(self, key: Any, milliseconds: int | None, version: int | None, *, persist: bool = False) -> bool:
+        name = self.make_and_validate_key(key, version=version)
+        local, place = process_cache(self._alias), (self._space, name)
+        stored, unreadable = self._look(name)
+        session = self._is_session(key)
+        differs = local.differs(*place) and not session
+        if unreadable or (differs and stored is None):
+            return False
+        applies = stored is not None
+        if persist and applies:
+            with suppress(exceptions.Error):
+                applies = local.milliseconds_left(*place) != inf
+        asked: Asked = (PERSIST, place) if persist else (TOUCH, (milliseconds, *place))
+        changes: dict[Key, Change] = {}
+        if stored is not None and applies:
+            changes[place] = Change(stored, local.end(milliseconds))
+            if differs:
+                asked = (SET, (*place, milliseconds, self._size(name, stored), 0, stored))
+        done = self._write(changes, [asked], session=session)
+        return done[-1].rowcount > 0 if isinstance(done, list) else applies
+
+    def delete(self, key: Any, version: int | None = None) -> bool:
+        """See BaseCache."""
+        return self.delete_many([key], version=version) > 0
+
+    def delete_many(self, keys: Iterable[Any], version: int | None = None) -> int:  # type: ignore[override]
+        """See BaseCache. Return how many of the keys existed."""
+        names = {self.make_and_validate_key(key, version=version): key for key in keys}
+        if not names:
+            return 0
+        for work in self._after_commit():
+            work.repeat(self._delete, [name for name, key in names.items() if not self._is_own_session(key)])
+        return self._delete(list(names), session=any(map(self._is_session, names.values())))
+
+    def _delete(self, names: list[str], *, session: bool = False) -> int:
+        there, first = 0, []
+        for name in names:
+            stored, unreadable = self._look(name)
+            there += stored is not None
+            first += unreadable
+        counted = deletes(self._space, names)
+        done = self._write({(self._space, name): Change(None) for name in names}, first + counted, session=session)
+        if isinstance(done, list):
+            return sum(bool(alive) for result in done[-len(counted) :] for (alive,) in result.rows)
+        return there
+
+    def clear(self) -> None:
+        """See BaseCache: all that has this KEY_PREFIX."""
+        self._delete_like("*", (CLEAR, (self._space,)))
+
+    def _delete_like(self, glob: str, asked: Asked) -> int:
+        """Run a statement that deletes the keys of a pattern, and return their number if it is known."""
+        for work in self._after_commit():
+            work.repeat(self._delete_passing, [glob])
+        return self._delete_unknown([asked])
+
+    def _delete_passing(self, globs: list[str]) -> None:
+        self._delete_unknown([(DELETE_PASSING_LIKE, (self._space, glob)) for glob in globs])
+
+    def _delete_unknown(self, statements: list[Asked]) -> int:
+        """Delete keys whose names are not known here. Until the group has done it, the whole cache is hidden."""
+        local, holders = process_cache(self._alias), self._lease_holders()
+        done: Written
+        if self._wait is not None and not self._holds_own(holders):
+            done = self._execute(statements) or False
+        else:
+            hidden: list[Key] = [(self._space, name) for name in (None, *local.pending(self._space))]
+            done = self._write({key: Change(None) for key in hidden} if holders else {}, statements)
+            if done is False:
+                local.owe(hidden, None)
+        return done[-1].rowcount if isinstance(done, list) else 0
+
+    def _put(self, data: Mapping[Any, Any], sql: str, timeout: Any, version: int | None) -> tuple[list[Any], Written]:
+        """Write values. Return the keys of those that were refused, and what became of the others."""
+        local = process_cache(self._alias)
+        milliseconds = self._milliseconds(timeout)
+        end = local.end(milliseconds)
+        changes: dict[Key, Change] = {}
+        statements: list[Asked] = []
+        refused: dict[str, Any] = {}
+        size = 0
+        may_store = local.marks.may_store(None)
+        for key, value in data.items():
+            name = self.make_and_validate_key(key, version=version)
+            kept = self._keep(key, name, value)
+            if kept is None or not (may_store or self._is_own_session(key)):
+                refused[name] = key
+                continue
+            changes[self._space, name] = Change(kept.stored, end)
+            if sql == ADD:
+                statements += self._look(name)[1]
+            statements.append((sql, (self._space, name, milliseconds, *kept)))
+            size += kept.size
+        session = any(map(self._is_session, data))
+        done: Written = False
+        if statements:
+            for work in self._after_commit(create=False):
+                work.keep(self._delete, [name for _, name in changes if name])
+            done = self._write(changes, self._upkeep(len(changes), size) + statements, session=session)
+        if refused and sql != ADD:
+            self._delete(list(refused), session=session)  # so that none keeps its old value
+        return list(data) if done is False else list(refused.values()), done
+
+    def _write(self, changes: Mapping[Key, Change], statements: list[Asked], *, session: bool = False) -> Written:
+        """Write, and wait as ``OPTIONS["wait"]`` says. Only sessions and ``"wait": True`` raise."""
+        local, holders = process_cache(self._alias), self._lease_holders() if self._wait in {None, True} else []
+        if (session and self._wait is not False) or (self._wait is True and not self._holds_own(holders)):
+            return self._execute(statements, seen=True) or False
+        sent = local.send(changes, statements)
+        if sent is None:
+            return False
+        if holders:
+            with suppress(exceptions.Error, Error):  # such a transaction cannot commit either
+                for work in after_commit(holders):
+                    work.wait_for(local, sent)
+        elif self._wait is None:
+            return local.wait(sent) or False
+        return True
+
+    # ---- writes whose answer counts
+
+    def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+        """See BaseCache. Of all nodes, one gets True. Raises django.db.OperationalError if the group cannot tell."""
+        return bool(self._put_if(ADD, key, value, timeout, version))
+
+    def _put_if(
+        self, sql: str, key: Any, value: Any, timeout: Any, version: int | None, *, lasting: bool = False
+    ) -> bool | None:
+        """Run ADD or UPDATE, and return whether it wrote; None while the group takes nothing yet.
+
+        ``lasting``: the entry is not thrown out before it ends.
+        """
+        name = self.make_and_validate_key(key, version=version)
+        kept = self._keep(key, name, value, lasting=lasting)
+        if kept is None:
+            return False
+        statements = self._upkeep(1, kept.size)
+        own_session = self._is_own_session(key)
+        if not own_session:
+            statements += self._look(name)[1]
+        statements.append((sql, (self._space, name, self._milliseconds(timeout), *kept)))
+        seen = self._wait is not False if self._is_session(key) else None
+        done = self._execute(statements, seen=seen, name=name)
+        if done is not None and done[-1].rows and not (own_session or lasting):
+            for work in self._after_commit():
+                work.claim(self._delete, name)
+        return None if done is None else bool(done[-1].rows)
+
+    def incr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
+        """See BaseCache; the entry ends when it would have. Raises OverflowError beyond 64 bits."""
+        name = self.make_and_validate_key(key, version=version)
+        local = process_cache(self._alias)
+        place = self._space, name
+        while True:
+            if type(delta) is int and fits(delta):
+                done = self._execute([(INCREASE, (delta, *place, delta))], name=name)
+                if done is not None and done[-1].rows:
+                    return done[-1].rows[0][0]
+            # What was sent before is applied by now.
+            with self._errors():
+                stored = local.get(*place)
+            value = MISSING if stored is None else self._values.load(name, stored)
+            if stored is None or value is MISSING:
+                raise ValueError(f"Key {key!r} not found")
+            result = value + delta
+            if type(stored) is int and type(result) is int and not fits(result):
+                raise OverflowError(f"{value} + {delta} is too large for the key {key!r}")
+            kept = self._values.dump(name, result)
+            done = self._execute([(REPLACE, (kept, self._size(name, kept), *place, stored))], name=name)
+            if done is not None and done[-1].rows:
+                return result
+
+    # ---- what they share
+
+    def _is_session(self, key: Any) -> bool:
+        return type(key) is str and key.startswith(self._sessions)
+
+    def _is_own_session(self, key: Any) -> bool:
+        return type(key) is str and key.startswith(self._own_sessions)
+
+    def _lease_holders(self) -> list[Any]:
+        """Return the caller's connections whose write lease forbids waiting. A TestCase's holds up nobody else."""
+        return [
+            each
+            for each in open_transactions()
+            if lease_claim(each) is not None and (in_own_transaction(each) or each.alias == self._alias)
+            if process_cache(self._alias).store.folder is not None
+        ]
+
+    def _holds_own(self, holders: Sequence[Any]) -> bool:
+        return any(each.alias == self._alias for each in holders)
+
+    def _after_commit(self, *, create: bool = True) -> list[AfterCommit]:
+        if process_cache(self._alias).store.folder is not None:
+            with suppress(exceptions.Error, Error):  # such a transaction cannot commit either
+                return after_commit(open_transactions(), create=create)
+        return []
+
+    def _milliseconds(self, timeout: Any) -> int | None:
+        seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
+        return None if seconds is None else int(max(min(seconds * 1000, _LONGEST), 0))
+
+    def _keep(self, key: Any, name: str, value: Any, *, lasting: bool = False) -> Kept | None:
+        """Return the value as it is written; None if it is too large, or may come from old rows."""
+        stored = self._values.dump(name, value)
+        size = self._size(name, stored)
+        session = self._is_session(key)
+        if size > self._largest:
+            text = f'the value of {key!r} has {size} bytes, but OPTIONS["MAX_VALUE_BYTES"] is {self._largest}'
+            if session:
+                raise DataError(text)
+            logger.warning("%s: it is not cached", text)
+            return None
+        miss = self._misses.pop(name, None)
+        if miss is not None and not lasting and not process_cache(self._alias).marks.may_store(miss):
+            logger.debug("the value of %r is not cached: it may come from rows that have changed", key)
+            return None
+        return Kept(size, int(session or lasting), stored)
+
+    @staticmethod
+    def _size(name: str, stored: Stored) -> int:
+        return len(name) + ROW + (len(stored) if type(stored) is bytes else 8)
+
+    def _upkeep(self, entries: int, size: int) -> list[Asked]:
+        try:
+            return process_cache(self._alias).upkeep.make_room(self._space, self._limits, entries, size)
+        except exceptions.Error:
+            return []
+
+    def _execute(
+        self, statements: list[Asked], *, seen: bool | None = None, name: str | None = None
+    ) -> list[Result] | None:
+        """Write, and return the results. ``seen``: by the same user, on every node. ``name``: what there is for
+        this key decides."""
+        local = process_cache(self._alias)
+        with self._errors():
+            after = () if name is None else ((self._space, name), (self._space, None))
+            done = local.execute(statements, after=after)
+        if self._wait is True if seen is None else seen:
+            local.store.wrote()
+        return done
+
+    def _errors(self) -> Any:
+        """Raises django.db's exceptions in the place of the driver's."""
+        return connections[self._alias].wrap_database_errors
+
+    # ---- the same, awaited, where BaseCache would do it in several steps
+
+    async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
+        """See get_many()."""
+        return await awaited(self.get_many, keys, version)
+
+    async def aset(  # type: ignore[override]
+        self,
+        key: Any,
+        value: Any,
+        timeout: Any = DEFAULT_TIMEOUT,
+        version: int | None = None,
+        *,
+        nx: bool = False,
+        xx: bool = False,
+    ) -> bool | None:
+        """See set()."""
+        conditions = {"nx": nx, "xx": xx} if xx else {"nx": nx}  # a subclass's set() may not know xx
+        return await awaited(self.set, key, value, timeout, version, **conditions)
+
+    async def aset_many(
+        self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> list[Any]:
+        """See set_many()."""
+        return await awaited(self.set_many, data, timeout, version)
+
+    async def aget_or_set(
+        self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> Any:
+        """See get_or_set()."""
+        return await awaited(self.get_or_set, key, default, timeout, version)
+
+    async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> int:  # type: ignore[override]
+        """See delete_many()."""
+        return await awaited(self.delete_many, keys, version)
+
+    async def aincr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
+        """See incr()."""
+        return await awaited(self.incr, key, delta, version)
+
+
+async def awaited(function: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
+    """Call a method of a cache in the thread that Django uses for synchronous code."""
+    return await sync_to_async(function, thread_sensitive=True)(*arguments, **options)
