@@ -14,11 +14,14 @@ class RaftSQLiteConfig(AppConfig):
     verbose_name = "SQLite (Raft)"
 
     def ready(self) -> None:
+        from .cache.backend import watch_hosted_cache  # noqa: PLC0415
         from .management.second_terminal import use_running_cluster  # noqa: PLC0415
+        from .signals import leader_changed  # noqa: PLC0415
         from .validation import check_deployment, check_settings  # noqa: PLC0415
         from .web.serving import open_nodes_of_servers  # noqa: PLC0415 - after the settings
 
         use_running_cluster()
         checks.register(check_settings)
         checks.register(check_deployment, deploy=True)
+        leader_changed.connect(watch_hosted_cache)
         open_nodes_of_servers()

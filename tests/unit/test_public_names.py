@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from django_raftsqlite import metrics, urls
-from django_raftsqlite.cache import backend as cache
+from django_raftsqlite.cache import options as cache
 from django_raftsqlite.configuration.environment import environment_variable
 from django_raftsqlite.configuration.given import OPTIONS
 from django_raftsqlite.http.api import ROUTES
@@ -339,7 +339,7 @@ def test_the_documented_settings_are_known() -> None:
 
 
 def test_the_documented_options_of_the_cache_are_accepted() -> None:
-    assert set(CACHE_OPTIONS.split()) <= set(cache._OPTIONS)
+    assert set(CACHE_OPTIONS.split()) <= set(cache.NAMES)
 
 
 def test_the_documented_routes_of_the_http_api_take_their_methods() -> None:
