@@ -14,7 +14,7 @@ def empty_caches(restored: str) -> list[str]:
     """Empty every GroupCache after a restore of a database, and return their names in ``CACHES``.
 
     Sessions and locks stay. A restore of a cache's own database does not concern the other caches. Raises
-    django.db's exceptions; the caches then empty themselves when the site next uses them.
+    django.db's exceptions.
     """
     locations = group_caches()
     if restored != DEFAULT_DB_ALIAS and restored in locations.values():

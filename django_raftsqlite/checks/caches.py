@@ -56,10 +56,7 @@ def of_caches() -> Iterator[checks.CheckMessage]:
 
 def only_caches(alias: str) -> bool:
     """Return whether a database was set up for a GroupCache, and so needs no backup."""
-    return alias != DEFAULT_DB_ALIAS and any(
-        is_a(given.get("BACKEND", ""), GroupCache) and alias_of(given.get("LOCATION")) == alias
-        for given in settings.CACHES.values()
-    )
+    return alias != DEFAULT_DB_ALIAS and alias in group_caches().values()
 
 
 def is_a(path: str, kind: type) -> bool:
