@@ -10,6 +10,7 @@ from pathlib import Path
 
 import apsw
 from django.core.management.base import CommandError
+from django.db import DatabaseError
 
 from ..backups.archived_log import prune_archive
 from ..backups.keeping import NoBackup, find_backups, prune
@@ -19,6 +20,7 @@ from ..backups.places import Folder, Place, PlaceError, storage_place
 from ..backups.progress import Progress
 from ..backups.restoring import TIMEOUT, Ready, RestoreFailed, is_empty
 from ..backups.taking import BackupFailed
+from ..cache.restores import empty_caches
 from ..exceptions import Error
 from .arguments import add_timeout
 from .context import Context
@@ -117,6 +119,11 @@ def replace_content(context: Context, ready: Ready, what: str) -> None:
         _ask(context, what)
     lineage = ready.restore(context.options["timeout"])
     context.inform(f"{context.alias} holds the content of {what}, on all members (lineage {lineage[:8]}).")
+    try:
+        for name in empty_caches(context.alias):
+            context.inform(f'The cache "{name}" was emptied, except for sessions and locks.')
+    except DatabaseError as error:
+        context.inform(f"The cache was not emptied ({error}). When its group answers, call cache.clear().")
 
 
 def _ask(context: Context, what: str) -> None:
