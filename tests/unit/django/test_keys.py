@@ -332,6 +332,11 @@ def test_the_command_reads_and_writes(
     assert raft_keys("get", "settings", "text", terminal=True) == "5\n"
     space.set("list", [1, "é"])
     assert json.loads(raft_keys("get", "settings", "list")) == [1, "é"]
+    for encoding in ("utf-8-sig", "utf-16"):
+        given(monkeypatch, f'["{encoding}"]\r\n'.encode(encoding))
+        raft_keys("set", "settings", "saved", "--json")
+        assert space.get("saved") == [encoding]
+    space.delete("saved")
     given(monkeypatch, b"a line\n")
     raft_keys("set", "settings", "text")
     assert raft_keys("get", "settings", "text", terminal=True) == "a line\n"

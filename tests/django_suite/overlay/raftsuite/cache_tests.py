@@ -18,7 +18,7 @@ def settings(**options: Any) -> dict[str, dict[str, Any]]:
     )
     for each in found.values():
         given = each.get("OPTIONS", {})
-        each["OPTIONS"] = {**given, **({"wait": True} if "MAX_ENTRIES" in given else {}), **options}
+        each["OPTIONS"] = {**given, **options, **({"wait": True} if options and "MAX_ENTRIES" in given else {})}
     return found
 
 
@@ -39,6 +39,11 @@ class Tests(BaseCacheTests):  # type: ignore[misc]
 
 @override_settings(CACHES=settings())
 class GroupCacheTests(Tests, TestCase):
+    """Writes are waited for while the group answers."""
+
+
+@override_settings(CACHES=settings(wait="sessions"))
+class QueuingGroupCacheTests(Tests, TestCase):
     """Most writes are sent, and not waited for."""
 
 
@@ -47,7 +52,7 @@ class WaitingGroupCacheTests(Tests, TestCase):
     """All are waited for."""
 
 
-@override_settings(CACHES=settings())
+@override_settings(CACHES=settings(wait="sessions"))
 class LastTests(TransactionTestCase):
     """After tests that commit, the nodes of a group are compared."""
 

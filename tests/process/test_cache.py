@@ -1,0 +1,173 @@
+"""The cache on three machines, each with a node of the site and a node of the cache."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.deadlines import scaled
+from tests.support.ports import free_ports
+
+from .cache_client import Client
+from .cluster import wait_until
+
+ROUNDS = int(os.environ.get("RAFTSQLITE_CACHE_ROUNDS", "150"))
+BOTH = ("default", "cache")
+
+
+class Site:
+    """Three machines. The site's node of the last one has a process of its own, so that a test can pause it."""
+
+    def __init__(self, folder: Path, stack: ExitStack) -> None:
+        self._folder, self._stack = folder, stack
+        addresses = [f"127.0.0.1:{port}" for port in free_ports(6)]
+        self._peers = {"default": addresses[:3], "cache": addresses[3:]}
+        self.machines = [self.start(0, BOTH), self.start(1, BOTH), self.start(2, ("cache",))]
+        self.sidecar = self.start(2, ("default",))
+        first = self.machines[0]
+        wait_until("the site answers", lambda: first("sql('CREATE TABLE IF NOT EXISTS price(cents)')") == [])
+        wait_until("the cache answers", lambda: first("cache.add('ready', 1)") is True)
+        first("sql('INSERT INTO price VALUES (0)')")
+        for machine in self.machines:
+            wait_until("all have the row", lambda machine=machine: machine("sql('SELECT * FROM price')") == [(0,)])
+
+    def start(self, number: int, hosts: tuple[str, ...]) -> Client:
+        databases = {
+            alias: {
+                "ENGINE": "django_raftsqlite",
+                "NAME": str(self._folder / f"{alias}{number}.sqlite3"),
+                "OPTIONS": {
+                    "node": peers[number],
+                    "peers": peers,
+                    "secret": "s" * 20,
+                    "timeout": scaled(10),
+                    "host": alias in hosts,
+                },
+            }
+            for alias, peers in self._peers.items()
+        }
+        return self._stack.enter_context(closing(Client({"DATABASES": databases}, hosts)))
+
+    def turns(self, number: int) -> list[Client]:
+        return [self.machines[(number + step) % 3] for step in range(3)]
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    with ExitStack() as stack:
+        yield Site(tmp_path_factory.mktemp("site"), stack)
+
+
+def sees(machine: Client, code: str, expected: Any) -> Callable[[], bool]:
+    return lambda: machine(code) == expected
+
+
+def test_a_throttle_of_ten_lets_at_most_eleven_through(site: Site) -> None:
+    for address in ("192.0.2.1", "192.0.2.2"):
+        statuses = [site.machines[number % 3](f"throttled({address!r})") for number in range(45)]
+        assert set(statuses) == {200, 429}
+        assert 10 <= statuses.count(200) <= 11
+
+
+def test_no_miss_after_an_invalidation_stores_the_old_row(site: Site) -> None:
+    for cents in range(1, ROUNDS + 1):
+        writer, reader, third = site.turns(cents)
+        burst = "[sql('UPDATE price SET cents = cents') for _ in range(10)]"
+        if cents % 5 == 0:
+            third.send(burst)
+        writer(f"sql('UPDATE price SET cents = {cents}'), cache.delete('price')")
+        wait_until("the new price is shown", sees(reader, "price()", cents), 5, every=0)
+        if cents % 5 == 0:
+            third.receive()
+
+
+def test_a_machine_whose_site_lags_stores_nothing(site: Site) -> None:
+    first, _, last = site.machines
+    first("sql('UPDATE price SET cents = -1'), cache.delete('price'), price()")
+    wait_until("the last machine has the price", sees(last, "cache.get('price')", -1))
+    site.sidecar.process.send_signal(signal.SIGSTOP)
+    try:
+        update = "sql('UPDATE price SET cents = -2'), cache.delete('price')"
+        wait_until("the others write", sees(first, update, ([], True)))
+        wait_until("the last machine has a miss", sees(last, "cache.get('price')", None))
+        assert last("price(), cache.set('price', -1), cache.get('price')") == (-1, None, None)
+    finally:
+        site.sidecar.process.send_signal(signal.SIGCONT)
+    wait_until("it stores again", sees(last, "price(), cache.get('price')", (-2, -2)))
+
+
+def test_a_transaction_with_an_older_snapshot_stores_nothing(site: Site) -> None:
+    first, second, _ = site.machines
+    second("sql('UPDATE price SET cents = -3'), cache.delete('price')")
+    assert second("(block := atomic()).__enter__(), sql('SELECT * FROM price')") == (None, [(-3,)])
+    try:
+        first("sql('UPDATE price SET cents = -4'), cache.delete('price')")
+        assert second("price(), cache.get('price')") == (-3, None)
+        assert second("cache.get('count'), cache.set('count', 1), cache.get('count')") == (None, None, 1)
+    finally:
+        second("block.__exit__(None, None, None)")
+    assert second("price()") == -4
+
+
+def test_a_delete_in_a_transaction_is_repeated_after_its_commit(site: Site) -> None:
+    first, second, _ = site.machines
+    first("sql('UPDATE price SET cents = -5'), cache.delete('price'), price()")
+    wait_until("the second machine has the price", sees(second, "cache.get('price')", -5))
+    first("(block := atomic()).__enter__(), cache.delete('price'), cache.delete('own'), cache.set('own', 1)")
+    assert first("cache.add('mutex', 1), cache.delete('mutex')") == (True, True)
+    wait_until("the second machine has a miss", sees(second, "cache.get('price')", None))
+    assert second("price(), cache.add('mutex', 2)") == (-5, True)
+    first("sql('UPDATE price SET cents = -6'), cache.set('later', 1), block.__exit__(None, None, None)")
+    assert first("price(), cache.get_many(['own', 'mutex', 'later'])") == (-6, {"own": 1, "mutex": 2, "later": 1})
+
+
+def test_a_logout_beside_requests_with_the_old_cookie_brings_no_session_back(site: Site) -> None:
+    for number in range(ROUNDS):
+        one, other, third = site.turns(number)
+        _, cookies = one("visit('login')")
+        one.send(f"visit('logout', {cookies!r})")
+        for machine in (other, third):
+            machine.send(f"visit('buy', {cookies!r})")
+        assert one.receive()[0] == "nobody"
+        other.receive(), third.receive()
+        for machine in (other, third):
+            assert machine(f"cache.set('newest', 1), visit('who', {cookies!r})[0]") == (None, "nobody"), number
+
+
+def test_a_node_that_has_lost_its_clock_learns_the_time_from_the_others(site: Site, tmp_path: Path) -> None:
+    first, second, _ = site.machines
+    first("cache.set('short', 1, 4)")
+    wait_until("the second machine has it", sees(second, "cache.get('short')", 1))
+    wait_until("it expires", sees(second, "cache.get('short')", None))
+    shown = second("node_status('cache')['log_time']")
+    second.close()
+    (site._folder / "cache1.sqlite3.raft" / "clock.json").unlink()
+    site.machines[1] = second = site.start(1, BOTH)
+
+    def lag() -> int:
+        mine = second("node_status('cache')['log_time']")
+        return first("node_status('cache')['log_time']") - mine
+
+    wait_until("both have one time", lambda: lag() < 500)
+    assert second("node_status('cache')['log_time']") > shown
+    assert second("cache.get('short')") is None
+
+
+def test_without_a_leader_a_page_goes_on_and_the_host_makes_up_for_a_worker_that_died(tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        site = Site(tmp_path, stack)
+        first, worker = site.machines[0], site.start(2, ())
+        assert worker("cache.set_many({f'key{number}': 'old' for number in range(21)})") == []
+        for machine in site.machines[:2]:
+            machine.close()
+        page = "[cache.set(f'key{n}', 'late') if n % 2 else cache.delete(f'key{n}') for n in range(20)]"
+        assert worker(page) == [True, None] * 10
+        worker.close()
+        first = site.start(0, BOTH)
+        wait_until("the keys are deleted", sees(first, "cache.keys('key*')", ["key20"]))
