@@ -1,12 +1,13 @@
-"""Django's cache in a Raft group, in Redis and in a table of SQLite: what one client gets done in a second.
+"""Django's cache in a Raft group, in Redis and in a table of SQLite: what clients get done in a second.
 
 ``python -m benchmarks.cache [--rounds 7] [--seconds 0.4] [--dir FOLDER]``
 
 All take turns within each round, so that the machine's noise hits all alike; what is printed are the medians of the
-rounds, and of the ratios of each round. The group is one node whose log is fsynced. Its ``set`` does not wait, so
-what is counted is over when the node has applied it. Redis (Debian's, on loopback, with its own defaults) writes
-nothing to the disk before it answers. It is installed when it is missing and this is root's Debian; without it, the
-others are measured all the same.
+rounds, and of the ratios of each round. The group is one node whose log is fsynced. ``set`` is measured with the
+default, which waits, and with ``"wait": "sessions"``, where the count ends when the node has applied the writes; each
+with one client, and with 16 processes that are attached to the node. Redis (Debian's, on loopback, with its own
+defaults) writes nothing to the disk before it answers. It is installed when it is missing and this is root's Debian;
+without it, the others are measured all the same.
 
 Then the site's own transactions, alone and while the cache is written to: in a group of its own, and in the site's.
 """
@@ -15,6 +16,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import multiprocessing
 import os
 import shutil
 import statistics
@@ -24,6 +26,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -36,10 +39,12 @@ from tests.support.ports import free_ports
 OURS, REDIS, PLAIN = "GroupCache", "Redis", "DatabaseCache, sqlite3"
 VALUE = {"name": "x" * 100, "numbers": list(range(10))}
 MANY = [f"many{number}" for number in range(100)]
-AT_ONCE = 200
+AT_ONCE = 100
 """Writes that are sent before it is waited until they are applied: fewer than may wait."""
-TARGETS = {"get": 2.0, "set": 0.5}
+TARGETS = {"get": 5.0}
 """How many times what Redis does."""
+CLIENTS = 16
+QUEUED = "GroupCache, not waiting"
 
 ALONE, BESIDE, WITHIN = "alone", "beside a busy cache", "with that cache in the site's own database"
 SETS = 50
@@ -71,6 +76,7 @@ def main() -> int:
 
         stack.callback(close_nodes)
         rates = race(names, options.rounds, options.seconds)
+        rates |= crowd(names, folder, port, options.rounds, options.seconds * 2)
         pages = site(options.rounds, options.seconds * 4)
     console.print(table(rates, names))
     console.print("The site's transactions a second (30 reads and a write):", highlight=False)
@@ -141,10 +147,19 @@ def set_up(folder: Path, port: int | None) -> list[str]:
     }
     if port is not None:
         caches[REDIS] = {"BACKEND": f"{backends}.redis.RedisCache", "LOCATION": f"redis://127.0.0.1:{port}"}
-    plain = {"init_command": "PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL"}
+    plain = {
+        "init_command": "PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL",
+        "transaction_mode": "IMMEDIATE",  # or it drops writes when several clients meet
+        "timeout": 60,
+    }
     settings.configure(
         SECRET_KEY="only for this",
-        CACHES={"default": caches[OURS], "within": {**caches[OURS], "LOCATION": "site"}, **caches},
+        CACHES={
+            "default": caches[OURS],
+            "within": {**caches[OURS], "LOCATION": "site"},
+            QUEUED: {**caches[OURS], "OPTIONS": {"wait": "sessions"}},
+            **caches,
+        },
         DATABASES={
             "default": {"ENGINE": "django.db.backends.sqlite3", "NAME": folder / "plain.sqlite3", "OPTIONS": plain},
             "cache": {"ENGINE": "django_raftsqlite", "NAME": folder / "cache.sqlite3"},
@@ -160,24 +175,15 @@ def operations(name: str) -> dict[str, Callable[[], int]]:
     """What is measured: each call returns how much it did."""
     from django.core.cache import caches
 
-    from django_raftsqlite.cache.process import process_cache
-
     cache: Any = caches[name]
     cache.set_many(dict.fromkeys(MANY, VALUE), timeout=None)
     cache.set("one", VALUE, timeout=None)
     cache.set("count", 1, timeout=None)
     cache.incr("count")  # waits for all before
-    applied: Callable[[], object] = process_cache("cache").store.batches.flush if name == OURS else int  # type: ignore[attr-defined]
 
     def get() -> int:
         for _ in range(AT_ONCE):
             assert cache.get("one") is not None
-        return AT_ONCE
-
-    def set_() -> int:
-        for number in range(AT_ONCE):
-            cache.set(f"key{number}", VALUE)
-        applied()
         return AT_ONCE
 
     def get_many() -> int:
@@ -188,7 +194,60 @@ def operations(name: str) -> dict[str, Callable[[], int]]:
         cache.incr("count")
         return 1
 
-    return {"get": get, "set": set_, "get_many(100)": get_many, "incr": incr}
+    return {
+        "get": get,
+        "set": lambda: write_some(name, wait=True),
+        "set, not waiting": lambda: write_some(name, wait=False),
+        "get_many(100)": get_many,
+        "incr": incr,
+    }
+
+
+def write_some(name: str, *, wait: bool) -> int:
+    """Set some keys, and return their number when they are applied. The other caches always wait."""
+    from django.core.cache import caches
+
+    from django_raftsqlite import batches
+
+    queued = name == OURS and not wait
+    cache, count = caches[QUEUED if queued else name], AT_ONCE if queued else AT_ONCE // 10
+    for number in range(count):
+        cache.set(f"key{os.getpid()}:{number}", VALUE)
+    if queued:
+        batches.flush(using="cache")
+    return count
+
+
+def write_for(name: str, wait: bool, seconds: float) -> float:
+    """In one of the clients' processes: begin together with the others, and return the writes a second."""
+    write_some(name, wait=wait)
+    _together[0].wait(120)
+    done, began = 0, time.perf_counter()
+    while (took := time.perf_counter() - began) < seconds:
+        done += write_some(name, wait=wait)
+    return done / took
+
+
+_together: list[Any] = []
+
+
+def begin_client(folder: Path, port: int | None, barrier: Any) -> None:
+    set_up(folder, port)
+    _together.append(barrier)
+
+
+def crowd(names: list[str], folder: Path, port: int | None, rounds: int, seconds: float) -> Rates:
+    """Return the writes a second of CLIENTS processes together."""
+    rates: Rates = {}
+    context = multiprocessing.get_context("spawn")
+    with ProcessPoolExecutor(CLIENTS, context, begin_client, (folder, port, context.Barrier(CLIENTS))) as pool:
+        for _ in range(rounds):
+            for operation, wait in (("set", True), ("set, not waiting", False)):
+                for name in names:
+                    clients = [pool.submit(write_for, name, wait, seconds) for _ in range(CLIENTS)]
+                    rate = sum(client.result() for client in clients)
+                    rates.setdefault((f"{operation}, {CLIENTS} clients", name), []).append(rate)
+    return rates
 
 
 Rates = dict[tuple[str, str], list[float]]
@@ -258,7 +317,7 @@ def ratio(rates: Rates, operation: str, rival: str) -> float:
 
 
 def table(rates: Rates, names: list[str]) -> Table:
-    found = Table(title="Caches: operations a second of one client", title_justify="left")
+    found = Table(title="Caches: operations a second, of one client unless it says otherwise", title_justify="left")
     found.add_column("")
     for name in names:
         found.add_column(name, justify="right")
