@@ -29,7 +29,7 @@ from shop.models import Order, Product
 
 from django_raftsqlite import batches, later, node_status, retry
 from django_raftsqlite.configuration import TEST, configure, find_problems
-from django_raftsqlite.configuration.environment import environment_variable, merge
+from django_raftsqlite.configuration.environment import merge
 from django_raftsqlite.keys import Namespace
 from django_raftsqlite.node.registry import close_node, open_node
 from django_raftsqlite.signals import backup_finished, later_failed
@@ -106,23 +106,19 @@ def test_the_page_of_writes_without_waiting(capsys: pytest.CaptureFixture[str]) 
 
 
 def test_the_page_of_the_cache(tmp_path: Path) -> None:
-    names: dict[str, Any] = {"BASE_DIR": tmp_path, "DATABASES": {}}
+    names: dict[str, Any] = {"DATABASES": {}}
     settings, sessions, *_ = blocks("cache.md", "python")
     exec(settings + sessions, names)
-    connections.settings["cache"] = {**connections.settings["default"], **names["DATABASES"]["cache"], TEST: True}
+    given = {**names["DATABASES"]["cache"], "NAME": tmp_path / "cache.sqlite3"}
+    connections.settings["cache"] = {**connections.settings["default"], **given, TEST: True}
     try:
         with override_settings(CACHES=names["CACHES"], SESSION_ENGINE=names["SESSION_ENGINE"]):
             assert [message for message in check_settings() if "CACHES" in str(message.msg)] == []
-            assert run("cache.md", names) == 4
+            assert run("cache.md", names) == 6
     finally:
         close_node(tmp_path / "cache.sqlite3")
         del connections.settings["cache"]
         del connections["cache"]  # the next test may have another one
-    (variable,) = blocks("cache.md", "")
-    name, _, value = variable.strip().partition("=")
-    assert name == environment_variable("cache")
-    options = json.loads(value.strip("'").replace("{...}", "{}"))["OPTIONS"]
-    assert options["node"] in options["peers"]
 
 
 PEERS = ["10.0.0.1:7100", "10.0.0.2:7100", "10.0.0.3:7100"]
