@@ -13,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # Two runs of pip must not write to one environment.
 .NOTPARALLEL:
-.PHONY: install demo test test-slow test-fast lock versions runbook pictures lint docs package bench bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-backups simulate soak django-slice django-suite django-baseline third-party http-clients storages clean
+.PHONY: install demo test test-slow test-fast lock versions runbook pictures lint docs package bench bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-backups simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
 
 # The second is for what newer versions of pip build packages with.
 LOCKED := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
@@ -135,6 +135,9 @@ schemas: $(INSTALLED)  ## The migrations of Wagtail and contrib: the same schema
 
 third-party: $(INSTALLED)  ## The tests of Django REST framework, django-filter, channels_redis and five task packages on this backend. Needs Python 3.12, too.
 	$(BIN)/python -m tests.django_suite.third_party
+
+django-redis: $(INSTALLED)  ## The tests of django-redis's everyday methods, on GroupCache.
+	$(BIN)/python -m tests.django_suite.django_redis
 
 clean:
 	rm -rf $(VENV) .raftsqlite .cache .hypothesis .mypy_cache .pytest_cache .ruff_cache docs/_build dist
