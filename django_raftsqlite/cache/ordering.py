@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from ..consistency import used_databases
 from ..exceptions import Error
 from ..gateway import Gateway, Position, uptime
-from ..gateway.connections import snapshot
+from ..gateway.connections import lease_claim, snapshot
 from .outage import Outage
 from .statements import CLEAR_ALL_PASSING, MARK, RAISE_MARK, REPLACE_MARK, Asked
 from .store import Store
@@ -88,7 +88,8 @@ class Marks:
         """Note a miss. ``transactions`` are the caller's connections that are within one."""
         snapshots = {each.alias: found for each in transactions if (found := snapshot(each)) is not None}
         if not snapshots:
-            if not self._store.alone:
+            # Under the write lease, reads see the newest state anyway, and must not wait.
+            if not self._store.alone and not any(map(lease_claim, transactions)):
                 _missed.set(_missed.get() | {self})
             return Miss(self._stale_reads, ())
         confirmed = self._confirm()

@@ -97,8 +97,9 @@ def adopt_orphans(folder: Path, take: Callable[[list[Key]], object]) -> None:
             if name.endswith(SUFFIX):
                 with suppress(OSError), (folder / name).open("rb") as file:
                     fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                    take([key for line in file if (key := _parsed(line)) is not None])
-                    (folder / name).unlink()
+                    if os.fstat(file.fileno()).st_nlink:  # or its owner has just finished with it
+                        take([key for line in file if (key := _parsed(line)) is not None])
+                        (folder / name).unlink()
 
 
 def _parsed(line: bytes) -> Key | None:

@@ -231,9 +231,10 @@ class ProcessCache:
                 statements = [*self.marks.raised(), *statements]
                 while True:
                     latest = self._latest
+                    ahead = None if latest is None or latest.done() else latest
                     if (sent := self._hand_over(changes, statements)) is not None:
                         return sent
-                    if latest is self._latest and (latest is None or latest.done() or not self._await(latest)):
+                    if (latest is self._latest) if ahead is None else not self._await(ahead):
                         break
         self.owe(changes, trouble)
         return None

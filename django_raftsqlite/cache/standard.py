@@ -87,6 +87,10 @@ class StandardCache(BaseCache):
         if _portable(key) is None:
             super().validate_key(key)
 
+    def close(self, **_options: Any) -> None:
+        """Forget the misses of the request that has ended."""
+        self._misses = {}
+
     # ---- reads
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
