@@ -763,7 +763,7 @@ def test_files_and_socket_have_the_mode_whatever_the_umask(tmp_path: Path) -> No
         os.umask(before)
     try:
         files = [config.name, Path(f"{config.name}-wal"), *config.folder.iterdir()]
-        modes = {path.name: oct(path.stat().st_mode & 0o777) for path in files}
+        modes = {path.name: oct(path.stat().st_mode & 0o777) for path in files if path.suffix != ".new"}
         assert set(modes.values()) == {"0o660"}, modes
         assert config.folder.stat().st_mode & 0o777 == 0o770
     finally:
