@@ -116,14 +116,12 @@ class HostedNode(Calls):
         self._backends = backends
         self.failed: str | None = None
         self._lock = lock
-        self._closing = False
+        self._closing = self._lingers = self._rests = False
         self.view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
         self._noted: Members | None = None
         self._woken = self._waited = -inf
-        self._lingers = False
         self._expired = self._placed = time.monotonic()
         self._timer: asyncio.TimerHandle | None = None
-        self._rests = False
         self._events = Events(config.observers, name=config.name.name)
         self._trust = FileHealth(config, self, self._events)
         self._note = FileNote(config)
