@@ -308,7 +308,8 @@ class Transport:
         if session.first_release != first_release:
             self._first_release[peer] = session.first_release
             return logging.INFO, session.failure
-        if session.refused and report:
+        # The peer may have dialled meanwhile. Nothing would withdraw a refusal that is reported during its session.
+        if session.refused and report and peer not in self._open:
             self._receiver.on_refused(peer, session.failure)
         return logging.WARNING, session.failure
 

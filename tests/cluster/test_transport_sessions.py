@@ -106,6 +106,24 @@ def test_looking_for_a_member_that_is_about_to_dial_warns_nobody(configs, caplog
     assert not [record for record in caplog.records if record.levelno >= logging.WARNING]
 
 
+def test_a_refusal_that_arrives_during_a_session_is_not_reported(
+    configs: list[RaftConfig], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Both have dialled at once. The status would show the refusal for as long as the session lasts."""
+    refusals = []
+    monkeypatch.setattr(Endpoint, "on_refused", lambda _self, _peer, why: refusals.append(why))
+
+    async def main() -> None:
+        async with Endpoint(configs[0]) as one, Endpoint(configs[1]) as two:
+            await joined(one, two)
+            _, failure = await one.transport._connect(two.address, report=True)
+            assert "does not dial this node" in str(failure)
+            await still_talk(one, two)
+
+    run(main)
+    assert not any(refusals)
+
+
 def test_a_session_comes_back_after_a_cut(configs: list[RaftConfig], caplog: pytest.LogCaptureFixture) -> None:
     """Both sides hear of the end before they hear of the new session, and the others notice nothing."""
     listen_to_the_log(caplog)
