@@ -1,0 +1,85 @@
+"""``manage.py raft files`` moves the files of a GroupStorage in and out, and looks after the deleted ones."""
+
+from __future__ import annotations
+
+from argparse import SUPPRESS
+from pathlib import Path
+
+from django.core.exceptions import ImproperlyConfigured
+from django.core.management.base import CommandError
+from django.db import DatabaseError
+from django.utils.timezone import get_default_timezone
+
+from ...backups.times import parse_moment
+from ...storage.backend import group_storage
+from ...storage.store import Store
+from ...storage.transfer import Transfer
+from ..arguments import Verbs
+from ..backups import progress_for
+from ..context import Context
+
+
+def add(verbs: Verbs) -> None:
+    """Add the verb and its arguments."""
+    files = verbs.add_parser("files", help="import, export and undelete uploaded files: see docs/files.md")
+    actions = files.add_subparsers(dest="action", required=True, metavar="ACTION")
+    importing = actions.add_parser("import", help="copy a folder into the storage; run it again to continue")
+    exporting = actions.add_parser("export", help="copy all files into a folder; run it again to continue")
+    undelete = actions.add_parser("undelete", help="bring back deleted files, after a restore of the site")
+    sweep = actions.add_parser("sweep", help="remove expired files and abandoned uploads now, not within the hour")
+    for action in (importing, exporting):
+        action.add_argument("folder", type=Path, metavar="DIR", help="the folder, such as the former MEDIA_ROOT")
+        action.add_argument("--overwrite", action="store_true", help="replace different files with the same names")
+    undelete.add_argument(
+        "--since", required=True, metavar="TIME", help="files deleted since then, such as 2026-12-24T10:42:00Z"
+    )
+    for action in (importing, exporting, undelete, sweep):
+        action.add_argument("--storage", default="default", metavar="ALIAS", help="in STORAGES; default: default")
+        for option in ("--settings", "--pythonpath"):
+            action.add_argument(option, default=SUPPRESS, help=SUPPRESS)
+
+
+def run(context: Context) -> None:
+    """Run the action. Raises CommandError, also if it had to skip a file."""
+    try:
+        store = group_storage(context.options["storage"]).store
+        {"undelete": _undelete, "sweep": _sweep}.get(context.options["action"], _transfer)(context, store)
+    except ImproperlyConfigured as error:
+        raise CommandError(str(error)) from error
+    except DatabaseError as error:
+        raise CommandError(f"{error}\nRun the same command again to continue.") from error
+
+
+def _transfer(context: Context, store: Store) -> None:
+    folder, importing = context.options["folder"], context.options["action"] == "import"
+    if not folder.is_dir() and (importing or folder.exists()):
+        raise CommandError(f"{folder} is not a folder")
+    warn = context.command.stderr.write
+    transfer = Transfer(store, folder, context.options["overwrite"], progress_for(context), warn)
+    if importing:
+        transfer.import_files()
+    else:
+        transfer.export_files()
+    context.inform(f"{transfer.copied} copied, {transfer.present} already there")
+    if transfer.failed:
+        raise CommandError(f"{transfer.failed} skipped, for the reasons above")
+
+
+def _undelete(context: Context, store: Store) -> None:
+    try:
+        since = parse_moment(context.options["since"], get_default_timezone())
+    except ValueError as error:
+        raise CommandError(f"--since: {error}") from error
+    outcomes = list(store.undelete(since.timestamp()))
+    skipped = [name for name, done in outcomes if not done]
+    for name in skipped:
+        context.command.stderr.write(f"skipped {name!r}: another file has this name now. Delete that file first")
+    context.inform(f"{len(outcomes) - len(skipped)} brought back")
+    if skipped:
+        raise CommandError(f"{len(skipped)} skipped, for the reasons above")
+
+
+def _sweep(context: Context, store: Store) -> None:
+    store.database.catch_up()
+    count, size = store.sweep()
+    context.inform(f"{count} removed, {size / 2**20:.1f} MiB")

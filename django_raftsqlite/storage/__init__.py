@@ -1,0 +1,16 @@
+"""A Django storage whose files live in a Raft group, so that every machine has them. See docs/files.md.
+
+``backend`` is the storage, ``files`` its open files, and ``views`` sends them over HTTP. ``store`` keeps them in two
+tables of the ``database``, and ``transfer`` copies them from and to a folder.
+"""
+
+from __future__ import annotations
+
+from .backend import GroupStorage, validate_size
+from .database import NoRoom
+from .store import FileTooLarge
+from .views import respond, serve
+
+__all__ = ["FileTooLarge", "GroupStorage", "NoRoom", "respond", "serve", "validate_size"]
+
+validate_size.__module__ = __name__  # migrations import it by this name

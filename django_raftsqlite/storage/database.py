@@ -1,0 +1,195 @@
+"""The database that holds the files: this machine's node, or memory in tests that do not list the alias."""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from types import SimpleNamespace
+from typing import Any
+
+import apsw
+from django.core.exceptions import ImproperlyConfigured
+from django.db import OperationalError, connections
+
+from .. import exceptions
+from ..configuration import TEST
+from ..consistency import AliasUsage
+from ..errors import ErrorWrapper
+from ..gateway import LOCAL, Result, from_reader, gateway, keep_for_ever, memory_database
+from ..gateway.batches import Asked
+from ..gateway.connections import has_node, in_tests
+
+COPIES = 4
+"""A node writes each byte this often: to its log, to a temporary file, to the WAL and to the database."""
+REPORT_SECONDS = 0.5
+"""How long the members' reports of their free space are reused."""
+
+_django_errors = ErrorWrapper(SimpleNamespace(Database=exceptions))
+
+
+class NoRoom(OperationalError):
+    """A member's disk is too full for the file. Nothing of the file was kept."""
+
+
+class NodeDatabase:
+    """Reads and writes on this machine's node, outside of any Django connection and its transaction.
+
+    Any thread may use it. The methods raise the exceptions of ``django.db``.
+    """
+
+    next_sweep = 0.0
+    """The monotonic time at which this process next looks for expired files."""
+
+    def __init__(self, alias: str) -> None:
+        self._alias = alias
+        with _django_errors:
+            self._node = gateway(alias)
+        self._usage = AliasUsage(alias, LOCAL, self._node.config)
+        self._reports: tuple[float, dict[str, int]] = (0.0, {})
+
+    @property
+    def closed(self) -> bool:
+        """Whether the node was closed."""
+        return self._node.closed
+
+    def rows(self, sql: str, values: tuple[Any, ...]) -> list[Any]:
+        """Return the rows of a SELECT."""
+        with _django_errors:
+            return self._node.rows(sql, values)
+
+    @contextmanager
+    def reading(self) -> Iterator[apsw.Connection]:
+        """Lend a connection whose reads all see one state."""
+        with _django_errors, self._node.reading() as reader:
+            yield reader
+
+    def write(self, statements: Sequence[Asked]) -> int:
+        """Commit all statements or none, and return how many rows the last one changed."""
+        self._usage.wrote()
+        with _django_errors:
+            answer = self._node.batches.execute(statements)[-1]
+            if not isinstance(answer, Result):
+                raise answer
+        return answer.rowcount
+
+    def catch_up(self) -> None:
+        """Wait until this node has everything that is committed."""
+        with _django_errors:
+            self._node.read_barrier(timeout=self._node.config.timeout)
+
+    def honor_read_level(self) -> None:
+        """Wait until this node is as fresh as ``reads()`` or the user's session requires."""
+        with _django_errors:
+            self._node.catch_up(self._usage.freshness(), self._node.config.timeout)
+
+    def require_room(self, name: str, size: int, reserve: int) -> None:
+        """Raise NoRoom unless every member keeps ``reserve`` bytes free after it has taken ``size`` bytes."""
+        ((reusable,),) = self.rows(
+            "SELECT freelist_count * page_size FROM pragma_freelist_count, pragma_page_size", ()
+        )
+        needed = reserve + COPIES * max(size - reusable, 0)
+        for address, free in self._free_space().items():
+            if free < needed:
+                raise NoRoom(
+                    f"{name!r} was not saved: member {address} of the database {self._alias!r} has "
+                    f"{max(free, 0) >> 20} MiB free and needs {needed >> 20} MiB, of which {reserve >> 20} MiB are "
+                    'the reserve ("reserve_bytes" in STORAGES). Free some space on its disk, or enlarge the disk.'
+                )
+
+    def _free_space(self) -> dict[str, int]:
+        """Return the bytes that each member will have free once its database is as large as the largest."""
+        until, free = self._reports
+        if time.monotonic() >= until:
+            with _django_errors:
+                spaces = {member["address"]: member["space"] for member in self._node.status()["members"]}
+            largest = max((space.get("database", 0) for space in spaces.values()), default=0)
+            free = {
+                address: space["free"] - (largest - space.get("database", 0))
+                for address, space in spaces.items()
+                if "free" in space
+            }
+            self._reports = time.monotonic() + REPORT_SECONDS, free
+        return free
+
+
+class MemoryDatabase:
+    """The same methods on a private database in memory. Any thread may use it; ``_lock`` guards the connection."""
+
+    closed = False
+    next_sweep = 0.0
+
+    def __init__(self) -> None:
+        self._lock = threading.RLock()
+        self._connection = memory_database(lambda: 0)
+
+    def rows(self, sql: str, values: tuple[Any, ...]) -> list[Any]:
+        """Return the rows of a statement."""
+        with self.reading() as connection:
+            return connection.execute(sql, values).fetchall()
+
+    @contextmanager
+    def reading(self) -> Iterator[apsw.Connection]:
+        """See NodeDatabase."""
+        with self._lock, _django_errors:
+            try:
+                yield self._connection
+            except apsw.Error as error:
+                raise from_reader(error) from error
+
+    def write(self, statements: Sequence[Asked]) -> int:
+        """See NodeDatabase."""
+        with self._lock:
+            with self._connection:
+                for statement in statements:
+                    self.rows(*statement)
+            return self._connection.changes()
+
+    def catch_up(self) -> None:
+        """Do nothing, since there is no other copy."""
+
+    honor_read_level = catch_up
+
+    def require_room(self, name: str, size: int, reserve: int) -> None:
+        """Do nothing, since there is no disk."""
+
+
+Database = NodeDatabase | MemoryDatabase
+
+_opened: dict[str, tuple[object, Database]] = {}
+
+
+def database_of(alias: str) -> Database:
+    """Return this process's access to the database with this alias. Raises ImproperlyConfigured."""
+    settings = connections.settings.get(alias, {})
+    # A test runner replaces NAME. If it did not, the test must still not reach the site's own files.
+    name = None if in_tests() and not settings.get(TEST) else settings.get("NAME")
+    known = _opened.get(alias)
+    if known is not None and known[0] == name and not known[1].closed:
+        return known[1]
+    check_alias(alias)
+    database = MemoryDatabase() if in_tests() and not settings.get(TEST) else NodeDatabase(alias)
+    if known is None:
+        return _opened.setdefault(alias, (name, database))[1]
+    _opened[alias] = name, database
+    return database
+
+
+def check_alias(alias: str) -> None:
+    """Raise ImproperlyConfigured unless the alias uses this backend."""
+    if alias not in connections.settings or not has_node(connections[alias]):
+        raise ImproperlyConfigured(
+            f"STORAGES: GroupStorage needs the django_raftsqlite database {alias!r}. Add "
+            f'DATABASES["{alias}"] = {{"ENGINE": "django_raftsqlite", "OPTIONS": {{"follows": "default"}}}}.'
+        )
+
+
+def _forget_in_child() -> None:
+    """Leave the parent's nodes and connections alone in a forked child."""
+    keep_for_ever(dict(_opened))
+    _opened.clear()
+
+
+os.register_at_fork(after_in_child=_forget_in_child)

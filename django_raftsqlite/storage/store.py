@@ -1,0 +1,323 @@
+"""Files as rows: one for each file, and one for each chunk of its content.
+
+A file is ``uploading`` until its last chunk makes it ``stored`` under its name. A ``deleted`` file can be brought
+back until it expires. A ``dead`` file can never be stored again, and only a dead file's chunks may be removed.
+
+Ids are random, so an id means the same bytes even after a restore. No write contains a SELECT, which would need the
+write lease.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import secrets
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from django.core.exceptions import SuspiciousFileOperation
+from django.db import DatabaseError, DataError, IntegrityError, OperationalError
+
+from ..errors import CommitOutcomeUnknown
+from ..gateway import OwnTable
+from ..gateway.batches import Asked
+from .database import Database, NoRoom
+
+logger = logging.getLogger("django_raftsqlite.storage")
+
+CHUNK = 256 * 1024
+"""The size of all chunks but a file's last. Stored files depend on it."""
+LONGEST_NAME = 1024
+NAMES_TRIED = 100
+DELETED_AT_ONCE = 8
+"""Chunks that one statement deletes. Every node holds them in memory for the digest."""
+ABANDONED_AFTER = 24 * 3600
+SWEEP_EVERY = 3600
+UNREPORTED_SECONDS = 7
+"""Members may not have reported yet what was written in this time."""
+
+TABLES = OwnTable(
+    "raftsqlite_files",
+    """CREATE TABLE IF NOT EXISTS raftsqlite_files(
+        id INTEGER PRIMARY KEY,
+        state TEXT NOT NULL,
+        name TEXT,
+        size INTEGER NOT NULL,
+        sha256 TEXT,
+        modified REAL,
+        changed REAL NOT NULL,
+        expires REAL
+    ) STRICT""",
+    "CREATE UNIQUE INDEX IF NOT EXISTS raftsqlite_files_name ON raftsqlite_files(name) WHERE state = 'stored'",
+    "CREATE INDEX IF NOT EXISTS raftsqlite_files_changed ON raftsqlite_files(changed)",
+    "CREATE INDEX IF NOT EXISTS raftsqlite_files_expires ON raftsqlite_files(expires) WHERE expires IS NOT NULL",
+    """CREATE TABLE IF NOT EXISTS raftsqlite_files_chunks(
+        id INTEGER PRIMARY KEY, file INTEGER NOT NULL, number INTEGER NOT NULL, data BLOB NOT NULL,
+        UNIQUE (file, number)
+    ) STRICT""",
+)
+_STORED = "SELECT id, name, size, sha256, modified FROM raftsqlite_files WHERE state = 'stored'"
+# Each chunk comes with this statement, so no chunk lacks a row, and `size` counts the bytes that are really there.
+_GROW = """INSERT INTO raftsqlite_files(id, state, size, changed, expires) VALUES (?, 'uploading', ?, ?, ?)
+    ON CONFLICT (id)
+    DO UPDATE SET size = size + excluded.size, changed = excluded.changed, expires = excluded.expires"""
+_ADD_CHUNK = "INSERT INTO raftsqlite_files_chunks(file, number, data) VALUES (?, ?, ?)"
+# If the sweep or a restore took a chunk, the state becomes NULL, which fails the whole batch.
+_FINISH = """UPDATE raftsqlite_files SET state = iif(state = 'uploading' AND size = ?, 'stored', NULL),
+    name = ?, sha256 = ?, modified = ?, expires = NULL WHERE id = ?"""
+_DELETE = """UPDATE raftsqlite_files SET state = 'deleted', changed = ?1, expires = ?1 + ?2
+    WHERE state = 'stored' AND name = ?3"""
+_UNDELETE = "UPDATE raftsqlite_files SET state = 'stored', expires = NULL WHERE id = ? AND state = 'deleted'"
+_KILL = "UPDATE raftsqlite_files SET state = 'dead', expires = 0 WHERE id = ? AND expires <= ?"
+
+
+class FileTooLarge(DataError):
+    """The file is larger than the storage's ``max_bytes``. Nothing of the file was kept."""
+
+
+class Entry(NamedTuple):
+    """A stored file. ``modified`` is Unix time."""
+
+    id: int
+    name: str
+    size: int
+    sha256: str
+    modified: float
+
+
+def clean_name(name: object) -> str:
+    """Return a name without empty and "." parts. Raises SuspiciousFileOperation for one that no file may have."""
+    text = str(name)
+    parts = [part for part in text.split("/") if part not in {"", "."}]
+    if text.startswith("/") or ".." in parts:
+        raise SuspiciousFileOperation(f"The name {text!r} leads out of the storage.")
+    try:
+        encoded = text.encode()
+    except UnicodeEncodeError:
+        raise SuspiciousFileOperation(
+            f"The name {text!r} is not UTF-8. Rename the file, with convmv for example."
+        ) from None
+    if b"\0" in encoded or len(encoded) > LONGEST_NAME:
+        raise SuspiciousFileOperation(f"The name {text[:80]!r} has a NUL or more than {LONGEST_NAME} bytes.")
+    return "/".join(parts)
+
+
+@dataclass(frozen=True, slots=True)
+class Store:
+    """The files in one open database. Any thread may use it. Names must have passed :func:`clean_name`."""
+
+    database: Database
+    max_bytes: int
+    keep_deleted: float
+    reserve_bytes: int
+
+    # ---- reading
+
+    def find(self, name: str, *, ask_leader: bool = True) -> Entry | None:
+        """Return the file with this name. A file that this node lacks may be on its way, so the leader decides."""
+        self._sweep_if_due()
+        rows = self._rows(f"{_STORED} AND name = ?", name)
+        if not rows and ask_leader:
+            self.database.catch_up()
+            return self.find(name, ask_leader=False)
+        return Entry(*rows[0]) if rows else None
+
+    def below(self, folder: str, page: int = 1000) -> Iterator[Entry]:
+        """Yield the files in a folder and its subfolders by name, as far as this node has them."""
+        # "0" follows "/", and SQLite sorts any blob behind all text.
+        after, end = (f"{folder}/", f"{folder}0") if folder else ("", b"")
+        while rows := self._rows(f"{_STORED} AND name > ? AND name < ? ORDER BY name LIMIT ?", after, end, page):
+            yield from (Entry(*row) for row in rows)
+            after = rows[-1][1]
+
+    def chunk(self, entry: Entry, number: int) -> bytes:
+        """Return a chunk. Each is a transaction of its own, so that a slow reader keeps no snapshot open."""
+        with self.database.reading() as reader:
+            sql = "SELECT id FROM raftsqlite_files_chunks WHERE file = ? AND number = ?"
+            rows: list[Any] = reader.execute(sql, (entry.id, number)).fetchall()
+            if not rows:
+                raise FileNotFoundError(f"{entry.name!r} was removed by a sweep or a restore while it was being read")
+            # This copies the data once less than a SELECT.
+            with closing(reader.blob_open("main", "raftsqlite_files_chunks", "data", rows[0][0], False)) as blob:
+                return blob.read()
+
+    def read(self, entry: Entry, start: int, end: int) -> Iterator[bytes]:
+        """Yield the bytes from ``start`` up to ``end``."""
+        for offset in range(start - start % CHUNK, end, CHUNK):
+            yield self.chunk(entry, offset // CHUNK)[max(start - offset, 0) : end - offset]
+
+    # ---- writing
+
+    def save(
+        self,
+        name: str,
+        pieces: Iterable[bytes],
+        *,
+        size: int,
+        rename: Callable[[], str] | None,
+        modified: float | None = None,
+    ) -> str:
+        """Store a file, and return its name once a majority has all of it on disk.
+
+        - ``pieces`` is the content, in pieces of any size.
+        - ``size`` is what the content claims to have, so that a file can be refused before its first chunk.
+        - ``rename`` gives another name if this one is taken. With None, the file replaces the other one.
+        - ``modified`` is the file's Unix time, by default now.
+        """
+        self._sweep_if_due()
+        file, digest, total = secrets.randbits(63), hashlib.sha256(), 0
+        try:
+            for number, (data, last) in enumerate(_chunks(pieces)):
+                total += len(data)
+                self._admit(file, name, max(size, total), sent=number * CHUNK)
+                digest.update(data)
+                now = time.time()
+                batch: list[Asked] = [(_GROW, (file, len(data), now, now + ABANDONED_AFTER))]
+                batch.append((_ADD_CHUNK, (file, number, data)))
+                if last:
+                    entry = Entry(file, name, total, digest.hexdigest(), now if modified is None else modified)
+                    name = self._finish(entry, batch, rename)
+                else:
+                    self._write(batch)
+        except BaseException as error:
+            # An outage would only make the caller wait again. The sweep removes what is left.
+            outage = isinstance(error, OperationalError) and not isinstance(error, NoRoom)
+            if total > CHUNK and not outage:
+                with suppress(DatabaseError):
+                    self._purge(file)
+            raise
+        return name
+
+    def _admit(self, file: int, name: str, size: int, *, sent: int) -> None:
+        """Refuse a file that is too large, or whose rest does not fit beside what others have just written."""
+        if size > self.max_bytes:
+            raise FileTooLarge(
+                f"{name!r} was not saved: it has more than {self.max_bytes:,} bytes, the limit for one file. "
+                'Raise "max_bytes" in the OPTIONS of STORAGES, or keep such files in S3.'
+            )
+        recent = self._rows(
+            "SELECT total(size) FROM raftsqlite_files WHERE changed > ?"
+            " AND state IN ('uploading', 'stored') AND id != ?",
+            time.time() - UNREPORTED_SECONDS,
+            file,
+        )
+        unreported = int(recent[0][0]) if recent else 0
+        self.database.require_room(name, size - sent + unreported, self.reserve_bytes)
+
+    def _finish(self, entry: Entry, last_chunk: list[Asked], rename: Callable[[], str] | None) -> str:
+        """Commit the last chunk together with the name."""
+        name = entry.name
+        for _ in range(NAMES_TRIED):
+            replace = [] if rename else [(_DELETE, (time.time(), self.keep_deleted, name))]
+            finish = (_FINISH, (entry.size, name, entry.sha256, entry.modified, entry.id))
+            try:
+                self._write([*last_chunk, *replace, finish])
+            except IntegrityError as error:
+                if rename is None or "raftsqlite_files.name" not in str(error):
+                    raise OperationalError(
+                        f"{name!r} was not saved: a restore or the sweep removed its beginning. Save it again."
+                    ) from error
+                name = rename()
+                continue
+            except CommitOutcomeUnknown:
+                if not self._was_stored(entry.id):
+                    raise
+            return name
+        raise FileExistsError(f"{name!r} was not saved: get_available_name() only returns names that are taken")
+
+    def _was_stored(self, file: int) -> bool:
+        """Find out what became of a write with an unknown outcome. After this process's next write, it is final."""
+        with suppress(OperationalError):
+            self._write([(_KILL, (file, float("inf")))])
+            return bool(self._rows("SELECT 1 FROM raftsqlite_files WHERE id = ? AND name IS NOT NULL", file))
+        return False
+
+    def delete(self, name: str) -> None:
+        """Free a name. The content stays for ``keep_deleted`` seconds."""
+        self._write([(_DELETE, (time.time(), self.keep_deleted, name))])
+        self._sweep_if_due()
+
+    def undelete(self, since: float) -> Iterator[tuple[str, bool]]:
+        """Bring back the first file of each name that was deleted since a Unix time. Yield each name and success."""
+        self.database.catch_up()
+        for file, name, _ in self._rows(
+            "SELECT id, name, min(changed) FROM raftsqlite_files"
+            " WHERE state = 'deleted' AND changed >= ? GROUP BY name",
+            since,
+        ):
+            try:
+                done = self._write([(_UNDELETE, (file,))]) == 1
+            except IntegrityError:
+                done = False
+            yield name, done
+
+    # ---- sweeping
+
+    def sweep(self) -> tuple[int, int]:
+        """Remove expired files and abandoned uploads, and return their number and bytes. Sweeps may overlap."""
+        count = total = 0
+        now = time.time()
+        while rows := self._rows("SELECT id, size FROM raftsqlite_files WHERE expires <= ? LIMIT 100", now):
+            for file, size in rows:
+                if self._purge(file, expired=now):
+                    count, total = count + 1, total + size
+        return count, total
+
+    def _purge(self, file: int, *, expired: float = float("inf")) -> bool:
+        """Remove a file for good, unless it is stored or expires later than ``expired``."""
+        if not self._write([(_KILL, (file, expired))]):
+            return False
+        chunks = "DELETE FROM raftsqlite_files_chunks WHERE file = ?"
+        numbers = self._rows("SELECT number FROM raftsqlite_files_chunks WHERE file = ? ORDER BY number", file)
+        for (number,) in numbers[DELETED_AT_ONCE::DELETED_AT_ONCE]:
+            self._write([(f"{chunks} AND number < ?", (file, number))])
+        self._write([(chunks, (file,)), ("DELETE FROM raftsqlite_files WHERE id = ?", (file,))])
+        return True
+
+    def _sweep_if_due(self) -> None:
+        """Look for expired files once an hour, and remove them in a thread, which ends when the node is closed."""
+        if time.monotonic() >= self.database.next_sweep:
+            self.database.next_sweep = time.monotonic() + SWEEP_EVERY
+            if self._rows("SELECT 1 FROM raftsqlite_files WHERE expires <= ? LIMIT 1", time.time()):
+                threading.Thread(target=self._sweep_quietly, name="raftsqlite-sweep", daemon=True).start()
+
+    def _sweep_quietly(self) -> None:
+        try:
+            self.sweep()
+        except DatabaseError as error:
+            logger.warning("the sweep of deleted files stopped, and continues later: %s", error)
+
+    # ---- statements
+
+    def _rows(self, sql: str, *values: Any) -> list[Any]:
+        try:
+            return self.database.rows(sql, values)
+        except DatabaseError as error:
+            if not TABLES.is_missing(error):
+                raise
+            return []
+
+    def _write(self, statements: list[Asked]) -> int:
+        try:
+            return self.database.write(statements)
+        except DatabaseError as error:
+            if not TABLES.is_missing(error):
+                raise
+        self.database.write(TABLES.statements)
+        return self.database.write(statements)
+
+
+def _chunks(pieces: Iterable[bytes]) -> Iterator[tuple[bytes, bool]]:
+    """Cut pieces of any size into at least one chunk, and say of each whether it is the last."""
+    buffer = bytearray()
+    for piece in pieces:
+        for offset in range(0, len(piece), CHUNK):
+            buffer += piece[offset : offset + CHUNK]
+            if len(buffer) > CHUNK:
+                yield bytes(buffer[:CHUNK]), False
+                del buffer[:CHUNK]
+    yield bytes(buffer), True

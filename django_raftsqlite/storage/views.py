@@ -1,0 +1,123 @@
+"""Sends stored files over HTTP, with validators and ranges (RFC 9110, sections 13 and 14)."""
+
+from __future__ import annotations
+
+import logging
+import mimetypes
+import posixpath
+import re
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from typing import Any
+
+from asgiref.sync import sync_to_async
+from django.core.exceptions import SuspiciousFileOperation
+from django.core.files.storage import Storage
+from django.db import OperationalError, transaction
+from django.http import Http404, HttpRequest, HttpResponse, HttpResponseBase, StreamingHttpResponse
+from django.utils.cache import get_conditional_response
+from django.utils.http import content_disposition_header, http_date
+from django.views.decorators.http import require_safe
+
+from .backend import group_storage
+from .store import CHUNK, Entry, Store, clean_name
+
+logger = logging.getLogger("django_raftsqlite.storage")
+
+_RANGE = re.compile(r"bytes=([0-9]{0,30})-([0-9]{0,30})", re.IGNORECASE)
+_SAFETY = {"X-Content-Type-Options": "nosniff", "Content-Security-Policy": "sandbox"}
+
+
+@transaction.non_atomic_requests
+@require_safe
+def serve(
+    request: HttpRequest, name: str, *, public: Sequence[str], storage: str | Storage = "default", max_age: int = 3600
+) -> HttpResponseBase:
+    """Send a file to anybody, if it is in a folder that ``public`` lists. The folder "" contains all files."""
+    folders = [folder.strip("/") for folder in ([public] if isinstance(public, str) else public)]
+    if not any(name.startswith(f"{folder}/") or not folder for folder in folders):
+        raise Http404("This file is not in a public folder.")
+    store = group_storage(storage).store
+    # The user's session plays no part, because its cookie must not get into a shared cache.
+    return _respond(request, name, store, store.find, {"Cache-Control": f"public, max-age={max_age}"})
+
+
+def respond(
+    request: HttpRequest,
+    name: str,
+    *,
+    storage: str | Storage = "default",
+    as_attachment: bool = False,
+    filename: str = "",
+) -> HttpResponseBase:
+    """Return a private response with any file. The caller has checked that this user may see the file.
+
+    ``as_attachment`` and ``filename`` mean what they do for Django's FileResponse. Raises Http404.
+    """
+    found = group_storage(storage)
+    disposition = content_disposition_header(as_attachment, filename or posixpath.basename(name))
+    headers = {"Cache-Control": "private, no-cache", "Content-Disposition": disposition or "inline"}
+    return _respond(request, name, found.store, found.find, headers)
+
+
+def _respond(
+    request: HttpRequest, name: str, store: Store, find: Callable[[str], Entry | None], headers: dict[str, str]
+) -> HttpResponseBase:
+    try:
+        entry = find(clean_name(name))
+        if entry is None:
+            raise Http404("There is no such file.")
+        return _send(request, store, entry, headers)
+    except (SuspiciousFileOperation, FileNotFoundError):
+        raise Http404("There is no such file.") from None
+    except OperationalError as error:
+        logger.warning("the file %r cannot be served: %s", name, error)
+        headers = {"Retry-After": "1", "Cache-Control": "no-store"}
+        return HttpResponse("Please try again in a moment.\n", "text/plain", 503, headers=headers)
+
+
+def _send(request: HttpRequest, store: Store, entry: Entry, headers: dict[str, str]) -> HttpResponseBase:
+    etag = f'"{entry.sha256}"'
+    headers = {**headers, **_SAFETY, "ETag": etag, "Last-Modified": http_date(entry.modified)}
+    if conditional := get_conditional_response(request, etag, int(entry.modified)):
+        for header, value in (headers if conditional.status_code == 304 else _SAFETY).items():
+            conditional[header] = value
+        return conditional
+    start, end, status = 0, entry.size, 200
+    if request.method == "GET" and request.META.get("HTTP_IF_RANGE", etag) == etag:
+        wanted = _range(request.META.get("HTTP_RANGE", ""), entry.size)
+        if wanted is not None:
+            start, end = wanted
+            if start >= end:
+                return HttpResponse(status=416, headers={**_SAFETY, "Content-Range": f"bytes */{entry.size}"})
+            status = 206
+            headers["Content-Range"] = f"bytes {start}-{end - 1}/{entry.size}"
+            headers["Content-Encoding"] = "identity"  # or GZipMiddleware would compress the range
+    kind, compression = mimetypes.guess_type(f"/{entry.name.replace('?', '_').replace('#', '_')}")
+    headers["Content-Type"] = kind if kind and not compression else "application/octet-stream"
+    headers["Content-Length"] = str(end - start)
+    headers["Accept-Ranges"] = "bytes"
+    pieces: Any = store.read(entry, start, start if request.method == "HEAD" else end)
+    if end - start <= CHUNK:
+        return HttpResponse(b"".join(pieces), status=status, headers=headers)
+    # Under ASGI, Django would collect all of a plain iterator in memory.
+    pieces = _asynchronous(pieces) if hasattr(request, "scope") else pieces
+    return StreamingHttpResponse(pieces, status=status, headers=headers)
+
+
+def _range(header: str, size: int) -> tuple[int, int] | None:
+    """Return the start and end of a single range. Several ranges and malformed ones give None: the whole file."""
+    match = _RANGE.fullmatch(header.strip())
+    if match is None or not size:
+        return None
+    first, last = match.groups()
+    if not first:
+        return (max(size - int(last), 0), size) if last else None
+    if last and int(last) < int(first):
+        return None
+    return int(first), min(int(last) + 1, size) if last else size
+
+
+async def _asynchronous(pieces: Iterator[bytes]) -> AsyncIterator[bytes]:
+    read = sync_to_async(lambda: next(pieces, b""), thread_sensitive=False)
+    while piece := await read():
+        yield piece

@@ -1,0 +1,545 @@
+"""GroupStorage on one node: what it keeps when something goes wrong, its view, and `raft files`.
+
+Django's and Wagtail's own tests run with `make third-party`, and real crashes in tests/process/test_uploads.py.
+"""
+
+import asyncio
+import gzip
+import io
+import os
+import random
+import time
+import tracemalloc
+from datetime import UTC, datetime
+
+import pytest
+from django.core.exceptions import ImproperlyConfigured, SuspiciousFileOperation, ValidationError
+from django.core.files.base import ContentFile, File
+from django.core.files.storage import storages
+from django.core.management import CommandError, call_command
+from django.db import OperationalError, connections, transaction
+from django.http import Http404
+from django.middleware.gzip import GZipMiddleware
+from django.test import AsyncRequestFactory, RequestFactory, override_settings
+from django.test.utils import setup_test_environment, teardown_test_environment
+
+from django_raftsqlite import exceptions
+from django_raftsqlite.configuration import TEST, configure
+from django_raftsqlite.gateway import Gateway, gateway
+from django_raftsqlite.node.registry import close_node, open_node
+from django_raftsqlite.storage import FileTooLarge, GroupStorage, NoRoom, respond, serve, validate_size
+from django_raftsqlite.storage import database as databases
+from django_raftsqlite.storage.store import ABANDONED_AFTER, CHUNK
+from django_raftsqlite.validation import check_settings
+from tests.support.nodes import eventually
+
+ALIAS = "uploads"
+DATA = random.Random(1).randbytes(3 * CHUNK + 17)
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory, _test_database):
+    name = tmp_path_factory.mktemp("uploads") / "files.sqlite3"
+    settings = {**connections.settings["default"], "NAME": str(name), "OPTIONS": {}, TEST: True}
+    connections.settings[ALIAS] = settings
+    yield open_node(configure(ALIAS, settings).node)
+    close_node(name)
+    del connections.settings[ALIAS]
+    del connections[ALIAS]
+
+
+@pytest.fixture
+def storage(node):
+    options = {"database": ALIAS, "reserve_bytes": 0}
+    with override_settings(
+        STORAGES={"default": {"BACKEND": "django_raftsqlite.storage.GroupStorage", "OPTIONS": options}}
+    ):
+        storages["default"].store.database.next_sweep = float("inf")
+        yield storages["default"]
+        empty(storages["default"])
+
+
+def empty(storage):
+    """Remove all rows, as the restore of an earlier backup does."""
+    storage.store._write([("DELETE FROM raftsqlite_files_chunks", ()), ("DELETE FROM raftsqlite_files", ())])
+
+
+def rows(storage):
+    """The numbers of files and chunks in the tables."""
+    return tuple(len(storage.store._rows(f"SELECT id FROM raftsqlite_files{end}")) for end in ("", "_chunks"))
+
+
+def content(storage, name):
+    with storage.open(name) as file:
+        return file.read()
+
+
+class Stream(File):
+    """Content of unknown size. ``midway`` is called when two chunks have been sent."""
+
+    size = None
+
+    def __init__(self, midway=lambda: None):
+        super().__init__(None)
+        self.midway = midway
+
+    def chunks(self, chunk_size=None):
+        yield DATA[: 2 * CHUNK + 1]
+        self.midway()
+        yield DATA[2 * CHUNK + 1 :]
+
+
+def later(monkeypatch, seconds):
+    now = time.time
+    monkeypatch.setattr(time, "time", lambda: now() + seconds)
+
+
+# ---- saving and reading
+
+
+@pytest.mark.parametrize("size", [0, 1, CHUNK - 1, CHUNK, CHUNK + 1, 2 * CHUNK, len(DATA)])
+def test_a_file_reads_and_seeks_like_its_bytes(storage, size):
+    storage.save("a", ContentFile(DATA[:size]))
+    model, chance = io.BytesIO(DATA[:size]), random.Random(size)
+    with storage.open("a") as file:
+        assert (file.size, storage.size("a"), file.read()) == (size, size, DATA[:size])
+        for _ in range(20):
+            place, count = chance.randint(0, size + 2), chance.randint(0, 2 * CHUNK)
+            assert (file.seek(place), file.read(count), file.tell()) == (
+                model.seek(place),
+                model.read(count),
+                model.tell(),
+            )
+    with file.open() as again:
+        assert again.read() == DATA[:size]
+
+
+def test_a_file_that_is_open_for_writing_is_saved_when_it_is_closed(storage):
+    with storage.open("notes.txt", "w") as file:
+        file.write("grüß")
+        assert not storage.exists("notes.txt")
+    with storage.open("notes.txt", "ab") as file:
+        file.write(b" dich")
+    with storage.open("notes.txt", "r+b") as file:
+        file.write(b"G")
+    assert content(storage, "notes.txt").decode() == "Grüß dich"
+    with pytest.raises(FileNotFoundError):
+        storage.open("missing", "r+")
+    assert not storage.exists("missing")
+
+
+def test_folders_are_the_beginnings_of_names(storage):
+    for name in ("a/b/c", "a/b/d", "a/e", "a.txt", "a0", "A/f", "ü/%_"):
+        storage.save(name, ContentFile(b""))
+    assert storage.listdir("") == (["A", "a", "ü"], ["a.txt", "a0"])
+    assert storage.listdir("./a/") == (["b"], ["e"])
+    assert [storage.exists(name) for name in ("a/b", "a/b/", "a//e", "a/", "a/c", "%")] == [True] * 4 + [False] * 2
+    assert [entry.name for entry in storage.store.below("a", page=2)] == ["a/b/c", "a/b/d", "a/e"]
+
+
+@pytest.mark.parametrize("name", ["../a", "/a", "a/../../b", "a\0", "caf\udce9", "a" * 1025], ids=ascii)
+def test_a_name_that_no_folder_could_hold_is_refused(storage, name):
+    with pytest.raises(SuspiciousFileOperation):
+        storage.save(name, ContentFile(b""))
+
+
+def test_whoever_loses_a_name_takes_another_that_fits(storage):
+    name = storage.save("picture-1.png", Stream(lambda: storage.save("picture-1.png", ContentFile(b"first"))), 14)
+    assert len(name) == 14
+    assert (content(storage, "picture-1.png"), content(storage, name)) == (b"first", DATA)
+
+
+def test_a_rollback_leaves_the_file_and_the_upload_needs_no_turn_in_the_site(storage, database):
+    from ledger.models import Event
+
+    with transaction.atomic():
+        Event.objects.create(text="holds the write lease")
+        storage.save("a", ContentFile(DATA))
+        transaction.set_rollback(True)
+    assert content(storage, "a") == DATA
+
+
+def test_no_write_of_an_upload_needs_the_write_lease(storage, monkeypatch):
+    storage.save("first", ContentFile(b"creates the tables"))
+    monkeypatch.setattr(
+        gateway(ALIAS).batches, "_run_alone", lambda batch: batch.answers.set_exception(AssertionError())
+    )
+    GroupStorage(database=ALIAS, allow_overwrite=True, keep_deleted=0).save("first", ContentFile(DATA))
+    assert storage.store.sweep() == (1, 18)
+
+
+def test_reading_holds_only_a_few_chunks_in_memory(storage):
+    source = ContentFile(bytes(40 * CHUNK))
+    storage.save("large", source)
+    tracemalloc.start()
+    try:
+        response = serve(RequestFactory().get("/"), "large", public=[""])
+        assert sum(map(len, response)) == source.size
+        with storage.open("large") as file:
+            assert sum(map(len, file.chunks())) == source.size
+        assert tracemalloc.get_traced_memory()[1] < 8 * CHUNK
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize("make", [lambda: ContentFile(DATA), Stream], ids=["size known", "stream"])
+def test_a_file_above_the_limit_leaves_nothing(storage, make):
+    storage.max_bytes = len(DATA) - 1
+    with pytest.raises(FileTooLarge, match=r"'a' was not saved.*max_bytes"):
+        storage.save("a", make())
+    assert rows(storage) == (0, 0)
+    with pytest.raises(ValidationError, match="The limit is"):
+        validate_size(ContentFile(DATA))
+    storage.max_bytes += 1
+    validate_size(ContentFile(DATA))
+    assert storage.save("a", make()) == "a"
+
+
+def test_content_that_cannot_be_read_leaves_nothing(storage):
+    with pytest.raises(ZeroDivisionError):
+        storage.save("a", Stream(lambda: 1 / 0))
+    assert rows(storage) == (0, 0)
+
+
+@pytest.fixture
+def other_member(storage, monkeypatch):
+    """What a second member reports of its disk. The database has no free pages."""
+    storage.store._write([("VACUUM", ())])
+    space = {"database": 0}
+    monkeypatch.setattr(databases, "REPORT_SECONDS", 0)
+    monkeypatch.setattr(storage.store.database, "_reports", (0, {}))
+    members = [{"address": "a:1", "space": {"free": 2**40, "database": 0}}, {"address": "b:1", "space": space}]
+    monkeypatch.setattr(Gateway, "status", lambda _: {"members": members})
+    storage.reserve_bytes = 2**20
+    return space
+
+
+def test_every_member_must_keep_its_reserve_after_four_times_the_file(storage, other_member, monkeypatch):
+    other_member["free"] = 2**20 + 4 * len(DATA) - 1
+    index = gateway(ALIAS).applied_index()
+    with pytest.raises(NoRoom, match="member b:1"):
+        storage.save("a", ContentFile(DATA))
+    assert gateway(ALIAS).applied_index() == index
+    other_member["free"] += 1
+    storage.save("a", ContentFile(DATA))
+    with pytest.raises(NoRoom):  # the member has not reported the first file yet
+        storage.save("b", ContentFile(DATA))
+    storage.delete("a")
+    later(monkeypatch, storage.keep_deleted + 1)
+    storage.store.sweep()
+    other_member["free"] = 2**20 + CHUNK
+    assert storage.save("in the pages of the first", ContentFile(DATA))
+
+
+def test_an_upload_stops_when_a_disk_fills_meanwhile(storage, other_member):
+    with pytest.raises(NoRoom):
+        storage.save("a", Stream(lambda: other_member.update(free=0)))
+    assert rows(storage) == (0, 0)
+
+
+@pytest.mark.parametrize("committed", [True, False])
+def test_an_unknown_outcome_gives_the_one_file_or_none(storage, monkeypatch, committed):
+    storage.save("first", ContentFile(b""))
+    sender = gateway(ALIAS).batches
+    execute = sender.execute
+
+    def unanswered(statements):
+        monkeypatch.setattr(sender, "execute", execute)
+        if committed:
+            execute(statements)
+        raise exceptions.CommitOutcomeUnknown("no answer")
+
+    stream = ContentFile(b"small")
+    monkeypatch.setattr(sender, "execute", unanswered)
+    if committed:
+        assert storage.save("a", stream) == "a"
+    else:
+        with pytest.raises(OperationalError, match="no answer"):
+            storage.save("a", stream)
+    assert storage.listdir("") == ([], ["a", "first"] if committed else ["first"])
+
+
+@pytest.mark.parametrize("taken_by", ["sweep", "restore"])
+def test_an_upload_that_lost_chunks_gets_no_name_and_replaces_nothing(storage, monkeypatch, taken_by):
+    def take():
+        later(monkeypatch, ABANDONED_AFTER + 1)
+        assert storage.store.sweep() == (1, 2 * CHUNK) if taken_by == "sweep" else empty(storage) is None
+        storage.save("a", ContentFile(b"other"))
+
+    storage.allow_overwrite = True
+    with pytest.raises(OperationalError, match="removed its beginning"):
+        storage.save("a", Stream(take))
+    assert content(storage, "a") == b"other"
+    later(monkeypatch, ABANDONED_AFTER + 1)
+    storage.store.sweep()
+    assert rows(storage) == (1, 1)
+
+
+# ---- deleting
+
+
+def test_a_deleted_file_can_be_read_to_its_end_and_brought_back_until_it_expires(storage, monkeypatch):
+    since = datetime.now(UTC).isoformat()
+    for name in ("back", "taken"):
+        storage.save(name, ContentFile(DATA))
+    with storage.open("back") as file:
+        storage.delete("back")
+        storage.delete("taken")
+        assert (storage.exists("back"), storage.store.sweep(), file.read()) == (False, (0, 0), DATA)
+    storage.save("taken", ContentFile(b"new"))
+    with pytest.raises(CommandError, match="1 skipped"):
+        command("undelete", "--since", since)
+    later(monkeypatch, storage.keep_deleted + 1)
+    assert command("sweep").startswith("1 removed")
+    assert (content(storage, "back"), content(storage, "taken"), rows(storage)) == (DATA, b"new", (2, 5))
+
+
+def test_expired_files_go_without_a_command_and_a_few_chunks_at_a_time(storage, monkeypatch):
+    storage.keep_deleted = 0
+    storage.delete(storage.save("a", ContentFile(bytes(20 * CHUNK))))
+    database, left = storage.store.database, [20]
+    write = database.write
+    monkeypatch.setattr(database, "write", lambda batch: (write(batch), left.append(rows(storage)[1]))[0])
+    database.next_sweep = 0
+    storage.exists("anything")
+    eventually(lambda: left[-1] == 0, "the chunks are gone")
+    assert (left, rows(storage)) == ([20, 20, 12, 4, 0], (0, 0))
+
+
+# ---- settings
+
+
+@pytest.mark.parametrize("options", [{"max_bytes": "5M"}, {"keep_deleted": -1}, {"database": "default"}], ids=str)
+def test_a_wrong_option_is_named(options):
+    with pytest.raises(ImproperlyConfigured, match=next(iter(options))):
+        GroupStorage(**options)
+
+
+def test_a_missing_database_is_explained():
+    with pytest.raises(ImproperlyConfigured, match=r'Add DATABASES\["nowhere"\]'):
+        GroupStorage(database="nowhere").exists("a")
+
+
+def test_the_checks_report_wrong_options_and_too_many_files(storage, monkeypatch):
+    def found():
+        return [message.id for message in check_settings() if "STORAGES" in message.msg]
+
+    assert found() == []
+    monkeypatch.setattr("django_raftsqlite.checks.storages.LARGE", 0)
+    assert found() == ["raftsqlite.W030"]
+    for options in ({"database": "nowhere"}, {"location": "/srv/media"}):
+        wrong = {"BACKEND": "django_raftsqlite.storage.GroupStorage", "OPTIONS": options}
+        with override_settings(STORAGES={"default": wrong}):
+            assert found() == ["raftsqlite.E020"]
+
+
+def test_a_test_that_does_not_list_the_database_never_reaches_the_real_files(storage, monkeypatch):
+    storage.save("real", ContentFile(b""))
+    monkeypatch.delitem(connections.settings[ALIAS], TEST)
+    setup_test_environment()
+    try:
+        assert not storage.exists("real")
+        name = storage.save("a", Stream(lambda: storage.save("a", ContentFile(b""))))
+        assert serve(RequestFactory().get("/"), name, public=[""]).getvalue() == DATA
+    finally:
+        teardown_test_environment()
+        monkeypatch.undo()
+    assert storage.listdir("") == ([], ["real"])
+
+
+# ---- the view
+
+
+def get(name="open/a.mp4", method="get", **headers):
+    request = getattr(RequestFactory(), method)("/", headers={key.replace("_", "-"): v for key, v in headers.items()})
+    return serve(request, name, public=["open"])
+
+
+@pytest.fixture
+def video(storage):
+    storage.save("open/a.mp4", ContentFile(DATA))
+
+
+@pytest.mark.parametrize(
+    "name", ["secret/a", "open-not/a", "open/../secret/a", "/secret/a", "open/b", "open/\0", "open/"]
+)
+def test_only_files_in_public_folders_are_served(storage, name):
+    for each in ("secret/a", "open-not/a", "open/a"):
+        storage.save(each, ContentFile(b"x"))
+    with pytest.raises(Http404):
+        get(name)
+
+
+def test_a_private_response_is_never_shared_and_its_name_stays_text(storage):
+    name = storage.save('secret/"ä"\r\n.pdf', ContentFile(b"x"))
+    response = respond(RequestFactory().get("/"), name, as_attachment=True)
+    assert (response.getvalue(), response["Cache-Control"]) == (b"x", "private, no-cache")
+    assert response["Content-Disposition"] == "attachment; filename*=utf-8''%22%C3%A4%22%0D%0A.pdf"
+
+
+@pytest.mark.parametrize(
+    ("name", "kind"),
+    [("a.svg", "image/svg+xml"), ("#1?.HTML", "text/html"), ("a.txt.gz", "application/octet-stream")],
+)
+def test_every_file_is_sandboxed(storage, name, kind):
+    response = get(storage.save(f"open/{name}", ContentFile(b"<script>")))
+    headers = [response[key] for key in ("Content-Type", "Content-Security-Policy", "X-Content-Type-Options")]
+    assert headers == [kind, "sandbox", "nosniff"]
+
+
+@pytest.mark.parametrize(
+    ("asked", "status", "part"),
+    [
+        ("bytes=0-0", 206, slice(0, 1)),
+        (f"bytes={CHUNK - 1}-{2 * CHUNK}", 206, slice(CHUNK - 1, 2 * CHUNK + 1)),
+        ("bytes=5-", 206, slice(5, None)),
+        ("bytes=-20", 206, slice(-20, None)),
+        ("bytes=-99999999", 206, slice(None)),
+        ("bytes=7-99999999", 206, slice(7, None)),
+        (f"bytes={len(DATA)}-", 416, slice(0)),
+        ("bytes=-0", 416, slice(0)),
+        *((wrong, 200, slice(None)) for wrong in ("bytes=5-4", "bytes=0-1,5-6", "bytes=-", "lines=1-2", "")),
+    ],
+)
+def test_a_range_gets_its_bytes(video, asked, status, part):
+    response = get(range=asked)
+    assert (response.status_code, response.getvalue()) == (status, DATA[part])
+    if status == 206:
+        start, end, _ = part.indices(len(DATA))
+        assert response["Content-Range"] == f"bytes {start}-{end - 1}/{len(DATA)}"
+        assert response["Content-Length"] == str(end - start)
+
+
+def test_validators_and_head_save_the_transfer(video):
+    head = get(method="head")
+    assert (head.getvalue(), head["Content-Length"]) == (b"", str(len(DATA)))
+    unchanged = get(if_none_match=head["ETag"])
+    assert (unchanged.status_code, unchanged["Cache-Control"]) == (304, "public, max-age=3600")
+    assert get(if_modified_since=head["Last-Modified"]).status_code == 304
+    assert get(range="bytes=1-2", if_range=head["ETag"]).status_code == 206
+    assert get(range="bytes=1-2", if_range='"other"').status_code == 200
+    assert (get(if_match='"other"').status_code, get(method="post").status_code) == (412, 405)
+
+
+def test_a_range_is_not_compressed(video):
+    request = RequestFactory().get("/", headers={"accept-encoding": "gzip"})
+    assert GZipMiddleware(lambda _: get(range="bytes=1-"))(request).getvalue() == DATA[1:]
+    assert gzip.decompress(GZipMiddleware(lambda _: get())(request).getvalue()) == DATA
+
+
+def test_under_asgi_the_file_is_sent_chunk_by_chunk(video):
+    response = serve(AsyncRequestFactory().get("/"), "open/a.mp4", public=["open/"])
+
+    async def pieces():
+        return [piece async for piece in response]
+
+    assert response.is_async
+    assert asyncio.run(pieces()) == [DATA[start : start + CHUNK] for start in range(0, len(DATA), CHUNK)]
+
+
+def test_without_a_leader_known_files_are_served_and_others_are_not_called_missing(video, monkeypatch):
+    def no_leader(*_, **__):
+        raise exceptions.Unavailable("no leader is known", "no leader")
+
+    monkeypatch.setattr(Gateway, "read_barrier", no_leader)
+    assert (get().status_code, get("open/new").status_code) == (200, 503)
+
+
+# ---- import and export
+
+NAMES = [
+    "Größe 1 (Kopie).JPG",
+    "größe.jpg",
+    "写真/猫 🐈.png",
+    " a /b .c ",
+    "50%#?&'\".txt",
+    "back\\slash",
+    "-rf",
+    "a\nb",
+    ".x",
+]
+
+
+def command(*arguments):
+    out = io.StringIO()
+    call_command("raft", "files", *map(str, arguments), stdout=out, stderr=out)
+    return out.getvalue()
+
+
+def tree(folder):
+    return {
+        str(p.relative_to(folder)): (p.read_bytes(), int(p.stat().st_mtime)) for p in folder.rglob("*") if p.is_file()
+    }
+
+
+@pytest.fixture
+def media(tmp_path):
+    for number, name in enumerate(NAMES):
+        path = tmp_path / "media" / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(DATA[: number * 40_000])
+        os.utime(path, (1e9, 1e9 + number))
+    return tmp_path / "media"
+
+
+def test_import_and_export_keep_names_contents_and_times(storage, media, tmp_path):
+    assert "9 copied, 0 already there" in command("import", media)
+    assert [content(storage, name) for name in NAMES] == [(media / name).read_bytes() for name in NAMES]
+    assert "9 copied" in command("export", tmp_path / "out")
+    assert tree(tmp_path / "out") == tree(media)
+    assert "0 copied, 9 already there" in command("export", tmp_path / "out")
+
+
+def test_an_interrupted_import_continues(storage, media, monkeypatch):
+    database = storage.store.database
+    write = database.write
+
+    def until_four(batch):
+        if rows(storage)[0] == 4:
+            raise OperationalError("no leader")
+        return write(batch)
+
+    with monkeypatch.context() as patch, pytest.raises(CommandError, match="again to continue"):
+        patch.setattr(database, "write", until_four)
+        command("import", media)
+    command("import", media)
+    assert sorted(entry.name for entry in storage.store.below("")) == sorted(NAMES)
+    assert "0 copied, 9 already there" in command("import", media)
+
+
+@pytest.mark.parametrize("action", ["import", "export"])
+def test_a_different_file_is_replaced_only_on_request(storage, tmp_path, action):
+    storage.save("a", ContentFile(b"group"))
+    (tmp_path / "a").write_bytes(b"local")
+    with pytest.raises(CommandError, match="1 skipped"):
+        command(action, tmp_path)
+    assert (content(storage, "a"), (tmp_path / "a").read_bytes()) == (b"group", b"local")
+    command(action, tmp_path, "--overwrite")
+    assert content(storage, "a") == (tmp_path / "a").read_bytes() == (b"local" if action == "import" else b"group")
+
+
+def test_an_import_names_what_it_skips_and_copies_the_rest(storage, tmp_path):
+    storage.max_bytes = 5
+    (tmp_path / "large").write_bytes(b"123456")
+    (tmp_path / "loop").symlink_to(tmp_path)
+    (tmp_path / "broken").symlink_to("nowhere")
+    os.mkfifo(tmp_path / "pipe")
+    (tmp_path / "ze\u0301ro").write_bytes(b"fits")
+    errors = io.StringIO()
+    with pytest.raises(CommandError, match="4 skipped"):
+        call_command("raft", "files", "import", str(tmp_path), stdout=io.StringIO(), stderr=errors)
+    assert all(word in errors.getvalue() for word in ("'large'", "'loop'", "'broken'", "'pipe'", "--nfc"))
+    assert storage.listdir("") == ([], ["ze\u0301ro"])
+
+
+def test_an_export_writes_nothing_outside_of_its_folder_and_nothing_damaged(storage, tmp_path):
+    out = tmp_path / "out"
+    out.mkdir()
+    (out / "link").symlink_to(tmp_path)
+    for name in ("link/a", "edited", "damaged", "good"):
+        storage.save(name, ContentFile(name.encode()))
+    storage.store._write([("UPDATE raftsqlite_files SET name = '../b' WHERE name = 'edited'", ())])
+    storage.store._write([("UPDATE raftsqlite_files_chunks SET data = ? WHERE data = ?", (b"dameged", b"damaged"))])
+    with pytest.raises(CommandError, match="3 skipped"):
+        command("export", out, "--overwrite")
+    assert ({*tmp_path.iterdir()}, {*out.iterdir()}) == ({out}, {out / "good", out / "link"})
