@@ -14,6 +14,7 @@ from .checks import caches as cache_checks
 from .checks import node as node_checks
 from .checks import settings as settings_checks
 from .checks import site as site_checks
+from .checks import storages as storage_checks
 from .configuration import Configuration, configure, find_problems
 from .status import aliases
 
@@ -42,6 +43,7 @@ def check_settings(
             found += check_alias(alias, settings_dict)
     configurations = _configurations()
     found += settings_checks.of_all(configurations)
+    found += storage_checks.of_storages()
     return [*found, *cache_checks.of_caches(), *site_checks.of_middleware(configurations)]
 
 

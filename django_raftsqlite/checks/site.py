@@ -50,6 +50,6 @@ def of_uploads(configurations: Mapping[str, Configuration]) -> Iterator[checks.C
         yield checks.Warning(
             f"Uploads are stored in {folder} (MEDIA_ROOT), on this machine's disk: the other machines will have "
             "the database rows, but not the files.",
-            hint='Give STORAGES["default"] a storage that all machines share, or mount a shared folder there.',
+            hint='Give STORAGES["default"] a storage that all machines share, such as GroupStorage (docs/files.md).',
             id="raftsqlite.W019",
         )

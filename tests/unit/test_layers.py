@@ -130,7 +130,7 @@ def test_an_import_upwards_is_found(
     assert faults(path) != []
 
 
-SERVICES = {"batches", "cache", "channels", "http", "jobs", "keys", "later", "locks", "notices"}
+SERVICES = {"batches", "cache", "channels", "http", "jobs", "keys", "later", "locks", "notices", "storage"}
 CORE = {"dbapi", "node", "raft", "sqlite"}
 SQL_TOOLS = ("sqlite.text.", "sqlite.pragmas", "sqlite.copying.NoSpace", "sqlite.copying.need_space")
 """What the HTTP API may import all the same. These know neither a node nor its file."""

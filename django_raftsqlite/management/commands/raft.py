@@ -21,6 +21,7 @@ from ..verbs import (
     cert,
     drill,
     end,
+    files,
     http,
     init,
     keys,
@@ -85,6 +86,7 @@ VERBS: dict[str, Verb] = {
     "restore": restore,
     "drill": drill,
     "load": load,
+    "files": files,
 }
 """The verbs, in the order of ``--help`` and of docs/commands.md."""
 
