@@ -127,7 +127,7 @@ def command_of(program: str, folder: Path, here: Callable[[str], str]) -> list[s
             text = text.replace("    user haproxy\n    group haproxy\n", "")
         config.write_text(text)
         return ["haproxy", "-db", "-f", str(config)]
-    (folder / "site.conf").write_text(here(FILES["nginx.conf"]))
+    (folder / "site.conf").write_text(here(FILES["nginx.conf"]).replace("/var/cache", str(folder)))
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     temporary = "".join(f"{kind}_temp_path {folder}/{kind};\n" for kind in kinds)
     (folder / "nginx.conf").write_text(
