@@ -23,5 +23,5 @@ def describe_node() -> dict[str, Any]:
 
 
 def serving_node(request: HttpRequest) -> dict[str, Any]:
-    """Context processor: ``node`` for the line at the foot of every page."""
+    """Context processor: ``node`` for the line at the top of every page."""
     return {"node": describe_node()} if not request.path.startswith("/admin/") else {}
