@@ -23,15 +23,15 @@ $(BIN)/pip:
 
 # pip would compile all modules, which takes minutes. Django is compiled here, and the others when they are imported.
 $(WITH)%: pyproject.toml constraints.txt | $(BIN)/pip
-	$(LOCKED) $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile -e ".$(if $(filter-out nothing,$*),[$*])"
+	$(LOCKED) $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile -e ".[$*]"
 	$(BIN)/python -m compileall -q -j 0 $(VENV)/lib/python*/site-packages/django
 	touch $@
 
 install: $(WITH)test,bench,lint,docs,package  ## What any of the tests and checks needs, in one run of pip.
-	touch $(addprefix $(WITH),nothing test-quick test bench lint docs package)
+	touch $(addprefix $(WITH),demo test-quick test bench lint docs package)
 
-demo: $(WITH)nothing  ## Three nodes of the shop in testproject/, with data in it. Ctrl-C stops them.
-	$(BIN)/python testproject/manage.py runcluster --nodes 3 --dir .raftsqlite --migrate --run "seed --admin admin"
+demo: $(WITH)demo  ## Three nodes of the shop in testproject/, with data in it. Ctrl-C stops them.
+	$(BIN)/python testproject/manage.py runcluster --settings demo.settings --dir .raftsqlite/demo --run migrate --run "seed --admin admin"
 
 # One mark and its negation divide the tests; tests/conftest.py says which are slow. The other two marks have targets below.
 PYTEST := $(BIN)/python -m pytest --dist loadfile --no-loadscope-reorder
@@ -133,8 +133,9 @@ http-clients: $(INSTALLED)  ## The test suites of rqlite's clients that PyPI has
 schemas: $(INSTALLED)  ## The migrations of Wagtail and contrib: the same schema as on sqlite3, with a quarter of the table rebuilds at most.
 	$(BIN)/python -m tests.django_suite.schemas
 
-third-party: $(INSTALLED)  ## The tests of Django REST framework, django-filter, channels_redis and five task packages on this backend. Needs Python 3.12, too.
+third-party: $(INSTALLED)  ## The tests of Django REST framework, django-filter, channels_redis and five task packages on this backend, and Django's and Wagtail's tests of files. Needs Python 3.12, too.
 	$(BIN)/python -m tests.django_suite.third_party
+	$(BIN)/python -m tests.django_suite.uploads
 
 django-redis: $(INSTALLED)  ## The tests of django-redis's everyday methods, on GroupCache.
 	$(BIN)/python -m tests.django_suite.django_redis
