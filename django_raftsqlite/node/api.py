@@ -118,6 +118,8 @@ class NodeConfig:
         :mod:`~.events`, in a separate thread.
     ``reluctant``
         This process will soon end, so its node leaves leadership to others.
+    ``priority``, ``zone``
+        The healthy voter with the highest priority leads; the name of what this node may fail together with.
     ``archive``
         Where the log is archived, if it is.
     ``protocols``
@@ -157,6 +159,8 @@ class NodeConfig:
     second_secret: str | None = field(default=None, repr=False)
     protocols: tuple[int, int] = field(default_factory=lambda: (OLDEST, NEWEST))
     founding_delay: float = 0.0
+    priority: int = 1
+    zone: str = ""
 
     @property
     def closed(self) -> bool:

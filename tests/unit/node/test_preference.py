@@ -1,0 +1,141 @@
+"""When a leader hands over to a voter with a higher priority, and which zones a group cannot lose."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from django_raftsqlite.node.api import NodeConfig
+from django_raftsqlite.node.group import preference
+from django_raftsqlite.node.group.preference import PATIENCE, PAUSE, SHORT_REIGN, STEADY, Preference, critical_zones
+
+
+class Member:
+    """The member "a" among the voters a, b and c. ``reports`` is what the others say twice a second."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, **options: Any) -> None:
+        self.now, self.leader, self.term, self.behind = 0.0, "a", 1, 0
+        self.asked: list[str] = []
+        self.reports: dict[str, dict[str, Any]] = {"b": {"priority": 2}, "c": {}}
+        monkeypatch.setattr(preference, "time", SimpleNamespace(monotonic=lambda: self.now))
+        self.preference = Preference(NodeConfig(Path("db"), "a", ("a",), **options), self.asked.append, lambda: None)
+
+    def run(self, seconds: float, *, protocol: int = 4, at_work: bool = False) -> list[str]:
+        """Let time pass, with an entry in each report. Return who was asked to lead meanwhile."""
+        self.asked.clear()
+        members = SimpleNamespace(voters={"a", "b", "c"}, by_address=dict.fromkeys("abcd"))
+        role = "leader" if self.leader == "a" else "follower"
+        view: Any = SimpleNamespace(role=role, established=True, leader=self.leader, term=self.term, members=members)
+        for _ in range(int(2 * seconds)):
+            self.now += 0.5
+            commit = int(2 * self.now)
+            usual = {"reluctant": False, "heard": self.now, "commit": commit, "applied": commit - self.behind}
+            heard = {peer: {**usual, **report} for peer, report in self.reports.items()}
+            self.preference.tick(view, heard, protocol=protocol, at_work=at_work)
+        return self.asked
+
+    def reign(self, leader: str, seconds: float) -> None:
+        """Let another member lead for a while, and then this one."""
+        self.leader = leader
+        self.run(seconds)
+        self.leader, self.term = "a", self.term + 2
+
+    def seconds_until_asked(self) -> float:
+        began = self.now
+        while not self.run(0.5):
+            assert self.now - began < 2 * PAUSE
+        return self.now - began
+
+
+@pytest.fixture
+def member(monkeypatch: pytest.MonkeyPatch) -> Member:
+    return Member(monkeypatch)
+
+
+def test_the_voter_with_the_highest_priority_is_asked_once_it_has_been_healthy_for_a_while(member: Member) -> None:
+    member.reports |= {"c": {"priority": 3}, "d": {"priority": 9}}
+    assert member.run(STEADY - 1) == []
+    assert member.run(1.5) == ["c"]
+
+
+@pytest.mark.parametrize(
+    "report",
+    [{"priority": 1}, {"priority": None}, {"reluctant": True}, {"stuck": "full"}, {"suspect": "x"}, {"failed": "x"}],
+)
+def test_no_voter_is_asked_that_is_no_better_or_not_healthy(member: Member, report: dict[str, Any]) -> None:
+    member.reports["b"] |= report
+    assert member.run(5 * STEADY) == []
+
+
+def test_a_voter_that_has_the_log_must_also_keep_up_in_applying_it(member: Member) -> None:
+    member.behind = 10
+    assert member.run(5 * STEADY) == []
+    member.behind = 1
+    assert member.seconds_until_asked() == pytest.approx(STEADY, abs=3)
+
+
+def test_the_wait_begins_again_when_the_voter_was_away(member: Member) -> None:
+    member.run(STEADY - 1)
+    report = member.reports.pop("b")
+    member.run(0.5)
+    member.reports["b"] = report
+    assert member.seconds_until_asked() == pytest.approx(STEADY, abs=1)
+
+
+def test_short_reigns_double_the_wait_up_to_an_hour_and_a_long_one_resets_it(member: Member) -> None:
+    for wait in (60, 120, 240, 480, 960, 1920, 3600, 3600):
+        member.reign("b", 5)
+        assert member.seconds_until_asked() == pytest.approx(wait, abs=1)
+    member.reign("b", SHORT_REIGN + 1)
+    assert member.seconds_until_asked() <= STEADY
+
+
+def test_handovers_that_fail_become_rarer(member: Member) -> None:
+    assert [member.seconds_until_asked() for _ in range(4)] == pytest.approx([30, 30, 60, 120], abs=1)
+
+
+def test_a_transaction_at_work_delays_the_handover_for_a_limited_time(member: Member) -> None:
+    assert member.run(STEADY + PATIENCE - 1, at_work=True) == []
+    assert member.run(2, at_work=True) == ["b"]
+
+
+def test_nobody_is_asked_before_the_group_uses_the_protocol_of_priorities(member: Member) -> None:
+    assert member.run(2 * STEADY, protocol=3) == []
+    assert member.run(0.5) == ["b"]
+
+
+def test_a_transfer_suspends_priorities_for_an_hour(member: Member) -> None:
+    member.preference.pause()
+    assert member.seconds_until_asked() == pytest.approx(PAUSE, abs=1)
+
+
+def test_a_pause_is_taken_over_from_others_and_its_echo_does_not_extend_it(member: Member) -> None:
+    member.preference.adopt_pause(100.0)
+    for _ in range(100):
+        echo = member.preference.paused
+        member.run(0.5)
+        member.preference.adopt_pause(echo)
+    assert member.preference.paused == pytest.approx(50, abs=1)
+
+
+@pytest.mark.parametrize(
+    ("reluctant", "sound", "stays"), [(False, True, True), (True, True, False), (False, False, False)]
+)
+def test_after_a_transfer_priority_0_stays_unless_its_process_will_end_or_it_is_unwell(
+    monkeypatch: pytest.MonkeyPatch, reluctant: bool, sound: bool, stays: bool
+) -> None:
+    tiny, willing = Member(monkeypatch, priority=0, reluctant=reluctant).preference, frozenset("b")
+    assert tiny.heirs(willing, sound=sound) == willing
+    tiny.pause()
+    assert tiny.heirs(willing, sound=sound) == (frozenset() if stays else willing)
+
+
+@pytest.mark.parametrize(
+    ("voters", "critical"),
+    [("abc", ""), ("aab", "a"), ("aabb", "ab"), ("aabc", "a"), ("aabbc", ""), ([None, None, "a"], "")],
+)
+def test_a_zone_is_critical_if_no_majority_is_left_without_it(voters: Any, critical: str) -> None:
+    assert critical_zones(voters) == list(critical)
