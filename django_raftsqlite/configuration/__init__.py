@@ -26,7 +26,17 @@ from .members import LOCALHOST, read_discovery, read_join, read_learner, read_me
 from .paths import read_mode, read_name
 from .security import check_security, read_credentials
 from .sql import read_init_commands, read_level, read_registrars, read_transaction_mode
-from .values import read_bytes, read_entries, read_group, read_host, read_on_divergence, read_readmit, read_seconds
+from .values import (
+    read_bytes,
+    read_entries,
+    read_group,
+    read_host,
+    read_on_divergence,
+    read_priority,
+    read_readmit,
+    read_seconds,
+    read_zone,
+)
 
 # A key of our own in a settings dictionary; Django's copies of it (threads, test workers) carry it along.
 TEST = "_RAFTSQLITE_TEST"
@@ -137,6 +147,8 @@ def _read_own(given: Given) -> Configuration:
         discovery=discovery,
         readmit=read_readmit(given),
         group=read_group(given),
+        priority=read_priority(given),
+        zone=read_zone(given),
         second_secret=second_secret,
         founding_delay=min(FOUNDING_DELAY, timeout / 2),  # the first write must not time out
     )

@@ -17,6 +17,8 @@ OPTIONS = (
     "port_offset",
     "group",
     "readmit",
+    "priority",
+    "zone",
     "secret",
     "tls",
     "reads",

@@ -32,6 +32,7 @@ BYTES = {
 }
 
 LONGEST_GROUP = 100
+HIGHEST_PRIORITY = 1000
 
 ENTRIES = {"log_entries": (10, 1_000_000_000)}
 
@@ -124,15 +125,30 @@ def read_readmit(given: Given) -> bool:
     return readmit
 
 
+def read_priority(given: Given) -> int:
+    """Return how much this node is preferred as the leader."""
+    advice = f"Write a whole number from 0 (leads only if no other node can) to {HIGHEST_PRIORITY}; the default is 1."
+    return _read_whole(given, "priority", (0, HIGHEST_PRIORITY), advice)
+
+
+def read_zone(given: Given) -> str:
+    """Return the name of the place with which this node may fail; empty for none."""
+    return _read_label(given, "zone", 'such as "frankfurt"')
+
+
 def read_group(given: Given) -> str:
     """Return the name that all members of the group must share; empty for none."""
-    value = given.option("group")
+    return _read_label(given, "group", 'the same on all members, such as "shop-production"')
+
+
+def _read_label(given: Given, option: str, example: str) -> str:
+    value = given.option(option)
     if value is None:
         return ""
     if isinstance(value, str) and value.isprintable() and 0 < len(value) <= LONGEST_GROUP:
         return value
-    advice = f'Write a name of up to {LONGEST_GROUP} characters, the same on all members, such as "shop-production".'
-    given.problem("E005", "group", f"is {value!r:.200}.", advice)
+    advice = f"Write a name of up to {LONGEST_GROUP} characters, {example}."
+    given.problem("E005", option, f"is {value!r:.200}.", advice)
     return ""
 
 

@@ -97,12 +97,17 @@ def render(alias: str, status: NodeStatus) -> str:
         pairs.append(("STUCK", f"refuses writes, and keeps trying: {status['stuck']}"))
     pairs += [("UNDECIDED", undecided["text"])] if (undecided := status.get("undecided")) else []
     pairs += [("DIFFERS", reason) for reason in (status.get("differs") or {}).values()]
+    pairs += [("ZONE", f"if {zone!r} is lost, no majority is left") for zone in status.get("critical_zones") or ()]
+    ranked = any(member.get("priority") not in (None, 1) or member.get("zone") for member in status["members"])
+    if ranked and (paused := status.get("priorities_paused")):
+        pairs.append(("priorities", f"ignored for another {seconds(paused)}, because of a transfer"))
     applying = status.get("applying")
     if applying:
         pairs.append(("applying", f"{applying['statement'] or 'a transaction'} (for {applying['seconds']:.0f} s)"))
     width = max(len(label) for label, _ in pairs)
     lines = [f"{label:<{width}}  {value}" for label, value in pairs]
-    members = [("member", "role", "reachable", "applied", "lag", "version", "digest", "voter")]
+    heading = ("member", "role", "reachable", "applied", "lag", "version", "digest", "voter")
+    members = [(*heading, *(("priority", "zone") if ranked else ()))]
     members += [
         (
             str(member["address"]),
@@ -113,6 +118,7 @@ def render(alias: str, status: NodeStatus) -> str:
             known(member.get("version")),
             known(member.get("digest"))[:16],
             ("yes" if votes(member) else "no") if member.get("role") else "?",
+            *((known(member.get("priority")), member.get("zone") or "") if ranked else ()),
         )
         for member in status["members"]
     ]

@@ -44,6 +44,7 @@ from .group.member_changes import PREFIX as MEMBERS
 from .group.member_changes import MemberChangeSender
 from .group.member_lookup import MemberLookup
 from .group.overdue_locks import OverdueLocks
+from .group.preference import Preference
 from .group.transactions import PREFIX as TRANSACTIONS
 from .group.transactions import EndRequests, Transactions
 from .integrity.divergence import PREFIX as DIVERGENCE
@@ -172,7 +173,8 @@ class HostedNode(Calls):
         )
         self._group_commit = GroupCommit(driver, core, self._turns)
         self._protocol = Protocol(address, config.protocols, self, driver, core)
-        self._membership = MemberChangeSender(address, driver)
+        self._preference = Preference(config, driver.transfer, core.announce)
+        self._membership = MemberChangeSender(address, driver, self._preference.pause)
         self._endings = EndRequests(address, self._transactions, driver, core)
         self._aborts = Aborts(
             config, driver, core, applier, complete=lambda: self._note.complete, report=self.progress
@@ -209,6 +211,7 @@ class HostedNode(Calls):
             note=self._note,
             agreement=self._agreement,
             aborts=self._aborts,
+            preference=self._preference,
             host=self,
         )
         if suspect is not None:
@@ -342,6 +345,9 @@ class HostedNode(Calls):
             elif kind == "node.progress" and is_log_time(reached := message.get("log_time")):
                 self._log_time.advance(reached)
             self._core.on_message(peer, message)
+            if kind == "node.progress" and message.get("paused"):
+                self._preference.adopt_pause(message["paused"])
+                self._name_heirs()  # at once: this node may be about to lead
 
     def on_view(self, view: RaftView) -> None:
         if view.role == "failed":
@@ -399,7 +405,8 @@ class HostedNode(Calls):
     def _look_around(self) -> None:
         view, heard = self._driver.view, self._core.heard()
         self._patience.tick(busy=self._busy.anywhere() is not None)
-        self._driver.prefer(self._core.willing())
+        self._preference.tick(view, heard, protocol=self._protocol.used, at_work=self._report.at_work() is not None)
+        self._name_heirs()
         self._protocol.tick(view)
         self._aborts.tick(view)
         self._core.tick()
@@ -438,6 +445,10 @@ class HostedNode(Calls):
                 self._core.leader.expire_origins()
             if self._applier.state.counts["parted"]:
                 self._core.leader.expire_parts()
+
+    def _name_heirs(self) -> None:
+        sound = self.suspect is None and self._core.stuck is None
+        self._driver.prefer(self._preference.heirs(self._core.willing(), sound=sound))
 
     def _look_for_idleness(self, now: float) -> None:
         """A transaction that does nothing while others wait loses its turn; it may be run again."""

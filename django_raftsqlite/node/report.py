@@ -17,6 +17,7 @@ from .busy import Busy
 from .group.aborts import Aborts
 from .group.leader_client import LeaderClient
 from .group.lease import LeaseQueue
+from .group.preference import Preference, critical_zones, priority_of
 from .group.transactions import FIELDS, Transactions, tellers
 from .integrity.divergence import Divergence
 from .integrity.note import FileNote
@@ -60,6 +61,7 @@ class Report:
         note: FileNote,
         agreement: Agreement,
         aborts: Aborts,
+        preference: Preference,
         host: Host,
     ) -> None:
         self._config = config
@@ -80,6 +82,7 @@ class Report:
         self._note = note
         self._agreement = agreement
         self._aborts = aborts
+        self._preference = preference
         self._host = host
 
     def status(self) -> NodeStatus:
@@ -90,6 +93,7 @@ class Report:
         upkeep = self._upkeep.status(view)
         measures = self._measures.status(self._core.peers.values())
         tls = self._driver.certificates
+        members = [self._member(member, view) for member in view.members]
         # These parts return untyped dicts.
         protocol: Any = self._protocol.status()
         locks: Any = self._applier.locks().plain()
@@ -120,11 +124,13 @@ class Report:
             "applying": _plain(self._busy.here()),
             "wal_bytes": self._applier.wal_bytes,
             "oldest_snapshot": self._snapshot_age(),
-            "members": [self._member(member, view) for member in view.members],
+            "members": members,
+            "critical_zones": critical_zones([m["zone"] for m in members if m["address"] in view.members.voters]),
+            "priorities_paused": self._preference.paused,
             "waiting_to_join": view.waiting,
             "problem": view.problem,
             "host": {"pid": os.getpid(), "reluctant": self._config.reluctant},
-            "lease": self._at_work(),
+            "lease": self.at_work(),
             "waiting": len(self._core.leader.sequencer) + len(self._turns),
             "queue": self._queue(),
             "transactions": [
@@ -155,7 +161,7 @@ class Report:
         oldest = self._host.oldest_snapshot()
         return None if oldest is None else round(time.monotonic() - oldest.since, 3)
 
-    def _at_work(self) -> str | None:
+    def at_work(self) -> str | None:
         """Return the transaction that holds the write lease. Other members' reports are up to half a second old."""
         holder = self._core.leader.sequencer.holder
         if self._turns.holder is not None or holder is None or holder.source == self._config.address:
@@ -208,6 +214,8 @@ class Report:
             "stuck": told.get("stuck"),
             "verified": _verification(told.get("verified")),
             "reluctant": told.get("reluctant"),
+            "priority": priority_of(told) if told else None,
+            "zone": told.get("zone") or None,
             "applying": told.get("applying"),
             "heard": round(time.monotonic() - told["heard"], 3) if told else None,
             **self._measures.of_member(address, told),
@@ -228,7 +236,7 @@ class Report:
             "wants": self._wanted_copy(),
             "verified": self._verification.latest,
             "touched": self._note.touched,
-            "reluctant": self._config.reluctant,
+            **self._preference.progress(),
             "speaks": self._config.protocols[1],
             "turn": self._turns.who(),
             "transactions": self._transactions.plain(),

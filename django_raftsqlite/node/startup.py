@@ -119,7 +119,7 @@ def raft_config(config: NodeConfig, protocol: int, *, unlogged: int) -> RaftConf
         fixed_timeout=config.fixed_election_timeout,
         durable=config.durable,
         mode=config.mode,
-        reluctant=config.reluctant,
+        reluctant=config.reluctant or config.priority == 0,
         unlogged=unlogged,
         join=config.join,
         learner=config.learner,

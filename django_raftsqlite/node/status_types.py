@@ -104,6 +104,8 @@ class MemberStatus(MemberMeasures):
     stuck: str | None
     verified: VerificationStatus | None
     reluctant: bool | None
+    priority: int | None
+    zone: str | None
     applying: ApplyingStatus | None
     heard: float | None
 
@@ -241,6 +243,8 @@ class NodeStatus(NodeMeasures):
     wal_bytes: int | None
     oldest_snapshot: float | None
     members: list[MemberStatus]
+    critical_zones: list[str]
+    priorities_paused: float | None
     waiting_to_join: bool
     problem: str | None
     host: HostStatus

@@ -382,11 +382,15 @@ class LeaderClient:
             claim.sent_to = None
             self._send_claim()
         if now - self._gossiped >= GOSSIP_INTERVAL:
-            self._gossiped = now
-            progress = {"type": "node.progress", **self._host.progress()}
-            self._lacking = progress.get("lacking") or ()
-            for peer in self._view.connected:
-                self._raft.send(peer, {**progress, **self.clocks.stamp(peer)})
+            self.announce()
+
+    def announce(self) -> None:
+        """Send this node's report to the members in reach."""
+        self._gossiped = time.monotonic()
+        progress = {"type": "node.progress", **self._host.progress()}
+        self._lacking = progress.get("lacking") or ()
+        for peer in self._view.connected:
+            self._raft.send(peer, {**progress, **self.clocks.stamp(peer)})
 
     def report_soon(self) -> None:
         """Send this node's report to the others with the next :meth:`tick`."""
@@ -599,6 +603,9 @@ _TOLD: dict[str, tuple[type, ...]] = {
     "digest": (str,),
     "wants": (int,),
     "speaks": (int,),
+    "priority": (int,),
+    "zone": (str,),
+    "paused": (int, float),
     "log_bytes": (int,),
     "state": (list, tuple),
     "abort": (list, tuple),

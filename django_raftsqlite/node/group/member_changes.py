@@ -66,10 +66,11 @@ class MemberChangeSender:
     """Sends wishes to the leader, which makes one change at a time.
 
     A wish is repeated until it is granted, refused for good, or out of time. One that already holds is granted. Owned
-    by the loop thread.
+    by the loop thread. ``transferring`` is called on the leader before it hands over.
     """
 
-    def __init__(self, address: str, raft: MembersPort) -> None:
+    def __init__(self, address: str, raft: MembersPort, transferring: Callable[[], object]) -> None:
+        self._transferring = transferring
         self._address = address
         self._raft = raft
         self._wishes: dict[bytes, MemberChange] = {}
@@ -143,6 +144,7 @@ class MemberChangeSender:
             if verb == "transfer":
                 if address and address not in view.members.voters:
                     raise ChangeRefused(f"{address} is not a voter, and cannot lead")
+                self._transferring()
                 self._raft.transfer(address or None)
                 return
             if verb not in ("add", "remove"):

@@ -1,0 +1,119 @@
+"""The simulation with priorities: under all faults nothing is lost, and in the end the best voter leads, and stays.
+
+``python -m tests.simulation.priorities [--seeds 200] [--start 0]``
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+from unittest import mock
+
+from django_raftsqlite.node.api import NodeConfig
+from django_raftsqlite.node.group import preference
+from django_raftsqlite.sqlite.entry import NEWEST, OLDEST
+from tests.support.scratch import scratch_folder
+
+from . import simulation
+from .machine import Machine
+from .scenario import KINDS, Scenario, make
+from .world import Violation
+
+STEADY, LONGEST_WAIT = 0.5, 4.0
+"""Shorter than the product's, so that handovers happen in the middle of the faults."""
+SETTLED = 20.0
+
+
+class RankedMachine(Machine):
+    """A machine with the priority that its simulation gives it."""
+
+    @property
+    def config(self) -> NodeConfig:
+        return replace(super().config, priority=self.simulation.priorities[self.number], protocols=(OLDEST, NEWEST))
+
+    @property
+    def rank(self) -> int:
+        return 0 if self.reluctant else self.config.priority
+
+
+class Ranked(simulation.Simulation):
+    """``priorities`` are those of the machines, drawn from the seed if not given. ``handovers`` has time and heir."""
+
+    def __init__(self, scenario: Scenario, folder: Path, priorities: Sequence[int] | None = None) -> None:
+        with mock.patch.object(simulation, "Machine", RankedMachine):
+            super().__init__(scenario, folder)
+        chance = self.chance("priorities")
+        self.priorities = priorities or [chance.choice([0, 1, 1, 2, 3]) for _ in self.machines]
+        self.handovers: list[tuple[float, str]] = []
+
+    def handed_over(self, leader: str, heir: str) -> None:
+        """Check that a handover goes upwards, and note it."""
+        if self.machine_at(heir).config.priority <= self.machine_at(leader).rank:
+            raise Violation(f"{leader} hands over to {heir}, whose priority is not higher")
+        self.handovers.append((self.world.now, heir))
+
+    def best_leads(self) -> bool:
+        """Return whether no running voter has a higher rank than the leader."""
+        leader = self.leader()
+        if leader is None:
+            return False
+        voters = [self.machine_at(address) for address in leader.replica.members.voters]
+        return all(voter.rank <= leader.rank for voter in voters if voter.host is not None)
+
+    def settle(self) -> None:
+        """Wait until the best voter leads, and check that it stays."""
+        self.wait(self.best_leads, SETTLED, f"the best voter leads, of {self.priorities}")
+        elections = self.checks.elections
+        self.world.run(self.world.now + 2 * LONGEST_WAIT)
+        if self.checks.elections != elections or not self.best_leads():
+            raise Violation(f"the leadership moves without a fault, among {self.priorities}\n{self.describe()}")
+
+
+@contextmanager
+def ranked(scenario: Scenario, priorities: Sequence[int] | None = None) -> Iterator[Ranked]:
+    """Yield a simulation that has not begun."""
+    hand_over: Callable[..., None] = preference.Preference._hand_over
+
+    def watched(own: preference.Preference, heir: str, term: int) -> None:
+        made.handed_over(own._config.address, heir)
+        hand_over(own, heir, term)
+
+    with (
+        mock.patch.multiple(preference, STEADY=STEADY, LONGEST_WAIT=LONGEST_WAIT, PATIENCE=0.5),
+        mock.patch.object(preference.Preference, "_hand_over", watched),
+        scratch_folder() as folder,
+        simulation.prepared(folder, lambda place: Ranked(scenario, place, priorities)) as made,
+    ):
+        yield made
+
+
+def run(seed: int) -> int:
+    """Run a seed with more crashes than usual, and return the number of handovers. Raises Violation."""
+    scenario = make(seed, kinds={**KINDS, "kill": 20, "power": 10})
+    with ranked(replace(scenario, spared=False)) as made:  # a spared leader would have to lead to the end
+        made.run()
+        made.settle()
+        return len(made.handovers)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser.add_argument("--seeds", type=int, default=200)
+    parser.add_argument("--start", type=int, default=0)
+    options = parser.parse_args()
+    violations = 0
+    for seed in range(options.start, options.start + options.seeds):
+        try:
+            print(f"seed {seed}: {run(seed)} handovers", flush=True)
+        except Violation as violation:
+            violations += 1
+            print(f"seed {seed}: VIOLATION {violation}", flush=True)
+    return int(violations > 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
