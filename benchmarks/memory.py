@@ -1,9 +1,22 @@
-"""The resident memory that hosting a node adds to a Django process."""
+"""The resident memory of a node: what hosting adds to a Django process, and whether it stops growing.
+
+``python -m benchmarks.memory [--operations 200000] [--nodes 3] [--trace] [--dir FOLDER]``
+
+Every node serves requests of ten operations: an insert, a transaction, a lock, a notice, a key, a cache write and
+read, a queued write, a local read and a leader read. The exit status is 1 if a node still grows in the second half.
+"""
 
 from __future__ import annotations
 
+import argparse
+import sys
+import tempfile
+from pathlib import Path
+
 from rich.console import Console
 from rich.table import Table
+
+from tests.process.cluster import ROOT, Cluster
 
 from .contenders import Field, worker_of
 
@@ -11,6 +24,12 @@ ADDED_LIMIT = 60.0
 GROWTH_LIMIT = 10.0
 CLIENTS = 8
 MB = 1024 * 1024
+
+STEPS = 10
+OPERATIONS_PER_REQUEST = 10
+THREADS = 4
+FLAT = 2.0
+"""MB by which a node may grow in the second half. The allocator alone moves resident memory by about that much."""
 
 
 def print_memory(console: Console, field: Field, writes: int) -> bool:
@@ -51,3 +70,50 @@ def print_memory(console: Console, field: Field, writes: int) -> bool:
     for text, found, met in verdicts[2:]:
         console.print(f"{'met   ' if met else 'MISSED'} {text}: {found:.1f}", highlight=False)
     return all(met for _, _, met in verdicts[2:])
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.memory", description=(__doc__ or "").splitlines()[0])
+    parser.add_argument("--operations", type=int, default=200_000, help="of all nodes together")
+    parser.add_argument("--nodes", type=int, default=3)
+    parser.add_argument(
+        "--trace", action="store_true", help="name what grows in the second half; costs memory itself"
+    )
+    parser.add_argument("--dir", type=Path, default=ROOT / ".cache", help="where the databases are (.cache)")
+    options = parser.parse_args()
+    options.dir.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(prefix="bench-memory-", dir=options.dir) as folder:
+        cluster = Cluster(Path(folder), options.nodes, module="benchmarks.memory_worker", timeout=60)
+        try:
+            cluster.start()
+            sizes = soak(cluster, options.operations, trace=options.trace)
+        finally:
+            cluster.destroy()
+    growth = max(last - middle for middle, last in zip(sizes[STEPS // 2], sizes[-1], strict=True))
+    print(f"The second half is {'flat' if growth <= FLAT else 'NOT flat'}: a node grew by up to {growth:.1f} MB.")
+    return int(growth > FLAT and not options.trace)
+
+
+def soak(cluster: Cluster, operations: int, *, trace: bool) -> list[list[float]]:
+    """Print and return the resident MB of each node, at the start and after each step."""
+    workers = [worker_of(node) for node in cluster]
+    requests = max(operations // (STEPS * OPERATIONS_PER_REQUEST * len(workers)), 1)
+    print("operations  log entries  resident MB of each node")
+    sizes = []
+    for step in range(STEPS + 1):
+        if step:
+            for served in [worker.send("serve", requests=requests, threads=THREADS) for worker in workers]:
+                served.result(3600)
+        index = cluster.converge(60)["applied_index"]
+        sizes.append([worker.call("memory")["rss"] / MB for worker in workers])
+        done = step * requests * OPERATIONS_PER_REQUEST * len(workers)
+        print(f"{done:10,}  {index:11,}", *(f"{size:7.1f}" for size in sizes[-1]), flush=True)
+        if trace and step in (0, STEPS // 2, STEPS):
+            grown = workers[0].call("growth", wait=120)
+            if step == STEPS:
+                print("What grew on the first node in the second half:", *grown, sep="\n  ")
+    return sizes
+
+
+if __name__ == "__main__":
+    sys.exit(main())
