@@ -2,7 +2,8 @@
 
 - What may be replicated: ``classify`` sorts statements, and refuses SQL that an entry may not contain, with the
   help of ``definitions``, ``pragmas`` and ``text``. ``plain`` tells which writes go into the log without being
-  tried first. ``wellformed`` refuses bytes that no node could decode.
+  tried first, and ``expressions`` which calls are too costly for that. ``wellformed`` refuses bytes that no node
+  could decode.
 - What is replicated: ``entry``, and ``parts`` of a transaction that is too large for one.
 - How an entry is applied: ``machine`` decides, ``transactions`` runs each transaction, ``execution`` each
   statement. ``ledger`` remembers requests, so that each is applied once, and ``locks`` who has which lock of the
