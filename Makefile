@@ -13,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # Two runs of pip must not write to one environment.
 .NOTPARALLEL:
-.PHONY: install demo test test-slow test-fast lock versions runbook pictures lint docs package bench bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-backups simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
+.PHONY: install demo test test-slow test-fast lock versions runbook pictures lint docs package bench bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-backups simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
 
 # The second is for what newer versions of pip build packages with.
 LOCKED := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
@@ -100,12 +100,19 @@ bench-processor: $(INSTALLED)  ## Processor time of all nodes for each write.
 bench-starts: $(INSTALLED)  ## How long a node takes to start: MEBIBYTES=1024 ENTRIES=1000000 behind it, and with nothing.
 	$(BIN)/python -m benchmarks.starts --mebibytes $(or $(MEBIBYTES),1024) --entries $(or $(ENTRIES),1000000)
 
+bench-memory: $(INSTALLED)  ## Resident memory of three nodes over OPERATIONS=200000, and whether its second half is flat; TRACE=1 names what grows.
+	$(BIN)/python -m benchmarks.memory --operations $(or $(OPERATIONS),200000) $(if $(TRACE),--trace)
+
+bench-distance: $(INSTALLED)  ## Latency of writes with a round trip of 80 ms to one member, with and without a priority.
+	$(BIN)/python -m benchmarks.distance
+
 simulate: $(WITH)test-quick  ## The deterministic simulation: SEEDS=5000 START=0 JOBS=2; SEED=17 TRACE=1 for one of them.
 	$(BIN)/python -m tests.simulation $(if $(SEED),--seed $(SEED) $(if $(TRACE),--trace),\
 	  --seeds $(or $(SEEDS),1000) --start $(or $(START),0) --jobs $(or $(JOBS),2))
 
 soak: $(INSTALLED)  ## More seeds of the simulation and histories of operators (RAFTSQLITE_SOAK_SEEDS each), then the other tests with new seeds, and under faults for longer (RAFTSQLITE_SOAK_SECONDS each), and RAFTSQLITE_SOAK_LOGINS log-ins through three nodes.
 	$(BIN)/python -m tests.simulation --seeds $${RAFTSQLITE_SOAK_SEEDS:-2000} --start $${RAFTSQLITE_SOAK_START:-100000} --jobs 2
+	$(BIN)/python -m tests.simulation.priorities --seeds $${RAFTSQLITE_SOAK_SEEDS:-200} --start $${RAFTSQLITE_SOAK_START:-100000}
 	$(BIN)/python -m tests.simulation.histories --seeds $${RAFTSQLITE_SOAK_SEEDS:-2000} --start $${RAFTSQLITE_SOAK_START:-100000} --jobs 2
 	RAFTSQLITE_SOAK_SECONDS=$${RAFTSQLITE_SOAK_SECONDS:-60} $(BIN)/python -m pytest tests/process tests/cluster tests/fuzz tests/unit tests/simulation/test_distances.py --timeout 1800
 	RAFTSQLITE_LOGINS=$${RAFTSQLITE_SOAK_LOGINS:-10000} $(BIN)/python -m pytest tests/unit/django/test_cache_sessions.py --timeout 3600
