@@ -34,7 +34,7 @@ _earlier: list[tuple[Counter[str], tracemalloc.Snapshot]] = []
 def request() -> None:
     """Run ten operations on a new connection."""
     number = next(_numbers)
-    name, account = f"name {os.getpid()} {number % NAMES}", 1 + number % (verbs.ACCOUNTS - 1)
+    name, account = f"name-{os.getpid()}-{number % NAMES}", 1 + number % (verbs.ACCOUNTS - 1)
     cache = GroupCache("default", {})
     try:
         Event.objects.create(text=name)

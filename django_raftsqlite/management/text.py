@@ -97,10 +97,8 @@ def render(alias: str, status: NodeStatus) -> str:
         pairs.append(("STUCK", f"refuses writes, and keeps trying: {status['stuck']}"))
     pairs += [("UNDECIDED", undecided["text"])] if (undecided := status.get("undecided")) else []
     pairs += [("DIFFERS", reason) for reason in (status.get("differs") or {}).values()]
-    pairs += [("ZONE", f"if {zone!r} is lost, no majority is left") for zone in status.get("critical_zones") or ()]
     ranked = any(member.get("priority") not in (None, 1) or member.get("zone") for member in status["members"])
-    if ranked and (paused := status.get("priorities_paused")):
-        pairs.append(("priorities", f"ignored for another {seconds(paused)}, because of a transfer"))
+    pairs += _placement(status) if ranked else ()
     applying = status.get("applying")
     if applying:
         pairs.append(("applying", f"{applying['statement'] or 'a transaction'} (for {applying['seconds']:.0f} s)"))
@@ -188,6 +186,14 @@ def _distance(status: NodeStatus) -> Iterable[tuple[str, str]]:
     if status.get("election_timeout") is not None:
         far = ", ".join(f"{address} {1000 * trip:.0f} ms" for address, trip in trips.items() if trip >= FAR)
         yield "elections", f"after {status['election_timeout']:g} s" + (f"; round trips: {far}" if far else "")
+
+
+def _placement(status: NodeStatus) -> Iterable[tuple[str, str]]:
+    """Yield the zones that the group cannot lose, and for how long a transfer overrides priorities."""
+    for zone in status.get("critical_zones") or ():
+        yield "ZONE", f"if {zone!r} is lost, no majority is left"
+    if paused := status.get("priorities_paused"):
+        yield "priorities", f"ignored for another {seconds(paused)}, because of a transfer"
 
 
 def _protocol(told: ProtocolStatus) -> str:
