@@ -164,7 +164,7 @@ def may_count(sql: str) -> bool:
 
 def names_private(connection: apsw.Connection, sql: str) -> bool:
     """Return whether a read may use a temporary or attached table of this connection."""
-    schemas = {row[1].lower() for row in connection.execute("PRAGMA database_list")} - {"main"}
+    schemas = {str(row[1]).lower() for row in connection.execute("PRAGMA database_list")} - {"main"}
     lists = [connection.execute(f"PRAGMA {quoted(schema)}.table_list").fetchall() for schema in schemas]
     tables = {row[1].lower() for rows in lists for row in rows} - {"sqlite_schema"} | {"sqlite_temp_master"}
     names = ["", *(token.name.lower() for token in tokens(sql)), ""]
