@@ -15,7 +15,6 @@ from unittest import mock
 
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.group import preference
-from django_raftsqlite.sqlite.entry import NEWEST, OLDEST
 from tests.support.scratch import scratch_folder
 
 from . import simulation
@@ -33,7 +32,7 @@ class RankedMachine(Machine):
 
     @property
     def config(self) -> NodeConfig:
-        return replace(super().config, priority=self.simulation.priorities[self.number], protocols=(OLDEST, NEWEST))
+        return replace(super().config, priority=self.simulation.priorities[self.number])
 
     @property
     def rank(self) -> int:
