@@ -115,7 +115,7 @@ PACKAGES = {
         "django-ox",
         "django_ox",
         "1.9.1",
-        ("pytest", "pytest-timeout", "hypothesis", "psutil", "django-ox==1.9.1"),
+        ("pytest", "pytest-timeout", "hypothesis", "psutil", "django-tasks-db", "django-ox==1.9.1"),
         (*PYTEST, str(HERE / "ox_outage.py")),
         django="6.1",
         compared=False,
