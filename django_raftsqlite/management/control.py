@@ -12,7 +12,6 @@ from typing import Any
 
 from django.core.management.base import CommandError
 
-from ..common import files
 from ..node.api import NodeConfig
 
 NAME = "serve.json"
@@ -20,7 +19,7 @@ POLL = 0.1
 
 
 class ControlFile:
-    """The file in a node's folder, which this process keeps locked until :meth:`close`. One thread owns it.
+    """The file in an open node's folder, which this process keeps locked until :meth:`close`. One thread owns it.
 
     Raises CommandError if another process has it, or if it cannot be written.
     """
@@ -28,7 +27,6 @@ class ControlFile:
     def __init__(self, config: NodeConfig) -> None:
         path = config.folder / NAME
         try:
-            files.make_folder(config.folder, config.mode)
             self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT, config.mode)
         except OSError as error:
             raise CommandError(f"raft serve cannot write to {config.folder}: {error.strerror}") from error

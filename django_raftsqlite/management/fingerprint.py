@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import inspect
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
@@ -15,10 +15,12 @@ import django
 from django.conf import settings
 from django.db import connections
 
-from .. import __version__
 from ..sqlite.functions import FunctionRegistry, Registrar
 from ..status import aliases
 from .context import configuration_of
+
+PACKAGE = Path(__file__).parents[1]
+"""Its files are compared, since two installations from git can have the same version number."""
 
 
 def fingerprint() -> dict[str, str]:
@@ -26,7 +28,7 @@ def fingerprint() -> dict[str, str]:
     configs = {alias: configuration_of(alias).node for alias in aliases()}
     archived = [connections.settings[alias]["OPTIONS"]["archive"] for alias in configs if configs[alias].archive]
     parts = {
-        "the version of django-raftsqlite": __version__,
+        "the version of django-raftsqlite": [_file_digest(path) for path in sorted(PACKAGE.rglob("*.py"))],
         "the version of Django": django.__version__,
         "the version of APSW": apsw.apsw_version(),
         "DATABASES": {alias: _without_host(connections.settings[alias]) for alias in configs},
@@ -46,6 +48,10 @@ def _digest(value: object) -> str:
     return hashlib.sha256(json.dumps(value, sort_keys=True, default=_plain).encode()).hexdigest()
 
 
+def _file_digest(path: Path) -> str:
+    return hashlib.sha256(path.read_bytes()).hexdigest()
+
+
 def _plain(value: object) -> str:
     """An arbitrary object counts by its type, since its repr() may contain its address."""
     return str(value) if isinstance(value, Path) else type(value).__qualname__
@@ -57,7 +63,7 @@ def _without_host(database: Mapping[str, Any]) -> dict[str, Any]:
     return {"NAME": database["NAME"], "OPTIONS": options}
 
 
-def _sources(registrars: Iterable[Registrar]) -> dict[str, str]:
+def _sources(registrars: Sequence[Registrar]) -> dict[str, str]:
     """Return a digest of each module that defines a registrar, or a function that one of them registers."""
     found: list[object] = [*registrars]
     with closing(apsw.Connection(":memory:")) as connection:
@@ -69,5 +75,5 @@ def _sources(registrars: Iterable[Registrar]) -> dict[str, str]:
     sources = {}
     for module in modules:
         with suppress(TypeError, OSError):  # a built-in module has no file
-            sources[module.__name__] = hashlib.sha256(Path(inspect.getfile(module)).read_bytes()).hexdigest()
+            sources[module.__name__] = _file_digest(Path(inspect.getfile(module)))
     return sources

@@ -8,14 +8,17 @@ import re
 import shutil
 import signal
 import socket
+import sqlite3
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
+from contextlib import closing
 from pathlib import Path
 
 import psutil
 import pytest
 
+from tests.support.ports import free_ports
 from tests.support.printing import Printing
 from tests.support.processes import alive
 
@@ -162,6 +165,42 @@ def test_the_children_neither_outlive_a_killed_serve_nor_take_its_nodes(site: Si
     again.wait_for("^hosting")
     wait_until("both have ended", lambda: not any(map(alive, children)))
     assert not any("waiting to take over" in line for line in again.lines)
+
+
+SEPARATE = """
+def group(name, ports):
+    peers = [f"127.0.0.1:{{port}}" for port in ports]
+    options = {{"node": peers[{number}], "peers": peers, "secret": "s" * 16}}
+    return {{"ENGINE": "django_raftsqlite", "NAME": name, "OPTIONS": options}}
+
+DATABASES = {{"default": group("site.sqlite3", {ports}[:3]), "other": group("cache.sqlite3", {ports}[3:])}}
+"""
+
+
+@pytest.mark.timeout(300)
+def test_machines_with_a_service_for_each_group_move_to_serve_one_at_a_time(site: Site) -> None:
+    """The settings stay as they are. After each move, the new web server writes to both groups."""
+    ports, machines, nodes = list(free_ports(6)), [], []
+    for number in range(3):
+        (site.folder / str(number)).mkdir()
+        machine = Site(site.folder / str(number))
+        machine.started = site.started
+        (machine.folder / "conf.py").write_text(SETTINGS + SEPARATE.format(number=number, ports=ports))
+        machines.append(machine)
+        nodes.append([machine.raft("node", "--database", alias) for alias in ("default", "other")])
+    for machine, old in zip(machines, nodes, strict=True):
+        for alias, node in zip(("default", "other"), old, strict=True):
+            node.wait_for("^hosting")
+            assert machine.raft("status", "--wait", "50", "--database", alias).wait() == 0
+        assert [node.end(signal.SIGTERM) for node in old] == [0, 0]
+        serve = machine.raft("serve", "--", "python", "web.py")
+        web, _ = web_of(serve)
+        os.kill(web, signal.SIGTERM)
+        serve.wait_for("^wrote after")
+    count = "SELECT count(*) FROM stops"
+    for name in ("site.sqlite3", "cache.sqlite3"):
+        with closing(sqlite3.connect(f"file:{machines[2].folder / name}?mode=ro", uri=True)) as database:
+            assert database.execute(count).fetchall() == [(3,)]
 
 
 def test_as_process_1_it_reaps_orphans_and_obeys_sigterm(site: Site) -> None:

@@ -15,6 +15,7 @@ from django.db import DEFAULT_DB_ALIAS
 from django.http.request import validate_host
 from django.urls import is_valid_path
 
+from ...checks.caches import only_caches
 from ...common.wording import listed
 from ...configuration.following import with_followers
 from ...status import aliases
@@ -94,13 +95,11 @@ def _project(name: str) -> Project:
     for setting, value in (("DJANGO_SETTINGS_MODULE", _settings_module()), ("WSGI_APPLICATION", module)):
         if not all(part.isidentifier() for part in value.split(".")):
             raise CommandError(f"{setting} must be a dotted path, as startproject writes it")
-    ours = [cache for cache in settings.CACHES.values() if cache["BACKEND"].startswith("django_raftsqlite.")]
-    caches = [cache.get("LOCATION") for cache in ours]
     return Project(
         settings_module=_settings_module(),
         application=f"{module}:{attribute}",
         has_tasks=apps.is_installed("django_tasks_db"),
-        followers={alias: alias in caches for alias in group[1:]},
+        followers={alias: only_caches(alias) for alias in group[1:]},
         folders=tuple(dict.fromkeys(_storage_folders(name))),
         domains=tuple(host for host in settings.ALLOWED_HOSTS if re.fullmatch(r"[A-Za-z0-9.-]+", host)),
     )

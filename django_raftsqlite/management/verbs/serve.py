@@ -9,9 +9,8 @@ import shutil
 import signal
 import sys
 import time
-from argparse import SUPPRESS
 from collections.abc import Callable, Mapping
-from contextlib import closing
+from contextlib import ExitStack, closing
 from datetime import UTC, datetime
 from pathlib import Path
 from types import FrameType
@@ -35,6 +34,8 @@ from ..fingerprint import differences, fingerprint
 from ..hosting import POLL, Hosting
 from ..served import GRACE, RESTART, Backup, Services
 
+FINGERPRINT = "RAFT_SERVE_FINGERPRINT"
+"""A running ``raft serve`` sets this variable for the code that is to replace it, so later releases must keep it."""
 MOST_WORKERS = 256
 RELOAD_TIMEOUT = 3600.0
 """Seconds. The running process has shorter deadlines of its own."""
@@ -73,8 +74,6 @@ def add(verbs: Verbs) -> None:
         action="store_true",
         help="make the running raft serve restart its children with the new code, and fail if it cannot",
     )
-    # A running raft serve passes this to the code that is to replace it, so every later release must accept it.
-    parser.add_argument("--compare-with", type=json.loads, help=SUPPRESS)
     add_settings(parser)
 
 
@@ -82,8 +81,8 @@ def run(context: Context) -> None:
     """Serve until SIGTERM or SIGINT, and reload on SIGHUP."""
     if not aliases():
         raise CommandError('no database in DATABASES has the ENGINE "django_raftsqlite"')
-    if context.options["compare_with"] is not None:
-        _check_new_code(context, context.options["compare_with"])
+    if FINGERPRINT in os.environ:
+        _check_new_code(context, json.loads(os.environ[FINGERPRINT]))
     elif context.options["reload"]:
         reload_running(configuration_of(aliases()[0]).node, RELOAD_TIMEOUT)
         context.inform("the children were restarted with the new code")
@@ -123,12 +122,10 @@ def _serve(context: Context) -> None:
     signals = _Signals()
     environment = _environment(context.options)
     lasting = _lasting(context.options, environment)
-    check = Service("check", (*_raft(), "serve", "--compare-with", json.dumps(fingerprint())), environment)
-    with (
-        closing(ControlFile(configuration_of(aliases()[0]).node)) as control,
-        Hosting(aliases(), context.write) as hosting,
-    ):
+    check = Service("check", (*_raft(), "serve"), {**environment, FINGERPRINT: json.dumps(fingerprint())})
+    with Hosting(aliases(), context.write) as hosting, ExitStack() as stack:
         hosting.check()
+        control = stack.enter_context(closing(ControlFile(configuration_of(aliases()[0]).node)))
         services = signals.services = Services(
             lasting,
             check=check,
