@@ -130,7 +130,9 @@ def _of_certificate(status: NodeStatus, now: float) -> Iterator[Finding]:
 
 def _of_backup(last: BackupStatus | None, now: float) -> Iterator[Finding]:
     if last is None:
-        yield Finding("No backup has been taken, as far as the members know.")
+        yield Finding(
+            "No backup has been taken, as far as the members know. If raft serve should take one, its log says why."
+        )
     elif now - last["time"] > BACKUP_AGE:
         yield Finding(f"The last backup is {seconds(now - last['time'])} old.")
 
