@@ -5,15 +5,18 @@ from __future__ import annotations
 import re
 import shutil
 import time
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 from django.core import checks
 from django.db import connections
+from django.test import override_settings
 
 from django_raftsqlite.checks import node as node_checks
 from django_raftsqlite.checks import settings as settings_checks
+from django_raftsqlite.checks import site as site_checks
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.sqlite import room
 from django_raftsqlite.validation import check_alias, check_deployment, check_group, check_settings
@@ -231,3 +234,32 @@ def test_each_message_of_a_node_or_of_the_settings_has_a_hint(tmp_path: Path, da
     told = [*check_settings(), *node_checks.of_backups("default", status())]
     assert len(told) >= 4
     assert all(message.hint for message in told)
+
+
+# The rest of the site
+
+OURS = "django_raftsqlite.middleware.SessionConsistencyMiddleware"
+SESSIONS = "django.contrib.sessions.middleware.SessionMiddleware"
+
+
+@pytest.mark.parametrize(
+    ("middleware", "found"), [([OURS, SESSIONS], []), ([SESSIONS], []), ([SESSIONS, OURS], ["raftsqlite.W018"])]
+)
+def test_the_middleware_belongs_above_the_sessions(middleware: list[str], found: list[str]) -> None:
+    with override_settings(MIDDLEWARE=middleware, SESSION_ENGINE="django.contrib.sessions.backends.db"):
+        assert ids(check_settings()) == found
+
+
+@pytest.mark.parametrize(
+    ("host", "kind", "found"),
+    [("10.0.0.1", "ext4", ["raftsqlite.W019"]), ("10.0.0.1", "nfs4", []), ("127.0.0.1", "ext4", [])],
+)
+def test_uploads_on_one_of_several_machines_are_warned_about(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, host: str, kind: str, found: list[str]
+) -> None:
+    configuration = configure("default", settings(tmp_path, node=PEERS[0], peers=PEERS, secret=SECRET))
+    configuration = replace(configuration, node=replace(configuration.node, address=f"{host}:7101"))
+    monkeypatch.setattr(site_checks, "file_system_of", lambda _folder: kind)
+    local = {"default": {"BACKEND": "django.core.files.storage.FileSystemStorage"}}
+    with override_settings(MEDIA_ROOT=tmp_path, STORAGES=local):
+        assert ids(site_checks.of_uploads({"default": configuration})) == found

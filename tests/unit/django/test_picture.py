@@ -6,10 +6,12 @@ import json
 from typing import Any
 
 import pytest
+from django.test import override_settings
 
 from django_raftsqlite.admin.charts import nice, path
 from django_raftsqlite.admin.picture import picture
 from django_raftsqlite.common.wording import rate, seconds, size
+from django_raftsqlite.verdict import judge
 
 NOW = 1_800_000_000.0
 PEERS = ["10.0.0.1:7100", "10.0.0.2:7100", "10.0.0.3:7100"]
@@ -314,3 +316,23 @@ def test_amounts_are_written_as_people_read_them() -> None:
         "3.0 TiB",
     ]
     assert [rate(value) for value in (0.0, 0.5, 12.3)] == ["0", "0.5", "12"]
+
+
+@pytest.mark.parametrize(("days", "found"), [(31, []), (29, [False]), (-1, [True])])
+def test_the_certificate_in_use_is_warned_about_before_it_expires(days: int, found: list[bool]) -> None:
+    told = status(certificate={"expires": NOW + days * 86400, "problem": None})
+    assert [grave for _, grave in warned(told)] == found
+
+
+def test_all_is_not_well_while_another_group_is_not() -> None:
+    verdict = judge({"default": status(), "other": status(leader=None)}, NOW)
+    shown = picture("default", status(), [], NOW, verdict)
+    assert shown.summary.startswith("Something does not work: in default, 10.0.0.1:7100 leads")
+    assert [each.text for each in shown.warnings] == ["In other: No leader is in reach: nothing can be written here."]
+
+
+def test_only_a_cache_needs_no_backup() -> None:
+    cache = {"BACKEND": "django_raftsqlite.cache.GroupCache", "LOCATION": "cache"}
+    with override_settings(CACHES={"default": cache}):
+        findings = judge({alias: status(last_backup=None) for alias in ("cache", "files")}, NOW).findings
+    assert (len(findings["cache"]), len(findings["files"])) == (0, 1)

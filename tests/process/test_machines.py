@@ -1,0 +1,221 @@
+"""A machine is in the site's group and in the cache's, with TLS and no secret. The verbs act on both."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import signal
+from pathlib import Path
+
+import pytest
+
+from django_raftsqlite.management.certificates import init_authority, issue_certificate
+from tests.support.ports import free_range
+
+from .cluster import ROOT, wait_until
+from .starter import Starter
+
+PATIENCE = 60.0
+OFFSET = 10
+FOLLOWS = {"OPTIONS": {"follows": "default", "port_offset": OFFSET}}
+VOTING = {"leader", "follower"}
+
+
+class Machine:
+    def __init__(self, site, number, cache, **members):
+        self.site, self.number, self.cache, self.members = site, number, cache, members
+        self.folder = site.folder / f"machine{number}"
+        self.folder.mkdir()
+        self.running = []
+
+    @property
+    def address(self):
+        return self.site.address(self.number)
+
+    def _start(self, words, output):
+        options = {"node": self.address, "tls": self.site.tls, "timeout": 20, "host": False, **self.members}
+        environment = {
+            "RAFTSQLITE_DEFAULT": json.dumps({"OPTIONS": options}),
+            "CACHE_DATABASE": json.dumps(self.cache),
+        }
+        return self.site.starter.start(["manage", *words], {**os.environ, **environment}, self.folder, output)
+
+    def start(self, *words):
+        self.running.append(self._start(["raft", "node", *words], self.folder / "log"))
+
+    def stop(self, number=signal.SIGTERM):
+        while self.running:
+            process = self.running.pop()
+            process.send_signal(number)
+            process.wait(PATIENCE)
+
+    def run(self, *words, expected=0):
+        output = self.folder / "output"
+        output.write_text("")
+        status = self._start(words, output).wait(2 * PATIENCE)
+        assert expected in (None, status), output.read_text()
+        return output.read_text()
+
+    def raft(self, *words, expected=0):
+        return self.run("raft", *words, expected=expected)
+
+    def serves(self):
+        return json.loads(self.raft("status", "--wait", str(PATIENCE), "--format", "json"))
+
+    def has_voters(self, *machines):
+        """Wait until exactly these machines are members of each group, and all vote."""
+
+        def holds():
+            status = self.serves()
+            return all(
+                {(member["address"], member["role"] in VOTING, member["reachable"]) for member in group["members"]}
+                == {(self.site.address(machine.number + offset), True, True) for machine in machines}
+                for group, offset in ((status, 0), *((each, OFFSET) for each in status.get("followers", {}).values()))
+            )
+
+        wait_until(f"{self.address} knows the voters", holds, PATIENCE, every=0.2)
+
+    def cached(self, code):
+        return self.run("shell", "-v0", "-c", f"from django.core.cache import cache; print(cache.{code})").strip()
+
+
+class Site:
+    def __init__(self, folder):
+        self.folder, self.port, self.machines = folder, free_range(2 * OFFSET), []
+        init_authority(folder, "site", 100)
+        issue_certificate(folder, ["127.0.0.1"], 100, folder)
+        names = {"certificate": "127.0.0.1.pem", "key": "127.0.0.1.key", "authority": "authority.pem"}
+        self.tls = {option: str(folder / name) for option, name in names.items()}
+        self.starter = Starter([ROOT], "tests.process.machines_settings", folder)
+
+    def address(self, number):
+        return f"127.0.0.1:{self.port + number}"
+
+    def founders(self, cache):
+        peers = [self.address(number) for number in range(3)]
+        self.machines += [Machine(self, number, cache(number), peers=peers) for number in range(3)]
+        return list(self.machines)
+
+    def add(self, member):
+        new = Machine(self, len(self.machines), member.cache, join=[member.address])
+        self.machines.append(new)
+        member.raft("add", new.address)
+        new.start()
+        return new
+
+
+@pytest.fixture
+def site(tmp_path: Path):
+    made = Site(tmp_path)
+    yield made
+    made.starter.close()
+    for log in sorted(tmp_path.glob("machine*/log")):
+        print(f"--- {log}\n{log.read_text()}")
+
+
+@pytest.mark.timeout(300)
+def test_a_machine_is_replaced_recovered_and_moved_in_all_its_groups(site):
+    one, two, three = site.founders(lambda _number: FOLLOWS)
+    for machine in site.machines:
+        machine.start()
+    one.has_voters(one, two, three)
+    assert one.cached("add('kept', 1, None)") == "True"
+
+    two.stop(signal.SIGKILL)
+    assert "nothing was changed" in one.raft("remove", three.address, expected=1)
+    four = site.add(one)
+    one.raft("remove", "--database", "cache", site.address(two.number + OFFSET))  # as far as an interrupted one got
+    assert f"The machine {two.address} is a member of default, but not of cache" in one.raft("status")
+    one.raft("remove", two.address)
+    four.has_voters(one, three, four)
+    one.raft("transfer", four.address)
+    status = four.serves()
+    assert (status["role"], status["followers"]["cache"]["role"]) == ("leader", "leader")
+    assert {each["database"] for each in json.loads(one.raft("verify", "--format", "json"))} == {"default", "cache"}
+
+    one.stop(signal.SIGKILL)
+    assert three.cached("add('after one more was lost', 1)") == "True"
+
+    four.stop(signal.SIGKILL)
+    three.stop()
+    recover = ("recover", "--members", three.address, site.address(4))
+    assert three.raft(*recover, expected=1).count("this one has log entries up to") == 2
+    three.raft(*recover, "--alone", "--yes")
+    assert "default: skipped, because it is recovered already" in three.raft(*recover, "--yes")
+    three.start()
+    three.serves()
+    five = site.add(three)
+    five.has_voters(three, five)
+
+    moves = [f"{machine.address}={site.address(machine.number + 4)}" for machine in (three, five)]
+    for machine in (three, five):
+        machine.stop()
+    for machine in (three, five):
+        machine.number += 4
+        machine.members = {"peers": [move.partition("=")[2] for move in moves]}
+        machine.raft("readdress", *moves)
+        assert machine.raft("readdress", *moves).count("already") == 2
+    for machine in (three, five):
+        machine.start()
+    five.has_voters(three, five)
+    assert five.cached("get('kept')") == "1"
+
+
+@pytest.mark.timeout(300)
+def test_a_follower_that_is_added_later_is_founded_by_the_machines_that_are_there_now(site):
+    one, two, three = site.founders(lambda _number: None)
+    for machine in site.machines:
+        machine.start()
+    one.has_voters(one, two, three)
+    four = site.add(one)
+    four.has_voters(one, two, three, four)
+    two.stop()
+    one.raft("remove", two.address)
+
+    ready = (
+        "from django_raftsqlite.status import *; print([why_not_ready(a, Demands(leader=True)) for a in aliases()])"
+    )
+    for machine in (one, three, four):
+        machine.stop()
+        machine.cache = FOLLOWS
+        machine.start()
+        wait_until(
+            "the machine is ready before the next one restarts",
+            lambda machine=machine: "[None, None]" in machine.run("shell", "-v0", "-c", ready),
+            PATIENCE,
+            every=0.2,
+        )
+    one.has_voters(one, three, four)
+    assert one.cached("add('kept', 1, None)") == "True"
+
+    three.stop()
+    shutil.rmtree(three.folder / "db-cache.sqlite3.raft")
+    (three.folder / "db-cache.sqlite3").unlink()
+    three.start()
+    three.has_voters(one, three, four)
+    wait_until("it has the cache again", lambda: three.cached("get('kept')") == "1", PATIENCE, every=0.2)
+
+
+@pytest.mark.timeout(300)
+def test_a_group_with_its_own_peers_becomes_a_follower_while_it_runs(site):
+    peers = [site.address(number + OFFSET) for number in range(3)]
+    options = {"peers": peers, "tls": site.tls, "host": False, "timeout": 20}
+    machines = site.founders(lambda number: {"NAME": "cache.sqlite3", "OPTIONS": {"node": peers[number], **options}})
+    for machine in machines:
+        machine.start()
+    machines[0].serves()
+    assert machines[0].raft("status").startswith("Something does not work")  # nobody hosts the cache
+    for machine in machines:
+        machine.start("--database", "cache")
+    assert machines[0].cached("add('count', 0, None)") == "True"
+
+    for count, machine in enumerate(machines, 1):
+        machine.stop()
+        assert machines[count % 3].cached("incr('count')") == str(count)
+        machine.cache = {"NAME": "cache.sqlite3", "OPTIONS": {"follows": "default"}}
+        assert f'Write "port_offset": {OFFSET}.' in machine.raft("node", expected=1)
+        machine.cache = {"NAME": "cache.sqlite3", **FOLLOWS}
+        machine.start()
+        machine.has_voters(*machines)
+    assert machines[2].cached("get('count')") == "3"
