@@ -162,6 +162,17 @@ class Admission:
             )
         self.leave(reason)
 
+    def give_up_founding(self) -> bool:
+        """This node has met a member of a group that has begun. Return whether it asks for admission from now on.
+
+        That group does not tell a founder to do so if it already expects it, as after `raft add`.
+        """
+        if not self._config.seeks or not self.begins or self.waiting or self._log.last_index > 1:
+            return False
+        logger.info("The group exists already: this node asks to be admitted")
+        self._log.set_meta(_ESTRANGED, b"1")
+        return True
+
     def leave(self, reason: str) -> None:
         """Record that this node has been removed for good."""
         self.removed = reason

@@ -179,6 +179,10 @@ class Membership:
 
     def tick(self, now: float) -> None:
         """Let time pass."""
+        # A session from before this node recorded its founders proves nothing; it is about to end.
+        if self._peers.strangers and not self.sessions_stale and self._admission.give_up_founding():
+            self._log.sync()
+            self._replica.review()
         self._ask_to_be_admitted(now)
         if self._raft.is_leader:
             self._lead(now)
