@@ -16,7 +16,7 @@ from tests.support.ports import free_range
 from .cluster import ROOT, wait_until
 from .starter import Starter
 
-PATIENCE = 60.0
+PATIENCE = 30.0
 OFFSET = 10
 FOLLOWS = {"OPTIONS": {"follows": "default", "port_offset": OFFSET}}
 VOTING = {"leader", "follower"}
@@ -208,6 +208,8 @@ def test_a_group_with_its_own_peers_becomes_a_follower_while_it_runs(site):
     assert machines[0].raft("status").startswith("Something does not work")  # nobody hosts the cache
     for machine in machines:
         machine.start("--database", "cache")
+    machines[0].raft("status", "--database", "cache", "--wait", str(PATIENCE))
+    wait_until("the cache takes writes", lambda: machines[0].cached("add('ready', 1)") == "True", PATIENCE)
     assert machines[0].cached("add('count', 0, None)") == "True"
 
     for count, machine in enumerate(machines, 1):

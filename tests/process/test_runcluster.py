@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import signal
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +18,7 @@ from .running import NODES, start, until
 __all__ = ["start"]
 
 
-def test_a_cluster_serves_survives_and_is_found_again(start: Any) -> None:
+def test_a_cluster_serves_survives_and_is_found_again(start: Any, tmp_path: Path) -> None:
     """Pages from three nodes, the leader killed, nothing lost, a clean end, a second start."""
     cluster = start("--noreload", "--migrate", "--run", "seed --orders 3")
     cluster.wait_for(r"^node +pages +raft +data$")
@@ -26,6 +29,12 @@ def test_a_cluster_serves_survives_and_is_found_again(start: Any) -> None:
     pids = cluster.ready()
     assert cluster.get(1, "/api/events/", {"text": "before"})
     leader = cluster.leader()
+
+    second_terminal = {**os.environ, "TESTPROJECT_DATA": str(tmp_path / "project" / "data"), "RUNCLUSTER_NODE": "2"}
+    status = [sys.executable, "manage.py", "raft", "status", "--format", "json"]
+    told = subprocess.run(status, cwd=tmp_path / "project", env=second_terminal, capture_output=True, check=False)
+    assert b"Using node2 of the running cluster" in told.stderr
+    assert json.loads(told.stdout)["node"] == cluster.raft_address(2)
 
     since = len(cluster.lines)
     os.kill(pids[leader], signal.SIGKILL)
@@ -40,6 +49,9 @@ def test_a_cluster_serves_survives_and_is_found_again(start: Any) -> None:
     assert cluster.end(signal.SIGINT) == 0
     assert not [pid for pid in pids.values() if alive(pid)]
     assert cluster.lines[-1] == "cluster | stopped"
+
+    told = subprocess.run(status, cwd=tmp_path / "project", env=second_terminal, capture_output=True, check=False)
+    assert b"no process hosts" in told.stderr
 
     again = start("--noreload")
     pids = again.ready()
