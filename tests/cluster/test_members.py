@@ -399,6 +399,21 @@ def test_who_is_admitted_is_not_sent_away_in_a_session_that_began_before(tmp_pat
         assert "another folder was admitted" in (shell.replica.admission.removed or "")
 
 
+@pytest.mark.parametrize(
+    ("seeks", "stale", "asks"), [(True, False, True), (True, True, False), (False, False, False)]
+)
+def test_a_founder_that_was_looked_up_asks_to_join_when_it_meets_a_group_that_has_begun(
+    tmp_path: Path, seeks: bool, stale: bool, asks: bool
+) -> None:
+    """A group that expects it sends no notice. A session from before it recorded its founders does not count."""
+    with Shell(tmp_path, connected=False, seeks=seeks) as shell:
+        shell.replica.connected("b", member_id("b"), same_group=False)
+        shell.replica.membership.sessions_stale = stale
+        shell.tick()
+        shell.replica.flush()
+        assert (shell.replica.admission.waiting, bool(shell.sent_of("join"))) == (asks, asks)
+
+
 def test_who_has_the_entry_that_removes_it_goes_when_it_hears_that_it_is_committed(tmp_path: Path) -> None:
     """Nobody sends it anything more, so its own log never tells."""
     with Shell(tmp_path) as shell:
