@@ -18,7 +18,8 @@
   ``readers`` lends read-only connections, ``watch`` notices other programs, ``wal`` looks at its write-ahead log,
   ``whole`` is how a stopped node leaves it, and ``forking`` keeps forked children away from it. ``room`` finds room
   for its temporary files.
-- For people who decide about an entry that cannot be applied: ``summary`` says what it asks for.
+- An entry that cannot be applied: ``aborts`` is how the group leaves out one of its requests, and ``summary`` tells
+  people what it asks for.
 - Another file in its place: ``replacing`` puts it there. ``copying`` makes and reads copies, for members that lag.
   ``restoring`` is for a restore, which replaces all tables of the group but our own, and ``recognition`` for what is
   not a database.

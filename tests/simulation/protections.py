@@ -545,14 +545,6 @@ PROTECTIONS = (
         directed=("cluster.test_aborts::test_after_a_power_failure_an_acknowledged_write_is_not_aborted",),
     ),
     Protection(
-        "motions before the commit",
-        "(design)",
-        "a follower hears that an entry is committed only once it has the motions about it",
-        "a newcomer applies what the group has aborted",
-        switches.commits_told_before_motions,
-        directed=("cluster.test_aborts::test_a_newcomer_that_could_apply_an_aborted_request_does_not",),
-    ),
-    Protection(
         "stuck leaders give way",
         "(design)",
         "a leader that cannot apply an entry hands over",

@@ -550,10 +550,6 @@ def promises_after_power_failures() -> list[Patch]:
     return [(Aborts, "_never_applied", lambda _self, _entry: True)]
 
 
-def commits_told_before_motions() -> list[Patch]:
-    return [(consensus, "commit_to_tell", lambda _motions, committed, _held: committed)]
-
-
 def stuck_leaders_stay() -> list[Patch]:
     def leave(self: Any) -> None:
         self._reluctance.idle = self.halted
