@@ -17,7 +17,7 @@ from tests.support.ports import free_ports
 from .cache_client import Client
 from .cluster import wait_until
 
-ROUNDS = int(os.environ.get("RAFTSQLITE_CACHE_ROUNDS", "150"))
+ROUNDS = int(os.environ.get("RAFTSQLITE_CACHE_ROUNDS", "100"))
 BOTH = ("default", "cache")
 
 

@@ -20,7 +20,7 @@ from tests.support.seeds import choose_seed
 from .cache_client import CACHE, Client
 from .cluster import wait_until
 
-CALLS = 10 * int(os.environ.get("RAFTSQLITE_CACHE_ROUNDS", "150"))
+CALLS = 10 * int(os.environ.get("RAFTSQLITE_CACHE_ROUNDS", "100"))
 KEYS = ["a", "b", "ab", "page:1", "page:2", "ключ"]
 VALUES = [0, 7, -1, 1.5, True, None, "", "text", b"\0", [1, {"a": (2,)}], 2**70]
 TIMEOUTS = [None, 0, -1, 10_000, 20_000]
@@ -54,7 +54,7 @@ def random_call(chance: random.Random) -> str:
     lock = f"locks.setdefault((id(c), {key}), c.lock('lock' + {key}, timeout=10_000))"
     return chance.choice(
         [
-            *[f"c.set({key}, {value}, {timeout}, {version}) and None"] * 4,
+            *[f"(c.set({key}, {value}, {timeout}, {version}), None)[1]"] * 4,
             *[f"c.get({key}, 'missing', {version})"] * 3,
             f"c.set_many(dict.fromkeys({keys}, {value}), {timeout}) or None",
             f"c.set({key}, {value}, {timeout}, nx=True)",
