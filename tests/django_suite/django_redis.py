@@ -33,6 +33,19 @@ settings.configure(
 )
 django.setup()
 
+def pytest_collection_modifyitems(items):
+    for item in items:
+        if item.name in ("test_incr", "test_incr_no_timeout", "test_incr_ignore_check"):
+            item.add_marker(pytest.mark.xfail(raises=OverflowError, strict=True, reason="counters have 64 bits"))
+
+@pytest.fixture(name="settings")
+def changed_settings():
+    from settings_wrapper import SettingsWrapper
+
+    wrapper = SettingsWrapper()
+    yield wrapper
+    wrapper.finalize()
+
 @pytest.fixture
 def cache():
     from django.core.cache import cache
@@ -49,7 +62,7 @@ def run(python: Path, source: Path) -> int:
     """Run the tests of the source distribution with our settings, and return pytest's exit status."""
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "conftest.py").write_text(CONFTEST)
-        for name in ("test_backend.py", "test_session.py"):
+        for name in ("test_backend.py", "test_session.py", "settings_wrapper.py"):
             shutil.copy(source / "tests" / name, folder)
         wanted = " and ".join(f"not {name}" for names in LEFT_OUT.values() for name in names.split())
         wanted = f"test_session.py or ({wanted})"
