@@ -114,9 +114,8 @@ class HostedNode(Calls):
     def __init__(self, config: NodeConfig, lock: FolderLock, backends: Backends | None = None) -> None:
         """``backends`` has this process's readers."""
         super().__init__(config)
-        self._backends = backends
+        self._lock, self._backends = lock, backends
         self.failed: str | None = None
-        self._lock = lock
         self._closing = self._lingers = self._rests = False
         self.view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
         self._noted: Members | None = None
