@@ -90,6 +90,10 @@ class DatabaseSchemaEditor(SQLiteDatabaseSchemaEditor):
         if not InPlace(self).add_field(model, field):
             super().add_field(model, field)
 
+    def remove_field(self, model, field):
+        if not InPlace(self).remove_field(model, field):
+            super().remove_field(model, field)
+
     def _alter_field(self, model, old_field, new_field, *args, **kwargs):
         if not InPlace(self).alter_field(model, old_field, new_field):
             super()._alter_field(model, old_field, new_field, *args, **kwargs)  # type: ignore[misc]

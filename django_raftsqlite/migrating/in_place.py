@@ -81,6 +81,22 @@ class InPlace:
                 editor.execute(after[name], None)
         return True
 
+    def remove_field(self, model: Any, field: Any) -> bool:
+        """Drop a column that has an index or a foreign key. Django drops other columns in place, too."""
+        editor, meta = self._editor, model._meta
+        if field.unique or self._type(field) is None or not (field.db_index or field.remote_field):
+            return False
+        mentioned = any(field.name in names or field.attname in names for names in meta.unique_together)
+        if mentioned or meta.indexes or meta.constraints or any(each.generated for each in meta.local_fields):
+            return False  # these may need the column, and a rebuild knows what to do about them
+        if field in meta.pk_fields or not self._may_skip_rebuild(model, instead=field):
+            return False
+        with editor.one_transaction():
+            for name in self._indexes(model, field):
+                editor.execute(f"DROP INDEX {self._quote(name)}", None)
+            self._alter(model, f"DROP COLUMN {self._quote(field.column)}", _name(model, field))
+        return True
+
     def add_constraint(self, model: Any, constraint: Any) -> bool:
         """Add a check constraint."""
         if not self._may_change_check(model, constraint, exists=False):

@@ -21,6 +21,7 @@ def picture(connection: Any, table: str) -> dict[str, Any]:
         columns = {
             name: [re.sub(r"^varchar\(\d+\)", "varchar", kind.lower()), *rest]
             for _, name, kind, *rest in pragma("table_xinfo", table)
+            if rest[-1] != 1  # the hidden columns of a virtual table differ between releases of SQLite
         }
         indexes = [
             [name if origin == "c" else origin, unique, partial, [row[2:] for row in pragma("index_xinfo", name)]]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import threading
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
@@ -23,10 +23,9 @@ from ...statistics import analyze
 
 LOCK = "django_raftsqlite.migrate"
 LEASE = 10.0
-"""Seconds. If the process that migrates is killed, the next one begins after about one and a half times as long."""
+"""Seconds. If the process that migrates is killed, the next one begins after about as long."""
 WAIT = 3600.0
-QUIET = 2.0
-"""Seconds after which the command says that it is waiting."""
+ASK_EVERY = 1.0
 
 _migrating: ContextVar[frozenset[str]] = ContextVar("migrating", default=frozenset())
 """The aliases whose lock the caller holds. A migration or a receiver of its signals may call this command."""
@@ -97,31 +96,35 @@ class Command(Overridden):
             self._transaction.enter_context(self._one_migration(atomic=migration.atomic))
 
     def _lock(self, stack: ExitStack, wait: float, *, verbose: bool) -> None:
-        """Hold the lock until ``stack`` ends. Without a leader, the command may still find nothing to do."""
-        connection = self._connection
-        try:
-            wanted = lock(LOCK, lease=LEASE, wait=wait, using=connection.alias)
-        except ValueError:
-            raise CommandError(f"--lock-wait must be a finite number of seconds, 0 or more, not {wait}") from None
-        connection.prepare_database()
-        self._no_leader = connection.behind
-        if self._no_leader is not None:
+        """Hold the lock until ``stack`` ends. Without a leader, the command may still find nothing to do.
+
+        It asks repeatedly instead of queueing, to notice if the quorum is lost: the other machines' nodes may have
+        been hosted by their own ``migrate``.
+        """
+        connection, deadline = self._connection, time.monotonic() + wait
+        while True:
+            connection.prepare_database()
+            self._no_leader = connection.behind
+            if self._no_leader is not None:
+                return
+            try:
+                self._held = stack.enter_context(lock(LOCK, lease=LEASE, wait=0, using=connection.alias))
+            except (LockTimeout, LeaseTimeout, CommitOutcomeUnknown, HostLost, Unavailable) as error:
+                if isinstance(error, Unavailable) and error.reason != "too slow":
+                    self._no_leader = str(error)
+                    return
+                if not time.monotonic() < deadline:
+                    raise CommandError(
+                        f"Nothing was migrated after a wait of {wait:g} s: {error}. Try again, or raise --lock-wait."
+                    ) from error
+                if verbose:
+                    self._say("Waiting for another migrate, or for a long transaction.")
+                    verbose = False
+                time.sleep(ASK_EVERY)
+                continue
+            except NotSupportedError:
+                self.stderr.write("A member's release has no locks yet, so run migrate on one machine only.")
             return
-        notice = threading.Timer(QUIET, self._say, ["Waiting for another migrate, or for a long transaction."])
-        if verbose:
-            notice.start()
-        try:
-            self._held = stack.enter_context(wanted)
-        except (LockTimeout, LeaseTimeout, CommitOutcomeUnknown) as error:
-            raise CommandError(
-                f"Nothing was migrated after a wait of {wait:g} s: {error}. Try again, or raise --lock-wait."
-            ) from error
-        except (Unavailable, HostLost) as error:
-            self._no_leader = str(error)
-        except NotSupportedError:
-            self.stderr.write("A member's release has no locks yet, so run migrate on one machine only.")
-        finally:
-            notice.cancel()
 
     @contextmanager
     def _one_migration(self, *, atomic: bool) -> Iterator[None]:

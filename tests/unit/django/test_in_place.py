@@ -151,6 +151,7 @@ def test_random_migrations_leave_the_same_schema_and_rows_as_on_the_built_in_bac
         (migrations.AlterField("row", "owner", models.ForeignKey("place.Owner", models.CASCADE, null=True)), False),
         (migrations.AddField("row", "new", models.IntegerField(default=5, db_index=True)), True),
         (migrations.AlterField("row", "name", models.CharField(max_length=10, default="x")), True),
+        (migrations.RemoveField("row", "owner"), True),
         (migrations.AddConstraint("row", check("named", Q(name__gt=""))), True),
     ],
 )
