@@ -135,7 +135,7 @@ def test_a_machine_is_replaced_recovered_and_moved_in_all_its_groups(site):
     assert {each["database"] for each in json.loads(one.raft("verify", "--format", "json"))} == {"default", "cache"}
 
     one.stop(signal.SIGKILL)
-    assert three.cached("add('after one more was lost', 1)") == "True"
+    assert three.cached("add('later', 1)") == "True"
 
     four.stop(signal.SIGKILL)
     three.stop()
