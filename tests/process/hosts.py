@@ -27,6 +27,8 @@ from .namespaces import NotAllowed
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 ENVIRONMENT = {"PATH": PATH, "HOME": "/root", "LANG": "C.UTF-8"}
 DEADLINE = 120.0
+SHOWN = 60
+"""Lines of each command's output that a failed test's report has."""
 CLONE_NEWNET = 0x40000000
 WORKSTATION = "10.0.255.1"
 
@@ -120,6 +122,7 @@ class Hosts:
     def run(self, script: str, *, on: str = "workstation", answers: Mapping[str, str] | None = None) -> str:
         """Run a script as root in a terminal, and return the output. ``answers`` are typed at their prompts."""
         enter = ["nsenter", "--target", self._pids[on], "--mount", "--net", "--pid", "--uts"]
+        print(time.strftime("%X"), f"{on}#", script)
         ours, theirs = pty.openpty()
         try:
             command = [*self._in_outer(), *enter, "sh", "-ec", f"cd /root\n{script}"]
@@ -136,6 +139,7 @@ class Hosts:
         finally:
             os.close(ours)
             status = process.wait()
+        print(*said.splitlines()[:SHOWN], sep="\n")
         if status:
             raise Failed(f"exit status {status} on {on} of:\n{script}\n{said}")
         return said

@@ -8,6 +8,7 @@ import shutil
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 
 import django
@@ -19,6 +20,7 @@ from .namespaces import NotAllowed
 from .visitors import PASSWORD, USER, Browser, Writer
 
 TUTORIAL = (ROOT / "docs" / "whole-stack.md").read_text()
+RUNBOOK = (ROOT / "docs" / "runbook.md").read_text()
 ANSWERS = {"Username": USER, "Email": "", "Password:": PASSWORD, "(again)": PASSWORD, "to continue": "db.sqlite3"}
 
 
@@ -40,10 +42,6 @@ class Site:
         self.hosts.add(address)
         self.hosts.run(f"mkdir /srv/shop; ln -s {sys.prefix} /srv/shop/venv", on=address)
         self.machines.append(address)
-
-    def lose(self, address: str) -> None:
-        self.hosts.destroy(address)
-        self.machines.remove(address)
 
     def type(self, script: str) -> str:
         """Run lines in the project's folder on the workstation."""
@@ -67,8 +65,16 @@ class Site:
         wait_until("the site is there", self.visitor.log_in, DEADLINE, every=0.2)
         self.writer = self._stack.enter_context(closing(Writer(self.browser())))
 
+    def follow(self, script: str, on: str) -> None:
+        """Run a block of the runbook, each line where its comment says."""
+        for line in script.splitlines():
+            if "in the project" in line:
+                self.type(line)
+            else:
+                self.hosts.run(line, on=on, answers=ANSWERS)
+
     def check(self, step: str) -> None:
-        """Logins work on each machine, tasks run, writes go on, and none that was acknowledged is lost or doubled."""
+        """Logins work on each machine, tasks run, writes go on, and none that was acknowledged is lost."""
         for address in self.machines:
             wait_until(f"{step}: a login on {address}", self.browser(f"{address}:8000").log_in, DEADLINE, every=0.2)
         wait_until(f"{step}: the visitor is still logged in", self.visitor.is_logged_in, DEADLINE, every=0.2)
@@ -94,6 +100,42 @@ welcome.enqueue("admin")
 with reads("leader"):
     print(*Group.objects.values_list("name", flat=True))
 """
+
+
+MIGRATION = """
+from django.db import migrations
+
+class Migration(migrations.Migration):
+    operations = [migrations.RunSQL("CREATE TABLE edition(name); INSERT INTO edition VALUES ('second');")]
+"""
+VIEW = """
+from django.db import connection
+from django.http import HttpResponse
+
+def release(request):
+    return HttpResponse(*connection.cursor().execute("SELECT name FROM edition").fetchone())
+
+urlpatterns += [path("release/", release)]
+"""
+FIRST = "10.0.0.1"
+
+
+def has_new_code(browser: Browser) -> bool:
+    return browser.ask("/release/") == (200, "second")
+
+
+def deploy(site: Site) -> None:
+    site.type("mkdir shop/migrations; touch shop/migrations/__init__.py")
+    site.hosts.write("/root/shop/shop/migrations/0001_initial.py", MIGRATION)
+    site.hosts.write("/root/shop/shop/models.py", "")
+    site.hosts.write("/root/shop/shop/settings.py", 'INSTALLED_APPS += ["shop"]\n')
+    site.hosts.write("/root/shop/shop/urls.py", VIEW)
+    first, others = blocks(RUNBOOK, "Deploy your own code with a migration")
+    for address in site.machines:
+        site.follow(first if address == FIRST else others.replace("10.0.0.2", address), address)
+        browser = site.browser(f"{address}:8000")
+        wait_until(f"{address} has the new code", partial(has_new_code, browser), DEADLINE)
+    assert "stopped hosting" not in site.hosts.journals(sys.maxsize)
 
 
 @pytest.fixture
@@ -122,7 +164,7 @@ def test_the_tutorial_takes_at_most_15_commands_and_15_lines_of_settings() -> No
     assert len([line for line in blocks(TUTORIAL, "The project", "python")[0].splitlines() if line]) <= 15
 
 
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(900)
 def test_three_hosts_go_through_the_tutorial_and_the_runbook_as_printed(site: Site) -> None:
     site.follow_the_tutorial()
     assert site.hosts.run("systemd-analyze verify /etc/systemd/system/shop.service", on="10.0.0.1") == ""
@@ -133,3 +175,6 @@ def test_three_hosts_go_through_the_tutorial_and_the_runbook_as_printed(site: Si
     wait_until("there is a nightly backup", lambda: "took the nightly" in site.hosts.journals(), DEADLINE, every=0.5)
     assert site.type(list_backups).count("this database") == 1
     site.check("the tutorial")
+
+    deploy(site)
+    site.check("the deploy")
