@@ -87,9 +87,9 @@ def plan_cluster(
             }
             for alias in aliases
         }
-        for alias, first in (follows or {}).items():
-            if first is not None and first in aliases:
-                offset = (aliases.index(alias) - aliases.index(first)) * nodes
+        for alias, followed in (follows or {}).items():
+            if followed is not None and followed in aliases:
+                offset = (aliases.index(alias) - aliases.index(followed)) * nodes
                 settings[alias]["OPTIONS"] = {"port_offset": offset, "host": True}
         addresses = {alias: members[alias][index] for alias in aliases}
         planned.append(PlannedNode(index + 1, port + index, folder, addresses, settings))
