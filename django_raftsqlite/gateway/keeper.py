@@ -49,6 +49,7 @@ class Keeper:
 
     def wait_until_ready(self) -> None:
         """Wait until the process has imported what it needs, or has failed to. Later calls return at once."""
+        assert self._process.stdout is not None
         select.select([self._process.stdout], [], [], STARTUP)  # nobody reads the byte, so it stays there
 
     def close(self) -> None:
