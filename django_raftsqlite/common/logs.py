@@ -20,6 +20,7 @@ NAMES = (
     "backups",
     "batches",
     "cache",
+    "channels",
     "http",
     "locks",
     "middleware",
@@ -28,6 +29,8 @@ NAMES = (
     "raft",
     "sqlite",
     "statements",
+    "statistics",
+    "storage",
     "worker",
 )
 """Every logger of the package, below its own."""

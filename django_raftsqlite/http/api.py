@@ -137,7 +137,7 @@ class Api:
             return response
         if route.path != KEYS:
             refuse_conditions(request.headers, has_etag=False)
-        request.encoding = "utf-8"  # Django would decode the query string with the charset of the body
+        request.encoding = "utf-8"  # for the query string, whatever the body's charset is
         query = request.GET.dict()
         options = replace(parse_options(query), seen=seen_by(request, self._alias))
         answer = route.answer(self, ApiRequest(request, Gateway.open(self._config), user, path, query, options))

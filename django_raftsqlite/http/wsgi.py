@@ -18,7 +18,8 @@ def application(api: Api) -> Callable[[dict[str, Any], Callable[..., Any]], Iter
     """The API for a server."""
 
     def answer(environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
-        request = WSGIRequest(environ)
+        # Django would decode the query string with the body's charset, and fails on one such as "hex".
+        request = WSGIRequest(environ | {"CONTENT_TYPE": environ.get("CONTENT_TYPE", "").partition(";")[0]})
         response = api(request, request.path_info)
         start_response(f"{response.status_code} {response.reason_phrase}", list(response.items()))
         file = getattr(response, "file_to_stream", None)

@@ -15,6 +15,7 @@ import django
 from django.conf import settings
 from django.db import connections
 
+from ..common.unhooked import UnhookedConnection
 from ..sqlite.functions import FunctionRegistry, Registrar
 from ..status import aliases
 from .context import configuration_of
@@ -66,7 +67,7 @@ def _without_host(database: Mapping[str, Any]) -> dict[str, Any]:
 def _sources(registrars: Sequence[Registrar]) -> dict[str, str]:
     """Return a digest of each module that defines a registrar, or a function that one of them registers."""
     found: list[object] = [*registrars]
-    with closing(apsw.Connection(":memory:")) as connection:
+    with closing(UnhookedConnection(":memory:")) as connection:
         registry = FunctionRegistry(connection)
         for registrar in registrars:
             registrar(registry)

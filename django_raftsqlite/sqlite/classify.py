@@ -166,7 +166,7 @@ def names_private(connection: apsw.Connection, sql: str) -> bool:
     """Return whether a read may use a temporary or attached table of this connection."""
     schemas = {str(row[1]).lower() for row in connection.execute("PRAGMA database_list")} - {"main"}
     lists = [connection.execute(f"PRAGMA {quoted(schema)}.table_list").fetchall() for schema in schemas]
-    tables = {row[1].lower() for rows in lists for row in rows} - {"sqlite_schema"} | {"sqlite_temp_master"}
+    tables = {str(row[1]).lower() for rows in lists for row in rows} - {"sqlite_schema"} | {"sqlite_temp_master"}
     names = ["", *(token.name.lower() for token in tokens(sql)), ""]
     return any(
         (name in tables and before != ".") or (name in schemas and following == ".")

@@ -104,5 +104,5 @@ def test_a_backup_is_streamed(served: tuple[int, Path]) -> None:
 
 def test_the_charset_of_the_body_does_not_apply_to_the_address(served: tuple[int, Path]) -> None:
     with closing(HTTPConnection("127.0.0.1", served[0], timeout=TIMEOUT)) as connection:
-        connection.request("GET", "/db/query?q=SELECT+'%C3%AB'", headers={"Content-Type": "text/plain; charset=hex"})
+        connection.request("GET", "/db/query?q=SELECT+'%C3%AB'", headers={"Content-Type": "text/plain; charset=l1"})
         assert json.load(connection.getresponse())["results"][0]["values"] == [["ë"]]

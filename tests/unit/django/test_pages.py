@@ -160,11 +160,15 @@ def test_the_settings_of_a_page_are_accepted(page: str, tmp_path: Path, monkeypa
     examples = [*names.get("DATABASES", {}).values(), *entries]
     assert examples
     variables = [words[0].partition("=")[2] for words in commands(page) if words[0].startswith("RAFTSQLITE_DEFAULT=")]
+    databases: dict[str, Any] = {}
     for example in examples:
         settings = {"ENGINE": "django_raftsqlite", "NAME": "/db.sqlite3", **deepcopy(example)}
-        for variable in variables:
+        alias = "follower" if "follows" in settings.get("OPTIONS", {}) else "default"
+        for variable in variables if alias == "default" else ():
             merge(settings, json.loads(variable))
-        assert find_problems("default", below(tmp_path, settings)) == []
+        settings = below(tmp_path, settings)
+        databases[alias] = deepcopy(settings)
+        assert find_problems(alias, settings, databases) == []
     for path in set(names.get("MIDDLEWARE", [])) - {...}:
         import_string(path)
 
