@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import ssl
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
@@ -15,7 +16,7 @@ import django
 import pytest
 
 from .cluster import ROOT, wait_until
-from .hosts import DEADLINE, PATH, WORKSTATION, Hosts
+from .hosts import DEADLINE, PATH, WORKSTATION, Failed, Hosts
 from .namespaces import NotAllowed
 from .visitors import PASSWORD, USER, Browser, Writer
 
@@ -43,6 +44,10 @@ class Site:
         self.hosts.run(f"mkdir /srv/shop; ln -s {sys.prefix} /srv/shop/venv", on=address)
         self.machines.append(address)
 
+    def lose(self, address: str) -> None:
+        self.hosts.destroy(address)
+        self.machines.remove(address)
+
     def type(self, script: str) -> str:
         """Run lines in the project's folder on the workstation."""
         return self.hosts.run(f"cd /root/shop\n{script}", answers=ANSWERS)
@@ -65,13 +70,30 @@ class Site:
         wait_until("the site is there", self.visitor.log_in, DEADLINE, every=0.2)
         self.writer = self._stack.enter_context(closing(Writer(self.browser())))
 
-    def follow(self, script: str, on: str) -> None:
-        """Run a block of the runbook, each line where its comment says."""
+    def follow(self, script: str, on: str, new: str = "") -> str:
+        """Run a block of the runbook, each line where its comment says, and return the last line's output."""
+        said = ""
         for line in script.splitlines():
-            if "in the project" in line:
-                self.type(line)
+            comment = line.partition(" # ")[2]
+            if "in the project" in comment:
+                said = self.type(line)
+            elif "exit status 1" in comment:
+                with pytest.raises(Failed, match=r"^exit status 1 "):
+                    self.hosts.run(line, on=on)
+            elif found := re.match(r"until (\S+) is a voter", comment):
+                self.until(line, on, rf"{found[1]}:7100 .* yes$[\s\S]*{found[1]}:7200 .* yes$")
             else:
-                self.hosts.run(line, on=on, answers=ANSWERS)
+                said = self.hosts.run(line, on=new if "the new machine" in comment else on, answers=ANSWERS)
+        return said
+
+    def until(self, line: str, on: str, pattern: str) -> None:
+        def shows() -> bool:
+            return bool(re.search(pattern, self.hosts.run(f"set +e\n{line}\ntrue", on=on), re.MULTILINE))
+
+        wait_until(f"{line} shows {pattern}", shows, DEADLINE, every=0.5)
+
+    def update_the_balancer(self) -> None:
+        self.type(*blocks(TUTORIAL, "The load balancer"))
 
     def check(self, step: str) -> None:
         """Logins work on each machine, tasks run, writes go on, and none that was acknowledged is lost."""
@@ -138,6 +160,53 @@ def deploy(site: Site) -> None:
     assert "stopped hosting" not in site.hosts.journals(sys.maxsize)
 
 
+def replace_a_machine_and_lose_another(site: Site) -> None:
+    site.lose("10.0.0.2")
+    site.buy("10.0.0.4")
+    site.follow(*blocks(RUNBOOK, "Add a machine"), FIRST, new="10.0.0.4")
+    site.follow(*blocks(RUNBOOK, "A machine is dead"), FIRST)
+    site.update_the_balancer()
+    site.until("shop-manage raft status", FIRST, r"\AAll is well")
+    site.lose("10.0.0.3")
+
+
+def renew_a_certificate(site: Site) -> None:
+    def presented() -> set[bytes]:
+        return {browser.certificate(FIRST, port) for port in (7100, 7200)}
+
+    browser = site.browser()
+    (old,) = presented()
+    site.follow(*blocks(RUNBOOK, "Renew a certificate"), FIRST)
+    new = ssl.PEM_cert_to_DER_cert(site.type(f"cat machines/{FIRST}/{FIRST}.pem"))
+    assert new != old
+    wait_until("both nodes present the new certificate", lambda: presented() == {new}, DEADLINE, every=0.5)
+
+
+def restore(site: Site) -> None:
+    """The writer pauses, since a restore is meant to discard what was written after the backup."""
+    with site.writer.turn:
+        site.hosts.run("shop-manage raft backup --storage backups", on=FIRST)
+        mistake = "from django.contrib.auth.models import Group; assert Group.objects.all().delete()[0]"
+        site.hosts.run(f"shop-manage shell --command '{mistake}'", on=FIRST)
+        # The last command reports the machine that is still down.
+        with pytest.raises(Failed, match=r"(?s)^exit status 2 .*raft verify.*those that did have the same content"):
+            site.follow(blocks(RUNBOOK, "Restore")[0], FIRST)
+
+
+def recover_from_a_lost_quorum(site: Site) -> None:
+    site.lose("10.0.0.4")
+    _, recover, finish = blocks(RUNBOOK, "No quorum")
+    site.follow(recover, FIRST)
+    (add,) = blocks(RUNBOOK, "Add a machine")
+    for address in ("10.0.0.5", "10.0.0.6"):
+        site.buy(address)
+        script = add.replace("10.0.0.1 10.0.0.2 10.0.0.3 10.0.0.4", f"{FIRST} 10.0.0.5 10.0.0.6")
+        site.follow(script.replace("10.0.0.4", address), FIRST, new=address)
+    site.follow(finish, FIRST)
+    site.update_the_balancer()
+    site.until("shop-manage raft status", FIRST, r"\AAll is well")
+
+
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
     for package in ("django_tasks_db", "whitenoise"):
@@ -176,5 +245,12 @@ def test_three_hosts_go_through_the_tutorial_and_the_runbook_as_printed(site: Si
     assert site.type(list_backups).count("this database") == 1
     site.check("the tutorial")
 
-    deploy(site)
-    site.check("the deploy")
+    for step in (
+        deploy,
+        replace_a_machine_and_lose_another,
+        renew_a_certificate,
+        restore,
+        recover_from_a_lost_quorum,
+    ):
+        step(site)
+        site.check(step.__name__)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import http.client
 import itertools
+import socket
+import ssl
 import threading
 import urllib.parse
 from collections.abc import Mapping
@@ -37,6 +39,14 @@ class Browser:
 
     def is_logged_in(self) -> bool:
         return "Site administration" in self.ask("/admin/")[1]
+
+    def certificate(self, host: str, port: int) -> bytes:
+        """Return the certificate that a server presents."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        plain = self._thread.submit(socket.create_connection, (host, port), 20).result()
+        with plain, context.wrap_socket(plain) as connection:
+            return connection.getpeercert(binary_form=True) or b""
 
     def close(self) -> None:
         self._thread.shutdown()
