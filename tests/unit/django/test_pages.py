@@ -28,7 +28,7 @@ from ledger.models import Account, Event
 from shop.models import Order, Product
 
 from django_raftsqlite import batches, later, node_status, retry
-from django_raftsqlite.configuration import TEST, configure, find_problems
+from django_raftsqlite.configuration import TEST, configure, find_problems, following
 from django_raftsqlite.configuration.environment import merge
 from django_raftsqlite.keys import Namespace
 from django_raftsqlite.node.registry import close_node, open_node
@@ -161,6 +161,7 @@ def test_the_settings_of_a_page_are_accepted(page: str, tmp_path: Path, monkeypa
     assert examples
     variables = [words[0].partition("=")[2] for words in commands(page) if words[0].startswith("RAFTSQLITE_DEFAULT=")]
     databases: dict[str, Any] = {}
+    monkeypatch.setattr(following, "connections", SimpleNamespace(settings=databases))
     for example in examples:
         settings = {"ENGINE": "django_raftsqlite", "NAME": "/db.sqlite3", **deepcopy(example)}
         alias = "follower" if "follows" in settings.get("OPTIONS", {}) else "default"
@@ -168,7 +169,7 @@ def test_the_settings_of_a_page_are_accepted(page: str, tmp_path: Path, monkeypa
             merge(settings, json.loads(variable))
         settings = below(tmp_path, settings)
         databases[alias] = deepcopy(settings)
-        assert find_problems(alias, settings, databases) == []
+        assert find_problems(alias, settings) == []
     for path in set(names.get("MIDDLEWARE", [])) - {...}:
         import_string(path)
 

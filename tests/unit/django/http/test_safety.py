@@ -274,6 +274,7 @@ def test_a_select_of_few_slow_steps_ends_at_its_time_limit(client: Client) -> No
 
 
 def test_odd_input_is_no_internal_error(client: Client) -> None:
+    client.rows("SELECT 1")  # the node has started
     assert client.ask("GET", "/readyz?sync&timeout=9999999999999h").status == 200
     assert client.post("/db/query?pretty", "SELECT 1", Content_Type="application/json; charset=hex").status == 200
     assert "not valid UTF-8" in client.post("/db/query", "SELECT CAST(x'ff' AS TEXT)").results[0]["error"]
