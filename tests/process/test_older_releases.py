@@ -157,7 +157,7 @@ def test_its_backups_and_the_archive_of_its_log_are_restored(
 
     def titles_after(*words: str) -> list[str]:
         commands = [["raft", "backups", "--storage", "backups"], ["raft", "restore", *words, "--yes"]]
-        questions = ["SELECT title FROM book ORDER BY id"]
+        questions = ["SELECT * FROM change WHERE what = 'aborted'", "SELECT title FROM book ORDER BY id"]
         done = subprocess.run(
             [sys.executable, "-c", SITE, str(folder), json.dumps(commands), json.dumps(questions)],
             stdout=subprocess.PIPE,
@@ -166,6 +166,7 @@ def test_its_backups_and_the_archive_of_its_log_are_restored(
             env={**os.environ, "PYTHONPATH": str(PRESENT)},
         )
         assert ".sqlite3" in done.stdout, "the backup is listed"
+        assert done.stdout.splitlines()[-2] == "[]", "what the group has aborted stays out"
         return [title for (title,) in json.loads(done.stdout.splitlines()[-1])]
 
     assert titles_after("--storage", "backups", "--to-index", str(archived)) == [row[1] for row in whole]
