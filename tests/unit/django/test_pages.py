@@ -6,8 +6,10 @@ import ast
 import io
 import json
 import re
+import sqlite3
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from copy import deepcopy
 from pathlib import Path
 from types import ModuleType, SimpleNamespace
@@ -254,7 +256,7 @@ def test_the_page_of_backups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     """Each restore undoes a DELETE. The storage is a folder here; test_object_stores.py has the page's."""
     pytest.importorskip("storages")
     monkeypatch.setattr(backup_finished, "receivers", [])
-    names: dict[str, Any] = {}
+    names: dict[str, Any] = {"DATABASES": {}}
     run("backup.md", names)
     import_string(names["STORAGES"]["backups"]["BACKEND"])
     (settings,) = names["entries"]
@@ -279,12 +281,9 @@ def test_the_page_of_backups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
             write(node, "INSERT INTO t VALUES (7)")
             archived(node.status()["applied_index"])
             for _, *words in commands("backup.md"):
-                if words[1] == "node":  # on a new machine
-                    close_node(settings["NAME"])
-                    settings["NAME"] = tmp_path / "new.sqlite3"
-                    node = open_node(configure("default", settings).node)
-                    continue
-                if words[1] == "restore" and settings["NAME"].stem == "db":
+                if "--into" in words:
+                    here["2026-11-20 14:03 UTC"] = here["2026-11-20T14:03:00Z"]
+                elif words[1] == "restore":
                     write(node, "UPDATE t SET x = 7")
                     here["81233"] = str(node.status()["applied_index"])
                     here["2026-11-20T14:03:00Z"] = now().isoformat()
@@ -296,6 +295,10 @@ def test_the_page_of_backups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
                     words.append("--yes")
                 call_command(*(here.get(word, word) for word in words), stdout=io.StringIO())
                 assert read(node, "SELECT x FROM t") == [(7,)], words
+                if "--into" in words:
+                    with closing(sqlite3.connect(names["DATABASES"]["past"]["NAME"], uri=True)) as past:
+                        assert past.execute("SELECT x FROM t").fetchall() == [(7,)], words
+                    Path(words[-1]).unlink()
             names["mail_admins"] = Mock()
             with pytest.raises(CommandError, match="exists already"):
                 call_command("raft", "backup", "before-the-migration.sqlite3", stdout=io.StringIO())
