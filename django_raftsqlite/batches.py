@@ -52,13 +52,14 @@ def execute(
     using: str = DEFAULT_DB_ALIAS,
     timeout: float | None = None,
 ) -> list[Answer]:
-    """Run several statements in one request, and return what each of them gave.
+    """Run several statements in one request, and return their results.
 
-    ``atomic``: all are kept, or none, and the first error is raised. Otherwise each is for itself, and its error
-    stands in the place of its answer. ``timeout`` (seconds) defaults to ``OPTIONS["timeout"]``.
+    With ``atomic``, either all statements take effect, or none does and the first error is raised. Otherwise each
+    succeeds or fails separately, and an error takes the place of its result. ``timeout`` (seconds) defaults to
+    ``OPTIONS["timeout"]``.
 
-    Raises django.db's exceptions; TransactionManagementError within ``atomic()``, since it would wait for the end of
-    that block.
+    Raises django.db's exceptions, and TransactionManagementError within ``atomic()``, since the call would wait for
+    the end of that block.
     """
     connection = connections[using]
     asked = _asked(connection, statements)
@@ -98,13 +99,13 @@ def send(
     timeout: float | None = None,
     failed: Failed | None = None,
 ) -> None:
-    """Hand statements over, and wait for nothing. Within ``atomic()`` they go after its COMMIT, or never.
+    """Queue statements, and return at once. Within ``atomic()`` they are sent after its COMMIT, or never.
 
-    What the group cannot take within ``timeout`` seconds (default: ``OPTIONS["timeout"]``), or what is too much, is
-    dropped and counted. ``failed`` is called with each error, also of what was dropped; the thread that calls it must
-    not wait for another batch. Without it, errors go to the log.
+    Statements are dropped and counted if the queue is full, or if the group cannot take them within ``timeout``
+    seconds (default: ``OPTIONS["timeout"]``). ``failed`` is called with each error, also for dropped statements, and
+    must not wait for another batch. Without ``failed``, errors go to the log.
 
-    Raises ProgrammingError for what no batch can have, and nothing that comes from the group.
+    Raises ProgrammingError for a statement that is not allowed in a batch, but never an error from the group.
     """
     connection = connections[using]
     sent = _Sent(using, _asked(connection, statements), atomic, timeout, failed, fences_of(connection))
@@ -116,7 +117,7 @@ def send(
 
 @async_unsafe
 def flush(*, using: str = DEFAULT_DB_ALIAS, timeout: float | None = None) -> bool:
-    """Return when all that this process has sent is settled; False when that takes more than ``timeout`` seconds."""
+    """Wait until this process's queued writes have succeeded or failed. Return False after ``timeout`` seconds."""
     connection = connections[using]
     _refuse_within_a_transaction(connection, "flush")
     return connection.in_atomic_block or _gateway(connection).batches.flush(timeout)

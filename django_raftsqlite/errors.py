@@ -56,11 +56,11 @@ class WriteAborted(OperationalError):
 
 
 class LockTimeout(OperationalError):
-    """Another process had the lock for as long as it was waited for."""
+    """Another process held the lock for longer than ``wait``."""
 
 
 class LockLost(OperationalError):
-    """The lock is not held any more; what was to be written under it was not committed."""
+    """The lock is no longer held, and the writes that needed it were not committed."""
 
 
 class HostLost(OperationalError):

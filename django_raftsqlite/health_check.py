@@ -14,7 +14,7 @@ from .status import Demands, why_not_ready
 
 @dataclass
 class RaftNode(HealthCheck):
-    """Whether the node of an alias is ready, as ``readyz`` has it; see :class:`~.status.Demands`."""
+    """A check for django-health-check: whether a node is ready, as for ``readyz``. See :class:`~.status.Demands`."""
 
     alias: str = DEFAULT_DB_ALIAS
     leader: bool = False

@@ -85,8 +85,10 @@ _INCREASE: Final = (
 
 
 class Entry(NamedTuple):
-    """What there is for a key. ``version`` is another number after each write; ``ttl`` are the seconds that are left,
-    None where it does not end."""
+    """A key's ``value``, its ``version``, and the seconds that it has left (``ttl``).
+
+    Each write changes the version. ``ttl`` is None for a key that does not expire.
+    """
 
     value: Any
     version: int
@@ -94,11 +96,11 @@ class Entry(NamedTuple):
 
 
 class Namespace:
-    """The keys of one namespace. Any thread may use it, and any number of objects may stand for one namespace.
+    """The keys of one namespace. Threads may share the object, and several objects may use one namespace.
 
-    A value is None, text, bytes, a number, True, False, or lists and dicts of them that JSON can hold. ``ttl``
-    (seconds or a timedelta) is for how long a key lives, by the group's own clock. Raises DataError for what is too
-    long, and whatever reads and writes of the database raise.
+    A value is None, text, bytes, a number, a boolean, or lists and dicts that JSON can hold. ``ttl`` (seconds or a
+    timedelta) is how long a key lives, by the group's own clock. The methods raise DataError for a key or value that
+    is too long, and the usual errors of the database.
     """
 
     def __init__(self, name: str, *, using: str = DEFAULT_DB_ALIAS) -> None:
@@ -118,20 +120,20 @@ class Namespace:
     # ---- reading
 
     def get(self, key: str, default: Any = None) -> Any:
-        """The value, or ``default`` if there is none."""
+        """Return the value, or ``default`` if the key does not exist."""
         entry = self.entry(key)
         return default if entry is None else entry.value
 
     def entry(self, key: str) -> Entry | None:
-        """The value with its version, to change it only if nobody else has; None if there is none."""
+        """Return the value with its version, for a compare-and-set, or None if the key does not exist."""
         return next((entry for _, entry in self._entries([key])), None)
 
     def get_many(self, keys: Iterable[str]) -> dict[str, Any]:
-        """The values of those keys that there are."""
+        """Return a dict with the values of the keys that exist."""
         return {key: entry.value for key, entry in self._entries(keys)}
 
     def keys(self, prefix: str = "", *, after: str = "", limit: int = AT_ONCE) -> list[str]:
-        """The first ``limit`` keys with that prefix, in order; the next page comes ``after`` the last of them."""
+        """Return the first ``limit`` keys with a prefix, in order. Pass the last one as ``after`` for more."""
         if limit < 1:
             raise ValueError(f"keys(limit={limit}): the limit must be at least 1")
         conditions = ["namespace = %(namespace)s", "key >= %(prefix)s", "key > %(after)s", _ALIVE]
@@ -149,8 +151,8 @@ class Namespace:
     ) -> int | None:
         """Write a value, and return its version.
 
-        With ``version``, only if the key still has that one; 0: only if there is none. Otherwise nothing is written,
-        and None returned.
+        With ``version``, the value is written only if the key still has that version; 0 means that the key must not
+        exist. Otherwise nothing is written, and the result is None.
         """
         sql = _SET if version is None else _CHANGE if version else _ADD
         values = {**_row(key, value), "ttl": _milliseconds(ttl), "version": _new_version(), "seen": version}
@@ -166,9 +168,9 @@ class Namespace:
                 self._write(sql, {"ttl": _milliseconds(ttl), "version": _new_version(), **of_rows})
 
     def incr(self, key: str, by: int = 1, *, ttl: float | timedelta | None = None) -> int:
-        """Add to a number, and return the sum. A key that there is not begins at 0, and lives for ``ttl``.
+        """Add to an integer, and return the sum. A missing key starts at 0, and lives for ``ttl``.
 
-        Raises DataError where the value is not an integer, or the sum is beyond 64 bits.
+        Raises DataError if the value is not an integer, or if the sum exceeds 64 bits.
         """
         row = _row(key, by)
         if row["is_json"] or not isinstance(by, int):
@@ -180,7 +182,7 @@ class Namespace:
         return int(rows[0][0])
 
     def delete(self, key: str, *, version: int | None = None) -> bool:
-        """Remove a key, and return whether there was one; with ``version``, only if it still has that one."""
+        """Remove a key, and return whether it was removed. With ``version``, the key must still have that version."""
         unchanged = "" if version is None else " AND version = %(seen)s"
         sql = f"DELETE FROM raftsqlite_keys WHERE {_OF} AND {_ALIVE}{unchanged}"
         return self._write(sql, {"key": _name(key), "seen": version}, creates=False)[0] > 0

@@ -30,7 +30,7 @@ logger = logging.getLogger("django_raftsqlite.batches")
 
 
 def update(queryset: QuerySet[Any] | Manager[Any], **values: Any) -> None:
-    """As ``queryset.update(**values)``, without its answer."""
+    """Queue ``queryset.update(**values)``, and return at once, without the number of rows."""
     rows: Any = queryset.all()
     if rows.query.is_sliced or rows.query.combinator or rows.query.distinct_fields:
         raise TypeError("later.update() does not support slices, union() or distinct(*fields)")
@@ -50,7 +50,7 @@ def update(queryset: QuerySet[Any] | Manager[Any], **values: Any) -> None:
 
 
 def insert(instance: Model, *, using: str | None = None) -> None:
-    """Insert an object as a new row, without learning its key. Signals of ``save()`` are not sent."""
+    """Queue the insert of an object. Its primary key is not filled in, and the signals of ``save()`` are not sent."""
     model = type(instance)
     meta = (model._meta.concrete_model or model)._meta
     if meta.parents:

@@ -28,10 +28,10 @@ SHORTEST_LEASE = 2.0
 
 
 class Held:
-    """A lock that this process has, until its ``with`` block ends or it is lost.
+    """A lock that this process holds, until its ``with`` block ends or the lock is lost. Any thread may use it.
 
-    ``name``; ``token`` is an integer that grows with everyone who gets a lock of this group: give it to whatever is
-    outside of the database, which can then refuse a lower one than it has seen. Any thread.
+    ``name`` is the lock's name. ``token`` is an integer that increases with each new holder of a lock in this group.
+    Send it to systems outside the database, so that they can reject a lower token than they have seen.
     """
 
     def __init__(self, held: locks.Held, using: str) -> None:
@@ -40,18 +40,18 @@ class Held:
         self._using = using
 
     def check(self) -> None:
-        """Ask the group whether the lock is still held. Raises LockLost, or Unavailable where nobody can tell.
+        """Ask the group whether the lock is still held. Raises LockLost, or Unavailable if there is no answer.
 
-        What comes after it is not protected: in the database, :meth:`atomic` is.
+        The lock can be lost right afterwards, so use :meth:`atomic` to protect writes to the database.
         """
         with connections[self._using].wrap_database_errors:
             self._held.check()
 
     @contextmanager
     def atomic(self) -> Iterator[None]:
-        """As ``transaction.atomic(durable=True)``, and it is committed only if the lock is still held then.
+        """Return a ``transaction.atomic(durable=True)`` that commits only if the lock is still held.
 
-        Otherwise it raises LockLost, and nothing of it is kept, and no ``on_commit()`` hook runs. The writes of those
+        Otherwise the block rolls back and raises LockLost, and no ``on_commit()`` hook runs. The writes of those
         hooks and the writes that the block queues need the lock, too.
         """
         connection = connections[self._using]

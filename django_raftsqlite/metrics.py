@@ -302,10 +302,7 @@ UP_HELP = "1 if the node answered this scrape, otherwise 0, without any other fi
 
 
 class Collector(BaseCollector):
-    """Collects all figures of all aliases. To be registered with any registry::
-
-    prometheus_client.REGISTRY.register(Collector())
-    """
+    """Collects the metrics of all aliases. Register it with ``prometheus_client.REGISTRY.register(Collector())``."""
 
     def collect(self) -> Iterator[Metric]:
         """Ask all nodes; called by prometheus_client."""

@@ -75,10 +75,10 @@ async def anotify(channel: str, payload: Any = None, *, using: str = DEFAULT_DB_
 
 
 class Notice(NamedTuple):
-    """What somebody has sent. ``place`` is where to continue: ``listen(..., after=place)``.
+    """A received notice. To resume after it, pass its ``place`` to ``listen(..., after=place)``.
 
-    ``missed``: notices between the one before and this one may be lost, and this one says nothing else: the listener
-    was away for more than 10,000 of them, or the database was restored. Reload your state from the tables.
+    If ``missed`` is true, the notice has no payload, and earlier notices may be lost: the listener fell more than
+    10,000 behind, or the database was restored. Reload your state from the tables.
     """
 
     channel: str
@@ -88,7 +88,7 @@ class Notice(NamedTuple):
 
 
 def listen(*channels: str, after: str | None = None, using: str = DEFAULT_DB_ALIAS) -> Listener:
-    """Notices on these channels from now on, or behind the ``place`` of an earlier one; sync or async, forever.
+    """Return a listener for the notices on these channels, from now on or ``after`` an earlier notice's place.
 
     Each listener gets each notice once, in the order in which they were committed.
     """

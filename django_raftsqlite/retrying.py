@@ -69,9 +69,9 @@ class Attempt:
 
 
 class retry:
-    """Run a block or function again, from its start, when it raised ``on``; the last attempt's error is raised.
+    """Run a block or function again from its start when it raises ``on``. The last attempt's error is raised.
 
-    As decorator, of sync and async functions, or around a block (``async for`` in asynchronous code)::
+    Use it as a decorator of sync and async functions, or around a block (``async for`` in asynchronous code)::
 
         for attempt in retry(attempts=10):
             with attempt, transaction.atomic():

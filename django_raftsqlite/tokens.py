@@ -19,12 +19,11 @@ SALT = "django_raftsqlite.session"
 
 
 def session_token(using: str = DEFAULT_DB_ALIAS) -> str:
-    """Return a token for ``reads(session=)`` that stands for everything committed on this node, and written by this
-    process.
+    """Return a token for ``reads(session=)`` that covers everything committed on this node.
 
-    About 100 characters that are fit for cookies, headers and URLs, signed with ``SECRET_KEY`` but not secret: it
-    contains the alias and how many transactions were committed. It does not cover what an open transaction has
-    written.
+    That includes this process's writes, except for those of an open transaction. The token has about 100 characters,
+    and is safe in cookies, headers and URLs. It is signed with ``SECRET_KEY`` but not secret: it contains the alias
+    and the number of committed transactions.
 
     Raises ValueError for an alias of another backend, ImproperlyConfigured, or django.db.OperationalError if there is
     no node.

@@ -26,8 +26,8 @@ from .values import MISSING
 class GroupCache(StandardCache):
     """A cache in a Raft group: reads are local, and a write returns when this machine has applied it.
 
-    ``LOCATION`` names the database, which is to be a group of its own. What has one ``KEY_PREFIX`` there is one
-    cache. docs/cache.md describes the ``OPTIONS``.
+    ``LOCATION`` names the database, which should be a group of its own. Caches with the same ``LOCATION`` and
+    ``KEY_PREFIX`` share their entries. docs/cache.md describes the ``OPTIONS``.
 
     In a pattern, ``*`` is any text and ``?`` is one character. ``itersize`` tunes Redis, and has no effect here.
     """
@@ -35,7 +35,7 @@ class GroupCache(StandardCache):
     # ---- timeouts
 
     def ttl(self, key: Any, version: int | None = None) -> int | None:
-        """Return the seconds that an entry still lives: None if it has no end, 0 if there is none."""
+        """Return the seconds that an entry has left: None if it never expires, and 0 if it does not exist."""
         left = self.pttl(key, version)
         return None if left is None else ceil(left / 1000)
 
@@ -141,7 +141,7 @@ class GroupCache(StandardCache):
         blocking: bool = True,
         thread_local: bool | None = None,
     ) -> Lock:
-        """Return a lock by this name, which ends after ``timeout`` seconds; see Lock for what it is not."""
+        """Return a lock with this name, which expires after ``timeout`` seconds. It does not protect data."""
         return Lock(
             self,
             key,
