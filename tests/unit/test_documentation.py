@@ -22,6 +22,7 @@ from django_raftsqlite.configuration.values import DEFAULTS
 from django_raftsqlite.management.commands import raft, runcluster
 from django_raftsqlite.node.api import TLSFiles
 from django_raftsqlite.sqlite import pragmas
+from tests.unit.test_public_names import NAMES, listed
 
 ROOT = Path(__file__).parents[2]
 TESTS = ROOT / "tests"
@@ -97,7 +98,7 @@ def test_every_file_that_a_page_names_is_there(page: str) -> None:
 
 def test_the_names_of_files_are_found() -> None:
     """The rule would say nothing about pages in which it finds none."""
-    assert len(files_named((ROOT / "docs" / "design.md").read_text())) > 20
+    assert len(files_named("".join(path.read_text() for path in (ROOT / "docs" / "design").glob("*.md")))) > 20
     assert len(files_named((ROOT / "docs" / "consensus.md").read_text())) > 20
     assert files_named("`node/gone.py`, `tests/gone/`, `manage.py`, `raft/status`") == {"node/gone.py", "tests/gone/"}
     assert not is_there("node/gone.py", "docs/design.md")
@@ -255,9 +256,73 @@ def test_the_table_of_pragmas_is_that_of_the_code() -> None:
     assert table == [set(kind) for kind in kinds]
 
 
-def test_the_readme_links_to_every_page() -> None:
-    linked = set(re.findall(r"\(docs/([\w-]+)\.md", (ROOT / "README.md").read_text()))
-    assert {path.stem for path in (ROOT / "docs").glob("*.md")} - linked == {"changelog", "index"}
+def sidebar() -> list[tuple[str, list[tuple[str, str]]]]:
+    """Return each caption of the sidebar, with the labels and names of its pages."""
+
+    def labelled(line: str) -> tuple[str, str]:
+        if match := re.fullmatch(r"(.+) <(.+)>", line):
+            return match[1], match[2]
+        return (ROOT / "docs" / f"{line}.md").read_text().partition("\n")[0].removeprefix("# "), line
+
+    trees = re.findall(r":caption: (.*?)\n.*?\n\n(.*?)```", (ROOT / "docs" / "index.md").read_text(), re.DOTALL)
+    return [(caption, [labelled(line) for line in lines.splitlines()]) for caption, lines in trees]
+
+
+def test_the_sidebar_has_every_page() -> None:
+    shown = {page for _, pages in sidebar() for _, page in pages}
+    assert {path.stem for path in (ROOT / "docs").glob("*.md")} - shown == {"index"}
+
+
+def test_the_map_in_the_readme_is_the_sidebar() -> None:
+    table = (ROOT / "README.md").read_text().partition("## Documentation")[2]
+    found = re.findall(r"^\| (.+?) \| (\[.+) \|$", table.replace("CHANGELOG.md", "docs/changelog.md"), re.MULTILINE)
+    assert [(caption, re.findall(r"\[(.+?)\]\(docs/(.+?)\.md\)", links)) for caption, links in found] == sidebar()
+
+
+def texts(source: str) -> Iterator[str]:
+    """Yield the strings of a module, except for docstrings. Each field of an f-string becomes "…"."""
+    nodes = list(ast.walk(ast.parse(source)))
+    docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+    for node in nodes:
+        if isinstance(node, ast.JoinedStr):
+            yield "".join(str(part.value) if isinstance(part, ast.Constant) else "…" for part in node.values)
+        elif isinstance(node, ast.Constant) and isinstance(node.value, str) and node not in docstrings:
+            yield node.value
+
+
+def is_quoted(message: str, lines: str) -> bool:
+    """Return whether one of the lines contains a message, in which "…" stands for any text."""
+    return re.search(".*".join(map(re.escape, message.strip("…").split("…"))), lines) is not None
+
+
+def test_every_message_in_the_index_of_errors_is_in_the_source() -> None:
+    quoted = re.findall(r"^\| `([^`]+)` \|", (ROOT / "docs" / "errors.md").read_text(), re.MULTILINE)
+    assert len(quoted) > 40
+    sources = (path.read_text() for path in (ROOT / "django_raftsqlite").rglob("*.py"))
+    lines = "\n".join(text for source in sources for text in texts(source))
+    assert [message for message in quoted if not is_quoted(message, lines)] == []
+
+
+def test_a_message_is_not_found_in_a_docstring_or_across_two_strings() -> None:
+    lines = "\n".join(texts('"no leader"\nraise Error(f"the lock {name} " "is lost", "for good")'))
+    assert is_quoted("the lock … is lost", lines)
+    assert not is_quoted("no leader", lines)
+    assert not is_quoted("is lost…for good", lines)
+
+
+FOR_APPLICATIONS = """
+    batches cache errors health_check keys later locks metrics middleware notices signals storage views
+"""
+"""The public modules whose names applications use. The others are Django's backend, the driver, and aliases."""
+
+
+def test_the_api_reference_has_every_public_name_for_applications() -> None:
+    shown = set(re.findall(r"^\.\. auto\w+:: ([\w.]+)", (ROOT / "docs" / "api.md").read_text(), re.MULTILINE))
+    public = dict(listed(NAMES))
+    modules = [f"django_raftsqlite.{name}" for name in FOR_APPLICATIONS.split()]
+    wanted = {f"{module}.{name}" for module in modules for name in public[module]}
+    at_the_top = set(public["django_raftsqlite"]) - {"__version__", *public["django_raftsqlite.errors"]}
+    assert (wanted | {f"django_raftsqlite.{name}" for name in at_the_top}) - shown == set()
 
 
 def said(page: str) -> Iterator[list[str]]:

@@ -29,10 +29,11 @@ from django.utils.timezone import now
 from ledger.models import Account, Event
 from shop.models import Order, Product
 
-from django_raftsqlite import batches, later, node_status, retry
+from django_raftsqlite import batches, later, node_status, reads, retry, session_token
 from django_raftsqlite.configuration import TEST, configure, find_problems, following
 from django_raftsqlite.configuration.environment import merge
 from django_raftsqlite.keys import Namespace
+from django_raftsqlite.locks import lock
 from django_raftsqlite.node.registry import close_node, open_node
 from django_raftsqlite.signals import backup_finished, later_failed
 from django_raftsqlite.validation import check_settings
@@ -174,6 +175,31 @@ def test_the_settings_of_a_page_are_accepted(page: str, tmp_path: Path, monkeypa
         assert find_problems(alias, settings) == []
     for path in set(names.get("MIDDLEWARE", [])) - {...}:
         import_string(path)
+
+
+def test_the_faq_turns_the_settings_of_a_database_url_into_ours(tmp_path: Path) -> None:
+    parsed = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(tmp_path / "db.sqlite3")}
+    parsed |= dict.fromkeys(("USER", "PASSWORD", "HOST", "PORT"), "")
+    run("faq.md", {"DATABASES": {"default": parsed}})
+    assert parsed["ENGINE"] == "django_raftsqlite"
+    assert find_problems("default", parsed) == []
+
+
+def test_the_faq_says_what_works_on_djangos_own_backend() -> None:
+    plain = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:", "OPTIONS": {}}
+    connections.settings["plain"] = {**connections.settings["default"], **plain}
+    try:
+        for attempt in retry(using="plain"):
+            with attempt, reads("leader", using="plain"), transaction.atomic("plain"):
+                assert connections["plain"].cursor().execute("SELECT 7").fetchall() == [(7,)]
+        with pytest.raises(ValueError, match="'plain'"), lock("a", using="plain"):
+            pass
+        with pytest.raises(ValueError, match="'plain'"):
+            session_token("plain")
+    finally:
+        connections["plain"].connection.close()
+        del connections["plain"]
+        del connections.settings["plain"]
 
 
 @pytest.mark.parametrize("page", ["deployment.md", "security.md"])
