@@ -12,7 +12,7 @@ from .common import logs as _logs  # noqa: F401 - before any module has a logger
 
 if TYPE_CHECKING:
     from .consistency import reads
-    from .errors import CommitOutcomeUnknown, HostLost, LeaseTimeout, TransactionConflict, Unavailable
+    from .errors import CommitOutcomeUnknown, HostLost, LeaseTimeout, TransactionConflict, Unavailable, WriteAborted
     from .retrying import retry
     from .status import node_status
     from .tokens import session_token
@@ -25,6 +25,7 @@ __all__ = [
     "LeaseTimeout",
     "TransactionConflict",
     "Unavailable",
+    "WriteAborted",
     "__version__",
     "node_status",
     "reads",
@@ -38,6 +39,7 @@ _HOME = {
     "LeaseTimeout": "errors",
     "TransactionConflict": "errors",
     "Unavailable": "errors",
+    "WriteAborted": "errors",
     "node_status": "status",
     "reads": "consistency",
     "retry": "retrying",

@@ -31,7 +31,7 @@ HIGHEST_PORT = 65535
 
 DERIVED = ("node", "peers", "join", "role", "secret", "tls")
 """Options that a follower cannot have, since they come from the first group."""
-INHERITED = ("group", "readmit", "mode", "host", "timeout", "election_timeout")
+INHERITED = ("group", "readmit", "mode", "host", "timeout", "election_timeout", "priority", "zone")
 """Options that a follower takes from the first group, unless it has its own."""
 
 Databases = Mapping[str, MutableMapping[str, Any]]

@@ -27,7 +27,7 @@ from ..sqlite.copying import copy_database
 from ..sqlite.entry import GROUPS_SINCE
 from ..sqlite.tables import load_state, read_base, read_protocol
 from . import batches, locks
-from .connections import has_node
+from .connections import require_node
 from .files import DatabaseFile
 
 Availability = Literal["leader", "election", "down"]
@@ -51,8 +51,7 @@ def gateway(alias: str) -> Gateway:
     Raises ValueError for an alias of another backend, and ImproperlyConfigured.
     """
     connection: Any = connections[alias]
-    if not has_node(connection):
-        raise ValueError(f"database {alias!r} has the ENGINE {connection.settings_dict['ENGINE']!r}: it has no node")
+    require_node(connection)
     return Gateway.open(connection.get_connection_params()["configuration"].node)
 
 

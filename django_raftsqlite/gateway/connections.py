@@ -17,6 +17,13 @@ def has_node(connection: Any) -> bool:
     return connection.Database is dbapi
 
 
+def require_node(connection: Any) -> None:
+    """Raise ValueError if a Django connection uses another backend."""
+    if not has_node(connection):
+        engine = connection.settings_dict["ENGINE"]
+        raise ValueError(f"database {connection.alias!r} has the ENGINE {engine!r}: it has no node")
+
+
 def in_tests() -> bool:
     """Return whether Django's test environment is set up."""
     module = sys.modules.get("django.test.utils")
@@ -70,6 +77,7 @@ def knows_entry_time(connection: Any) -> bool:
 
     Only a write in autocommit knows its entry, and only if all members have that function.
     """
+    require_node(connection)
     connection.ensure_connection()
     alone = connection.autocommit and not connection.in_atomic_block
     return alone and connection.connection.schema().definitions is not None

@@ -41,6 +41,11 @@ def test_a_follower_takes_its_name_address_and_credentials_from_the_first_group(
     assert node.wal_limit != 2**21
 
 
+def test_a_machine_has_its_priority_and_zone_in_all_its_groups(project):
+    node = node_of(project({**SITE, "priority": 0, "zone": "far"}))
+    assert (node.priority, node.zone) == (0, "far")
+
+
 def test_on_a_laptop_a_follower_opens_no_port(project):
     node = node_of(project({}))
     assert node.closed

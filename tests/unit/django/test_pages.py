@@ -196,6 +196,8 @@ def test_the_faq_says_what_works_on_djangos_own_backend() -> None:
             pass
         with pytest.raises(ValueError, match="'plain'"):
             session_token("plain")
+        with pytest.raises(ValueError, match="'plain'"):
+            Namespace("a", using="plain").set("b", 1)
     finally:
         connections["plain"].connection.close()
         del connections["plain"]
