@@ -40,8 +40,8 @@ ORDINARY := not slice and not azurite
 test: $(WITH)test-quick  ## Most of the tests, in minutes, JOBS=4 files at a time; among them three real nodes that are killed.
 	$(PYTEST) -m "not slow and $(ORDINARY)" --numprocesses $(or $(JOBS),4)
 
-test-slow: $(INSTALLED)  ## All the others, JOBS=5 files at a time: real processes, the simulation, a choice of Django's own tests.
-	$(PYTEST) -m "slow and $(ORDINARY)" --numprocesses $(or $(JOBS),5)
+test-slow: $(INSTALLED)  ## All the others, JOBS=3 files at a time: real processes, the simulation, a choice of Django's own tests.
+	$(PYTEST) -m "slow and $(ORDINARY)" --numprocesses $(or $(JOBS),3)
 
 test-fast: $(WITH)test-quick  ## Only the unit tests of `make test`, for daily work.
 	$(PYTEST) tests/unit -m "not slow" --numprocesses $(or $(JOBS),2)

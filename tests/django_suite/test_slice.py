@@ -18,23 +18,25 @@ introspection m2m_through_regress many_to_many multiple_database raw_query schem
 transactions update update_only_fields
 cache.tests.CacheHandlerTest raftsuite.cache_tests.GroupCacheTests raftsuite.cache_tests.LastTests
 """
-ONE_NODE_LABELS = f"{LABELS} aggregation db_functions expressions lookup migrations model_fields queries"
+MORE_LABELS = "aggregation db_functions expressions lookup migrations model_fields queries"
 
 
 RUNS = [
-    pytest.param(way, django, id=f"Django {django}, {way}", marks=() if quick else pytest.mark.slice)
+    pytest.param(way, django, LABELS, id=f"Django {django}, {way}", marks=() if quick else pytest.mark.slice)
     for django in ("5.2", "6.1")
     for way in (ONE_NODE, FOLLOWER, ATTACHED)
     for quick in [django == "5.2" or way == ONE_NODE]
 ]
+RUNS.append(pytest.param(ONE_NODE, "5.2", MORE_LABELS, id="Django 5.2, queries", marks=pytest.mark.slice))
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(("way", "django"), RUNS)
-def test_no_test_of_django_differs_from_the_built_in_backend(way: Way, django: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("way", "django", "labels"), RUNS)
+def test_no_test_of_django_differs_from_the_built_in_backend(
+    way: Way, django: str, labels: str, tmp_path: Path
+) -> None:
     """What passes on django.db.backends.sqlite3 passes here, and what runs there runs here; on a follower every write
     goes through the network and the nodes' files are equal after each class of tests that commits."""
-    labels = ONE_NODE_LABELS if way == ONE_NODE and django == "5.2" else LABELS
     try:
         baseline = Baseline.read(django)
     except FileNotFoundError:
