@@ -142,6 +142,7 @@ def test_it_ends_at_a_signal_and_leaves_a_complete_file(tmp_path: Path) -> None:
     [
         (["--bind", "0.0.0.0:4001"], "without --users FILE, anyone who can reach this port"),
         (["--bind", "4001"], "write HOST:PORT"),
+        (["--advertise", "http://eva:secret@db1"], "write a URL without a password"),
         (["--allow-load", "missing"], "there is no folder"),
         (["--users", "missing.json"], "missing.json cannot be read"),
     ],
@@ -152,7 +153,7 @@ def test_what_makes_no_sense_is_refused_before_it_listens(tmp_path: Path, argume
     from django_raftsqlite.management.verbs import http
     from django_raftsqlite.node.api import NodeConfig
 
-    options = {"bind": "127.0.0.1:0", "users": None, "allow_load": None}
+    options = {"bind": "127.0.0.1:0", "users": None, "allow_load": None, "advertise": None}
     for name, value in zip(arguments[::2], arguments[1::2], strict=True):
         options[name.strip("-").replace("-", "_")] = value
     config = NodeConfig(name=tmp_path / "db.sqlite3", address="localhost", peers=("localhost",))
