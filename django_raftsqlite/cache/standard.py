@@ -248,11 +248,11 @@ class StandardCache(BaseCache):
         """See BaseCache."""
         return self.delete_many([key], version=version) > 0
 
-    def delete_many(self, keys: Iterable[Any], version: int | None = None) -> int:  # type: ignore[override]
-        """See BaseCache. Return how many of the keys existed."""
+    def delete_many(self, keys: Iterable[Any], version: int | None = None) -> int | None:  # type: ignore[override]
+        """See BaseCache. Return how many of the keys existed, or None without keys, as all of Django's caches do."""
         names = {self.make_and_validate_key(key, version=version): key for key in keys}
         if not names:
-            return 0
+            return None
         for work in self._after_commit():
             work.repeat(self._delete, [name for name, key in names.items() if not self._is_own_session(key)])
         return self._delete(list(names), session=any(map(self._is_session, names.values())))

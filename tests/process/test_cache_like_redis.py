@@ -64,7 +64,7 @@ def random_call(chance: random.Random) -> str:
             f"c.get_many({keys}, {version})",
             f"c.has_key({key}, {version})",
             f"c.delete({key}, {version})",
-            f"c.delete_many({keys})",
+            f"c.delete_many({keys}) or 0",
             f"c.incr({key}, {chance.randrange(-3, 4)})",
             f"c.decr({key})",
             f"c.incr({key}, 2, ignore_key_check=True)",
