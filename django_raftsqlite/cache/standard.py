@@ -246,7 +246,7 @@ class StandardCache(BaseCache):
 
     def delete(self, key: Any, version: int | None = None) -> bool:
         """See BaseCache."""
-        return self.delete_many([key], version=version) > 0
+        return bool(self.delete_many([key], version=version))
 
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> int | None:  # type: ignore[override]
         """See BaseCache. Return how many of the keys existed, or None without keys, as all of Django's caches do."""
@@ -501,7 +501,7 @@ class StandardCache(BaseCache):
         """See get_or_set()."""
         return await awaited(self.get_or_set, key, default, timeout, version)
 
-    async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> int:  # type: ignore[override]
+    async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> int | None:  # type: ignore[override]
         """See delete_many()."""
         return await awaited(self.delete_many, keys, version)
 
