@@ -10,7 +10,7 @@ from django.db.backends.sqlite3._functions import register
 
 from django_raftsqlite.http.api import Api
 from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.registry import close_node
+from django_raftsqlite.node.registry import close_node, open_node
 from tests.support.http_client import Client
 
 
@@ -25,6 +25,7 @@ def node_config(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeConfig
         durable=False,
         registrars=(register,),
     )
+    open_node(config).backend()  # as `raft http` does before it listens
     yield config
     close_node(config.name)
 
