@@ -15,6 +15,7 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
+from django.conf import settings
 from django.core.management.base import CommandError
 
 from django_raftsqlite.configuration import archive, given
@@ -339,6 +340,8 @@ def said(page: str) -> Iterator[list[str]]:
 
 @pytest.mark.parametrize("page", ["README.md", *WITH_COMMANDS])
 def test_every_command_of_ours_that_a_page_shows_exists_with_its_options(page: str) -> None:
+    if not settings.configured:  # a moment is parsed in TIME_ZONE, and this file may run alone
+        settings.configure()
     for words in said(page):
         parser = COMMANDS[words[0]]().create_parser("manage.py", words[0])
         try:
