@@ -38,6 +38,8 @@ class Row:
     free: str
     log: str
     versions: str
+    priority: str
+    zone: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +53,8 @@ class Picture:
     facts: list[tuple[str, str, str]] = field(default_factory=list)
     """Title, value, and a few words below it."""
     members: list[Row] = field(default_factory=list)
+    ranked: bool = False
+    """Whether any member sets a priority or a zone."""
     charts: list[Chart] = field(default_factory=list)
     holder: str | None = None
     queue: list[str] = field(default_factory=list)
@@ -100,6 +104,7 @@ def picture(
         warnings=_warnings(alias, verdict),
         facts=list(_facts(status, recent, now)),
         members=[_row(member, status) for member in status["members"]],
+        ranked=any(each.get("priority") not in (None, 1) or each.get("zone") for each in status["members"]),
         charts=[writes(recent), latency(recent)],
         holder=status["lease"],
         queue=list(status["queue"]),
@@ -221,6 +226,8 @@ def _row(member: MemberStatus, status: NodeStatus) -> Row:
         free=size(member["space"].get("free")),
         log=size(member["log_bytes"]),
         versions=f"{known(member['package'])} / {known(member['sqlite'])}",
+        priority=known(member.get("priority")),
+        zone=member.get("zone") or UNKNOWN,
     )
 
 

@@ -109,6 +109,17 @@ def test_the_page_shows_the_node_and_its_group(people: dict[str, Client]) -> Non
     assert people[BOSS].get(f"{URL}default/").status_code == 200
 
 
+def test_priority_and_zone_are_shown_if_a_member_sets_one(
+    people: dict[str, Client], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert "Priority" not in text_of(people[BOSS].get(URL))
+    status = page.node_status("default")
+    status["members"][0].update(priority=0, zone="frankfurt")
+    monkeypatch.setattr(page, "node_status", lambda _: status)
+    content = people[BOSS].get(URL).content.decode()
+    assert '<td data-label="Priority">0</td><td data-label="Zone">frankfurt</td>' in content
+
+
 def test_the_live_part_is_the_same_without_the_frame(people: dict[str, Client]) -> None:
     live = people[BOSS].get(f"{URL}default/live/").content.decode()
     assert "<html" not in live
