@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Sequence
 from concurrent.futures import Future
@@ -17,10 +16,8 @@ from tests.process.cluster import Cluster, ClusterNode, Worker
 
 from .postgresql import PostgresqlGroup, PostgresqlMissing
 
-PROCESSORS = sorted(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else []
-"""Those that may be used; none where nobody can choose (macOS)."""
-
 READS = ("get", "page")
+BUSY_READS = ("busy-get", "busy-page")
 WRITES_PER_SECOND = 200
 WORKER = "benchmarks.worker"
 
@@ -30,9 +27,8 @@ class Contender:
     """``workers`` share the clients: client n works in process n modulo their number. ``servers`` are the other
     processes that do the work, by their ids: those of the other nodes, or of PostgreSQL.
 
-    ``rival`` is the contender on PostgreSQL whose clients are laid out as here, in as many processes. ``pinned``:
-    each of the workers has one processor while it is measured; what else there is runs where the kernel wants it to.
-    ``writer`` is another process, which creates rows while reads are measured.
+    ``rival`` is the contender on PostgreSQL, if there is one. ``writer`` is another process, which creates rows while
+    BUSY_READS are measured.
     """
 
     name: str
@@ -41,12 +37,10 @@ class Contender:
     ours: bool = False
     replicated: bool = False
     rival: str = ""
-    pinned: bool = False
     writer: Worker | None = None
 
     def measure(self, operation: str, clients: int, seconds: float) -> Sample:
         """Run an operation with that many clients at once, for so long."""
-        self._place()
         start = time.monotonic() + 0.15
         processes = [*(worker.pid for worker in self.workers), *self.servers]
         waiting: list[Future[Any]] = []
@@ -55,20 +49,13 @@ class Contender:
             if mine:
                 waiting.append(worker.send("measure", name=operation, clients=mine, start=start, seconds=seconds))
         writes = None
-        if self.writer is not None and operation in READS:
+        if self.writer is not None and operation in BUSY_READS:
             writes = self.writer.send("trickle", rate=WRITES_PER_SECOND, start=start, seconds=seconds)
         time.sleep(max(start - time.monotonic(), 0))  # until all clients are connected
         before = [processor_seconds(pid) for pid in processes]
         times = [taken for future in waiting for client in future.result(seconds + 120) for taken in client]
         used = [processor_seconds(pid) - earlier for pid, earlier in zip(processes, before, strict=True)]
         return Sample(len(times) / seconds, sorted(times), used, writes.result(120) if writes else 0.0)
-
-    def _place(self) -> None:
-        for place, worker in enumerate(self.workers if PROCESSORS else ()):
-            cpus = {PROCESSORS[place % len(PROCESSORS)]} if self.pinned else set(PROCESSORS)
-            for thread in psutil.Process(worker.pid).threads():
-                with suppress(ProcessLookupError):
-                    os.sched_setaffinity(thread.id, cpus)  # threads that begin later have that of their maker
 
 
 def processor_seconds(pid: int) -> float:
@@ -136,13 +123,13 @@ class Field:
         workers[0].call("prepare", wait=120)
         return workers
 
-    def sqlite3(self, processes: int = 1) -> Contender:
+    def sqlite3(self) -> Contender:
         """Django's own SQLite backend: WAL, synchronous FULL."""
         folder = self.folder / "sqlite3"
         folder.mkdir()
-        workers = [self.sqlite3_worker(folder) for _ in range(processes)]
-        workers[0].call("prepare", wait=120)
-        return Contender("sqlite3", workers, writer=self.sqlite3_worker(folder))
+        worker = self.sqlite3_worker(folder)
+        worker.call("prepare", wait=120)
+        return Contender("sqlite3", [worker], writer=self.sqlite3_worker(folder))
 
     def sqlite3_worker(self, folder: Path) -> Worker:
         """One process on the plain database in ``folder``."""

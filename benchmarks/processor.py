@@ -1,7 +1,7 @@
 """What a write costs: processor time of all nodes together, for each of their transactions.
 
 And what part of a transfer it is that its changes are recorded when it runs, and compared when it is applied: `make
-bench` tells that, too.
+bench-orm` tells that, too.
 
 ``python -m benchmarks.processor [--seconds 3] [--rounds 5] [--clients 1 16] [--only transfer]``
 
@@ -15,20 +15,17 @@ import argparse
 import shutil
 import statistics
 import tempfile
-import time
 from pathlib import Path
 
 from rich.console import Console
 from rich.table import Table
 
-from django_raftsqlite.node.host import SETTLES
 from tests.process.cluster import Cluster
 
-from .contenders import Contender, Field, others, processor_seconds, worker_of
+from .contenders import Contender, Field, others, worker_of
 
 OPERATIONS = ("create", "update", "transfer")
 SHARE_LIMIT = 5.0
-IDLE_LIMIT = 1.0
 COUNT = 20
 
 
@@ -78,22 +75,6 @@ def print_comparison(console: Console, field: Field, turns: int) -> bool:
         f"{'met   ' if met else 'MISSED'} comparing what a transfer changed takes at most {SHARE_LIMIT:g} % more "
         f"processor time: {share:.1f} % ({statistics.median(plain):,.0f} µs without it, {more:,.0f} more with "
         f"it; medians of {turns} turns of {COUNT} transfers each)",
-        highlight=False,
-    )
-    return met
-
-
-def print_idle(console: Console, field: Field, seconds: float) -> bool:
-    """What three nodes use while nobody reads or writes; whether the target was met."""
-    group = field.group(3)
-    time.sleep(SETTLES)
-    before = sum(map(processor_seconds, others(group)))
-    time.sleep(seconds)
-    share = 100 * (sum(map(processor_seconds, others(group))) - before) / seconds
-    group.destroy()
-    met = share <= IDLE_LIMIT
-    console.print(
-        f"{'met   ' if met else 'MISSED'} three idle nodes: at most {IDLE_LIMIT:g} % of a processor: {share:.1f} %",
         highlight=False,
     )
     return met

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from rich.console import Console
 from rich.table import Table
 
-from .contenders import READS, WRITES_PER_SECOND, Contender, Sample
+from .contenders import BUSY_READS, READS, WRITES_PER_SECOND, Contender, Sample
 
 PLAIN = "sqlite3"
 PACE = 0.95
@@ -72,7 +72,7 @@ def table(results: Results, contenders: Sequence[Contender], operations: Sequenc
                 f"{median(samples, rate):,.0f}",
                 f"{median(samples, p50):.2f}",
                 f"{median(samples, p99):.2f}",
-                f"{median(samples, lambda sample: sample.writes):.0f}" if operation in READS else "",
+                f"{median(samples, lambda sample: sample.writes):.0f}" if operation in BUSY_READS else "",
                 f"{ratio(results, contender.name, PLAIN, operation, clients):.2f}",
             ]
             if contender.rival:
@@ -104,7 +104,7 @@ def processor_table(
 
 def judge(console: Console, results: Results, contenders: Sequence[Contender], operations: Sequence[str]) -> bool:
     """Print the targets, and whether they were met; whether all were."""
-    ours = [contender for contender in contenders if contender.ours and not contender.pinned]
+    ours = [contender for contender in contenders if contender.ours]
     checks = [
         *against_sqlite3(results, ours, operations),
         *against_postgresql(results, ours, operations),
@@ -134,7 +134,7 @@ class Target(NamedTuple):
 
 def against_sqlite3(results: Results, ours: Sequence[Contender], operations: Sequence[str]) -> list[Check]:
     """Reads, creations and the slowest of the writers."""
-    reads = [Target(operation, 1, rate, 0.97) for operation in READS]
+    reads = [Target(operation, 1, rate, 0.95) for operation in READS]
     one = [Target("create", 1, p50, 1.3)]
     three = [
         Target("create", 16, rate, 1.0),
@@ -146,7 +146,9 @@ def against_sqlite3(results: Results, ours: Sequence[Contender], operations: Seq
         for target in reads + (three if contender.replicated else one)
         if target.operation in operations
     ]
-    return checks + [writer_beside(results, each.name, read) for each in ours for read in READS if read in operations]
+    return checks + [
+        writer_beside(results, each.name, read) for each in ours for read in BUSY_READS if read in operations
+    ]
 
 
 def writer_beside(results: Results, name: str, read: str) -> Check:

@@ -67,7 +67,9 @@ def operation(name: str, client: int) -> Operation:
         rows = Event.objects.filter(pk__gte=first + rng.randrange(EVENTS - PAGE)).order_by("pk")[:PAGE]
         assert len(list(rows)) == PAGE
 
-    return {"create": create, "update": update, "transfer": move, "get": get, "page": page}[name]
+    return {"create": create, "update": update, "transfer": move, "get": get, "page": page}[
+        name.removeprefix("busy-")
+    ]
 
 
 def measure(name: str, clients: list[int], start: float, seconds: float) -> list[list[int]]:

@@ -198,6 +198,11 @@ FIGURES: tuple[Figure, ...] = (
         "lease_wait",
     ),
     _histogram(
+        "lease_held_seconds",
+        "How long a transaction held the write lease, until its COMMIT was sent or it was rolled back.",
+        "lease_held",
+    ),
+    _histogram(
         "read_barrier_seconds",
         'How long a read barrier took: reads("leader"), and "bounded" and "session" where they had to ask.',
         "read_barrier",

@@ -128,7 +128,7 @@ class HostedNode(Calls):
         machine, suspect = open_machine(config, self._note, self._trust.noted)
         address, name = config.address, config.name.name
         self._measures = Measures(config, self._events)
-        self._turns = LeaseQueue(self)
+        self._turns = LeaseQueue(self, self._measures.figures.lease_held.observe)
         self._transactions = Transactions(self._turns)
         self._lane = ScratchLane(Scratch(config.name, config.registrars, durable=config.durable))
         self._attempts = Attempts(config.folder, machine.applied_index)

@@ -77,6 +77,7 @@ def test_waiting_for_the_lease_is_measured_and_who_waits_is_told(trio: Group) ->
         thread.join(30)
     second[0].rollback()
     assert _count(node.figures(), "lease_wait") == waited + 1
+    assert _count(node.figures(), "lease_held") == waited + 1
 
 
 def test_an_attached_process_shows_the_figures_of_the_host_and_adds_its_own(trio: Group) -> None:

@@ -7,11 +7,13 @@ import pytest
 pytest.importorskip("rich")
 
 from benchmarks.contenders import Contender, Sample
+from benchmarks.deployments import Round
 from benchmarks.results import Results, against_postgresql, against_sqlite3, p50, ratio
+from benchmarks.site_results import judge
 
 OURS = [
     Contender("three: at the leader", [], ours=True, replicated=True, rival="PostgreSQL"),
-    Contender("three: spread", [], ours=True, replicated=True, rival="PostgreSQL: spread"),
+    Contender("three: attached", [], ours=True, replicated=True, rival="PostgreSQL"),
 ]
 
 
@@ -26,7 +28,7 @@ def rounds(rate: float, milliseconds: float) -> list[Sample]:
 def results() -> Results:
     found: Results = {}
     for clients in (1, 16):
-        for name in ("sqlite3", "PostgreSQL", "PostgreSQL: spread", *(contender.name for contender in OURS)):
+        for name in ("sqlite3", "PostgreSQL", *(contender.name for contender in OURS)):
             found[name, "transfer", clients] = rounds(100, 10)
     return found
 
@@ -40,14 +42,14 @@ def test_a_ratio_is_taken_round_by_round_so_that_noise_hits_both() -> None:
     assert ratio(found, "ours", "theirs", "get", 1, p50) == pytest.approx(0.5)
 
 
-def test_transfers_are_judged_against_the_rival_with_the_same_layout() -> None:
+def test_transfers_are_judged_against_postgresql() -> None:
     found = results()
-    found["PostgreSQL: spread", "transfer", 16] = rounds(200, 10)
-    found["PostgreSQL: spread", "transfer", 1] = rounds(100, 5)
+    found["three: attached", "transfer", 16] = rounds(90, 10)
+    found["three: attached", "transfer", 1] = rounds(100, 20)
     missed = [text for text, _, met in against_postgresql(found, OURS, ["transfer"]) if not met]
     assert missed == [
-        "transfer, three: spread, 16 clients: at least 1 of PostgreSQL's rate",
-        "transfer, three: spread, 1 client: p50 at most 1.5 of PostgreSQL's",
+        "transfer, three: attached, 16 clients: at least 1 of PostgreSQL's rate",
+        "transfer, three: attached, 1 client: p50 at most 1.5 of PostgreSQL's",
     ]
 
 
@@ -68,6 +70,26 @@ def test_the_slowest_of_16_writers_may_take_a_fifth_of_sqlite3s_time(millisecond
 @pytest.mark.parametrize(("writes", "met"), [(198, True), (40, False)])
 def test_fast_reads_do_not_count_unless_the_writer_keeps_its_pace(writes: float, met: bool) -> None:
     found: Results = {
-        (name, "get", 1): [Sample(100, [1], writes=writes)] for name in ("sqlite3", "three: at the leader")
+        (name, "busy-get", 1): [Sample(100, [1], writes=writes)] for name in ("sqlite3", "three: at the leader")
     }
-    assert [met for *_, met in against_sqlite3(found, OURS[:1], ["get"])] == [True, met]
+    assert [met for *_, met in against_sqlite3(found, OURS[:1], ["busy-get"])] == [met]
+
+
+def orders(count: int, milliseconds: float) -> list[Round]:
+    return [Round(1.0, {"order": [milliseconds / 1000] * count}, (1.0, 1.0), None)] * 3
+
+
+def test_the_shops_rates_must_reach_their_targets_and_its_latencies_must_stay_within_theirs() -> None:
+    by_name = {"PostgreSQL": orders(100, 10), "serve, leader": orders(95, 11), "worker, leader": orders(85, 9)}
+    verdicts = judge({"rush": by_name, "alone": by_name})
+    assert [(round(verdict.found, 2), verdict.met) for verdict in verdicts] == [
+        (0.85, False),
+        (0.95, True),
+        (0.9, True),
+        (1.1, False),
+    ]
+
+
+def test_the_large_shop_is_judged_against_the_small_one() -> None:
+    (verdict,) = judge({"rush": {"serve, leader": orders(100, 10), "serve, leader, large": orders(89, 10)}})
+    assert not verdict.met

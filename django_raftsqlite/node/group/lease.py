@@ -127,8 +127,10 @@ class LeaseQueue:
     thread.
     """
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, held: Callable[[float], object] = lambda _seconds: None) -> None:
+        """``held`` is told, under the lock, how long each turn has lasted that was not taken away."""
         self._host = host
+        self._held = held
         self._mutex = threading.Lock()
         self._waiting: deque[Turn] = deque()
         self._holder: Turn | None = None
@@ -190,6 +192,7 @@ class LeaseQueue:
         """The turn is over: its COMMIT was sent, or it was rolled back. Harmless when it is over already."""
         with self._mutex:
             if self._holder is turn:
+                self._held(time.monotonic() - turn.began)
                 self._holder = None
                 self._next()
 

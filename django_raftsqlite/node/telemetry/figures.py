@@ -73,8 +73,8 @@ class Figures:
 
     Each has one writer, so that neither the loop nor the apply thread ever waits for it: ``fsync``, ``elections`` and
     ``leader_changes`` belong to the loop thread, ``apply``, ``batch``, ``batch_bytes`` and ``aborted_writes`` to
-    whichever applies. What callers' threads count (:meth:`ended`, :meth:`waited`, :meth:`note`) has a lock that only
-    they take.
+    whichever applies, and ``lease_held`` to the queue for the lease, under its lock. What callers' threads count
+    (:meth:`ended`, :meth:`waited`, :meth:`note`) has a lock that only they take.
     """
 
     def __init__(self) -> None:
@@ -87,6 +87,7 @@ class Figures:
         self.batch_bytes = Histogram(BYTES)
         self.commit = Histogram(SECONDS)
         self.lease_wait = Histogram(SECONDS)
+        self.lease_held = Histogram(SECONDS)
         self.read_barrier = Histogram(SECONDS)
         self._writes = dict.fromkeys(ENDS, 0)
         self._notes: Counter[str] = Counter(dict.fromkeys(NOTES, 0))
@@ -132,6 +133,7 @@ class Figures:
             "batch_bytes": self.batch_bytes,
             "commit": self.commit,
             "lease_wait": self.lease_wait,
+            "lease_held": self.lease_held,
             "read_barrier": self.read_barrier,
         }
         return {

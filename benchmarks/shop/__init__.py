@@ -1,0 +1,1 @@
+"""The small shop that `make bench` measures: sessions, templates and orders."""
