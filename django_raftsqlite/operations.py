@@ -3,17 +3,31 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import datetime
+from functools import lru_cache
 from typing import Any
 
 from django.conf import settings
 from django.db.backends.sqlite3.operations import DatabaseOperations as SQLiteDatabaseOperations
+from django.utils.functional import cached_property
 from django.utils.timezone import get_current_timezone
 
 from .dbapi.types import adapt
 from .sqlite.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED
 from .sqlite.entry import SQLiteValue
+
+_WITH_CHILDREN = """
+WITH RECURSIVE
+    keys AS MATERIALIZED (
+        SELECT child.name AS child, key."table" AS parent
+        FROM sqlite_schema AS child, pragma_foreign_key_list(child.name) AS key
+        WHERE child.type = 'table' AND instr(upper(child.sql), 'REFERENCES')
+    ),
+    tables(name) AS (SELECT %s UNION SELECT child FROM keys JOIN tables ON parent = name COLLATE NOCASE)
+SELECT name FROM tables
+"""
+"""A table, and all that refer to it through any number of foreign keys."""
 
 
 class DatabaseOperations(SQLiteDatabaseOperations):
@@ -43,6 +57,16 @@ class DatabaseOperations(SQLiteDatabaseOperations):
         if type(value) is datetime and value.tzinfo is None and settings.USE_TZ:
             return datetime.combine(value, value.time(), self.connection.timezone or get_current_timezone())
         return super().convert_datetimefield_value(value, expression, connection)
+
+    @cached_property
+    def _references_graph(self) -> Callable[[str], list[str]]:
+        # Django matches a regular expression against each table's definition, which takes a process of its own here.
+        @lru_cache(maxsize=512)
+        def with_children(table: str) -> list[str]:
+            with self.connection.cursor() as cursor:
+                return [name for (name,) in cursor.execute(_WITH_CHILDREN, [table]).fetchall()]
+
+        return with_children
 
     def force_group_by(self) -> list[str]:
         # Only SQLite before 3.39 needs GROUP BY TRUE.

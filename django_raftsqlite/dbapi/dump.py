@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import apsw
-import apsw.shell
 
 from ..common.unhooked import UnhookedConnection
 from ..exceptions import NotSupportedError
@@ -23,8 +22,10 @@ from ..sqlite.text import statements
 
 def dump(source: apsw.Connection) -> Iterator[str]:
     """The statements of `.dump` for all tables but the node's own, taken at once, so that they are one state."""
+    from apsw.shell import Shell  # noqa: PLC0415 - it would slow the start of every process
+
     written = io.StringIO()
-    shell = apsw.shell.Shell(stdout=written, stderr=io.StringIO(), db=source)
+    shell = Shell(stdout=written, stderr=io.StringIO(), db=source)
     shell.command_dump([])  # type: ignore[no-untyped-call]
     for statement in statements(written.getvalue()):
         text = _LEADING_COMMENTS.sub("", statement)

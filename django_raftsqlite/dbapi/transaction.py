@@ -201,7 +201,7 @@ class Transaction:
                 self._lineage = session.base.lineage
             if self.base is not None and session.base != self.base:
                 session = self._run_again(session, deadline)
-            else:
+            elif self._savepoints:
                 session = self._open_savepoints(session, deadline)
         except BaseException as error:
             session.rollback()

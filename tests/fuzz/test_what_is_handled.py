@@ -15,7 +15,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from django_raftsqlite.node.api import NodeConfig
+from django_raftsqlite.node.api import NOBODY, UNLIMITED, NodeConfig
 from django_raftsqlite.node.attach import wire
 from django_raftsqlite.node.attach import wire as socketpath
 from django_raftsqlite.node.process import ProcessNode
@@ -113,7 +113,7 @@ VERBS: dict[str, list[Any]] = {
     "open_origin": [b"o" * 16, 0.3],
     "close_origin": [b"p" * 16],
     "execute": [b"o" * 16 + b"\0" * 7 + b"\1", 1, b"payload", False, None, 0, 0.3],
-    "begin": [{}, "a reason", 0.3, False],
+    "begin": [{}, "a reason", 0.3, False, list(UNLIMITED), list(NOBODY)],
     "run": [[["SELECT 1", None, 1, 2, None]]],
     "seal": [],
     "resume": [],

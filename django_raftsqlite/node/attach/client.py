@@ -188,7 +188,7 @@ class AttachedNode:
         try:
             wire.send(sock, message, wire.SEND_TIMEOUT if timeout is None else timeout + CONNECT_TIMEOUT)
             self._await(sock, timeout)
-            answer = wire.receive(sock, time.monotonic() + wire.SEND_TIMEOUT)
+            answer = wire.receive_begun(sock, time.monotonic() + wire.SEND_TIMEOUT)
         except BaseException as error:
             sock.close()  # an answer that comes later must not meet another request
             if not isinstance(error, wire.Closed | TimeoutError):
@@ -234,13 +234,15 @@ class AttachedNode:
         return sock
 
     def _take(self) -> socket.socket:
-        with self._mutex:
-            while self._idle:
-                sock = self._idle.pop()
-                if _alive(sock):
-                    return sock
-                sock.close()
-        return self._connect()
+        while True:
+            with self._mutex:
+                sock = self._idle.pop() if self._idle else None
+            if sock is None:
+                return self._connect()
+            # The host's end is noticed before anything is sent, so that no outcome is left unknown.
+            if sock.fileno() >= 0 and not wire.readable(sock, 0):
+                return sock
+            sock.close()
 
     def _give(self, sock: socket.socket) -> None:
         """Keep a socket for the next call, unless it is closed."""
@@ -249,18 +251,6 @@ class AttachedNode:
                 self._idle.append(sock)
                 return
         sock.close()
-
-
-def _alive(sock: socket.socket) -> bool:
-    """Whether the host still holds the other end: known before anything is sent, so that nothing is left unknown."""
-    try:
-        sock.setblocking(False)
-        sock.recv(1, socket.MSG_PEEK)
-    except BlockingIOError:
-        return True
-    except OSError:
-        return False
-    return False  # the end of the stream, or an answer that nobody asked for
 
 
 class AttachedSession:

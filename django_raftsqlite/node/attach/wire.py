@@ -36,6 +36,9 @@ MAX_MESSAGE = (1024 + 1) * 1024 * 1024
 MAX_HELLO = 4096
 """Bytes of the first message, before it is known that the other side is a process of this version."""
 SEND_TIMEOUT = 30.0
+_FITS = 2048
+"""Bytes that the buffer of a Unix socket holds on every system."""
+_FIRST_PIECE = 16 * 1024
 _PIECE = 1024 * 1024
 _LENGTH = struct.Struct(">I")
 
@@ -157,7 +160,8 @@ def send(sock: socket.socket, message: Any, timeout: float = SEND_TIMEOUT) -> No
     if len(body) > MAX_MESSAGE:
         raise ValueError(f"a message of {len(body)} bytes is beyond the limit of {MAX_MESSAGE}")
     try:
-        sock.settimeout(timeout)
+        # The other side has read all that came before, so a small message needs no wait.
+        _set_timeout(sock, None if len(body) < _FITS else timeout)
         sock.sendall(_LENGTH.pack(len(body)) + body)
     except TimeoutError:
         raise
@@ -168,10 +172,30 @@ def send(sock: socket.socket, message: Any, timeout: float = SEND_TIMEOUT) -> No
 def receive(sock: socket.socket, deadline: float | None = None, limit: int = MAX_MESSAGE) -> Any:
     """Receive one message of at most ``limit`` bytes. Raises Closed, also for what is none; TimeoutError when
     ``deadline`` (monotonic seconds) passes first."""
-    (length,) = _LENGTH.unpack(_receive_exactly(sock, _LENGTH.size, deadline))
+    return _complete(sock, _receive(sock, _FIRST_PIECE, deadline), deadline, limit)
+
+
+def receive_begun(sock: socket.socket, deadline: float) -> Any:
+    """As :func:`receive`, on a socket that is :func:`readable`."""
+    return _complete(sock, _receive(sock, _FIRST_PIECE, None), deadline, MAX_MESSAGE)
+
+
+def _complete(sock: socket.socket, data: bytes, deadline: float | None, limit: int) -> Any:
+    """Return the message that begins with ``data``."""
+    while len(data) < _LENGTH.size:
+        data += _receive(sock, _FIRST_PIECE, deadline)
+    (length,) = _LENGTH.unpack_from(data)
     if length > limit:
         raise Closed(f"a message of {length} bytes is beyond the limit of {limit}")
-    body = _receive_exactly(sock, length, deadline)
+    pieces = [data[_LENGTH.size :]]  # room is made as they come: a length alone takes no memory
+    lacking = length - len(pieces[0])
+    if lacking < 0:
+        raise Closed("a message came before the previous one was answered")
+    while lacking:
+        pieces.append(_receive(sock, min(lacking, _PIECE), deadline))
+        lacking -= len(pieces[-1])
+    body = b"".join(pieces)
+    pieces.clear()
     try:
         return unpack(body)
     except (ValueError, TypeError) as error:
@@ -193,25 +217,23 @@ def _readable(sockets: list[socket.socket], timeout: float | None) -> list[int]:
     return [descriptor for descriptor, _ in poll.poll(None if timeout is None else timeout * 1000)]
 
 
-def _receive_exactly(sock: socket.socket, size: int, deadline: float | None) -> bytes:
-    # Room is made as it comes: a length alone takes no memory.
-    buffer = bytearray(min(size, _PIECE))
-    filled = 0
-    while filled < size:
-        if filled == len(buffer):
-            buffer.extend(bytes(min(filled, size - filled)))
-        sock.settimeout(None if deadline is None else max(deadline - time.monotonic(), 0.001))
-        try:
-            with memoryview(buffer) as view, view[filled:] as rest:
-                count = sock.recv_into(rest)
-        except TimeoutError:
-            raise
-        except OSError as error:
-            raise Closed(str(error)) from error
-        if not count:
-            raise Closed("the connection was closed")
-        filled += count
-    return bytes(buffer)
+def _receive(sock: socket.socket, most: int, deadline: float | None) -> bytes:
+    try:
+        _set_timeout(sock, None if deadline is None else max(deadline - time.monotonic(), 0.001))
+        data = sock.recv(most)
+    except TimeoutError:
+        raise
+    except OSError as error:
+        raise Closed(str(error)) from error
+    if not data:
+        raise Closed("the connection was closed")
+    return data
+
+
+def _set_timeout(sock: socket.socket, seconds: float | None) -> None:
+    """Set it only if it changes: that is a system call, and so is the wait that precedes each call with a timeout."""
+    if sock.gettimeout() != seconds:
+        sock.settimeout(seconds)
 
 
 def encode_request(request: Request) -> tuple[Any, ...]:

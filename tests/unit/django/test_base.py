@@ -10,6 +10,7 @@ import apsw
 import pytest
 from django.contrib.auth.models import User
 from django.contrib.sessions.models import Session
+from django.core.management.color import no_style
 from django.db import (
     IntegrityError,
     NotSupportedError,
@@ -20,6 +21,7 @@ from django.db import (
     transaction,
 )
 from django.db.backends.sqlite3.base import DatabaseWrapper as SQLiteDatabaseWrapper
+from django.db.backends.sqlite3.operations import DatabaseOperations as SQLiteOperations
 from django.db.models import F, StdDev, Sum
 from django.db.models.functions import Upper
 from django.db.transaction import TransactionManagementError
@@ -644,3 +646,11 @@ def test_a_closed_connection_says_that_it_is_not_usable(database: Any) -> None:
     assert connection.is_usable()
     connection.close()
     assert not connection.is_usable()
+
+
+def test_a_flush_cascades_to_the_tables_that_djangos_own_backend_finds() -> None:
+    theirs = SQLiteOperations(connection)
+    for table in connection.introspection.table_names():
+        ours, expected = (ops.sql_flush(no_style(), [table], allow_cascade=True) for ops in (connection.ops, theirs))
+        assert sorted(ours) == sorted(expected)
+    assert len(connection.ops.sql_flush(no_style(), ["django_content_type"], allow_cascade=True)) > 2
