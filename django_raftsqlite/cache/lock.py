@@ -167,7 +167,7 @@ class Lock:
     def release(self) -> bool:
         """Give the lock back; return False if it was not held, or its time was over."""
         mine = self._token(forget=True)
-        return mine is not None and self._changes(self._release(mine))
+        return mine is not None and self._give_back(mine)
 
     async def arelease(self) -> bool:
         """See release(). The lock is given back even if the task is cancelled meanwhile."""
@@ -175,10 +175,14 @@ class Lock:
         if mine is None:
             return False
         try:
-            return await awaited(self._changes, self._release(mine))
+            return await awaited(self._give_back, mine)
         except asyncio.CancelledError:
             self._abandon(mine)
             raise
+
+    def _give_back(self, mine: int) -> bool:
+        self._cache._keep_deleted([(self._cache._space, self.name)], mine)
+        return self._changes(self._release(mine))
 
     def _release(self, mine: int) -> Asked:
         return RELEASE, (self._cache._space, self.name, mine)
@@ -189,7 +193,7 @@ class Lock:
             process_cache(self._cache._alias).store.batches.send([self._release(mine)], patient=False)
 
     def _changes(self, asked: Asked) -> bool:
-        done = self._cache._execute([asked])
+        done = self._cache._execute([asked], [(self._cache._space, self.name)])
         return done is not None and bool(done[-1].rows)
 
     # ---- whose it is

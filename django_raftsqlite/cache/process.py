@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent import futures
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -18,10 +18,12 @@ from django.db import connections
 from ..exceptions import Error, Unavailable
 from ..gateway import Result, uptime
 from ..gateway.batches import Answer
+from ..gateway.connections import writing_transaction
+from .joined import Joined
 from .ordering import Marks
 from .outage import Outage
 from .owed import Key, OwedFile, adopt_orphans
-from .statements import CLEAR_PASSING, ENTRIES, GET, KEYS, MARKS, Asked, Stored, deletes, looks
+from .statements import CLEAR_PASSING, ENTRIES, GET, KEYS, MARKS, RELEASE, Asked, Stored, deletes, looks
 from .store import Store
 from .upkeep import Upkeep
 
@@ -45,10 +47,14 @@ KEYS_AT_ONCE = 1000
 
 
 class Change(NamedTuple):
-    """What this process did last to a key: ``stored`` is None where it is gone. See :meth:`ProcessCache.end`."""
+    """What this process did last to a key: ``stored`` is None where it is gone. See :meth:`ProcessCache.end`.
+
+    ``awaited``: its author is still waiting, so other writes may come first.
+    """
 
     stored: Stored | None
     ends: float = inf
+    awaited: bool = False
 
 
 GONE = Change(None)
@@ -87,6 +93,7 @@ class ProcessCache:
         self._settling = threading.Condition(self._lock)
         self._changes: dict[Key, Change] = {}
         self._owed: dict[Key, Change] = {}
+        self._joined: dict[int, Joined] = {}
         self._owed_file = OwedFile(store.folder)
         self._latest: futures.Future[list[Answer]] | None = None
         self._wake = threading.Event()
@@ -112,11 +119,12 @@ class ProcessCache:
 
     def get(self, space: str, key: str, *, lasting: bool = False) -> Stored | None:
         """Return what is kept, or None. What is ``lasting`` was waited for, and is never hidden."""
-        if self._changes and not lasting:
+        joined = self._written_by_caller(space, key) if self._joined else None
+        if self._changes and not lasting and joined is None:
             change = self._changed(space, key)
             if change is not None:
                 return change.stored if self._elapsed() < change.ends else None
-        rows = self.store.look(GET, (space, key))
+        rows = (joined or self.store).look(GET, (space, key))
         self.marks.seen = object()
         if not rows:
             return None
@@ -127,9 +135,13 @@ class ProcessCache:
         """Return what is kept of these keys."""
         found: dict[str, Stored] = {}
         left: list[str] = []
+        joined = self._callers() if self._joined else None
         for key in keys:
             change = self._changed(space, key) if self._changes else None
-            if change is None:
+            if joined is not None and joined.has(space, key):
+                if (stored := self.get(space, key)) is not None:
+                    found[key] = stored
+            elif change is None:
                 left.append(key)
             elif change.stored is not None and self._elapsed() < change.ends:
                 found[key] = change.stored
@@ -143,10 +155,11 @@ class ProcessCache:
 
     def milliseconds_left(self, space: str, key: str) -> float:
         """How long an entry still lives: 0 if there is none, infinite if it has no end."""
-        change = self._changed(space, key) if self._changes else None
+        joined = self._written_by_caller(space, key)
+        change = None if joined else self._changed(space, key)
         if change is not None:
             return 0 if change.stored is None else max(change.ends - self._elapsed(), 0)
-        rows = self.store.look(GET, (space, key))
+        rows = (joined or self.store).look(GET, (space, key))
         if not rows:
             return 0
         _, expires, self._newest = rows[0]
@@ -154,7 +167,9 @@ class ProcessCache:
 
     def candidates(self, space: str, glob: str) -> Iterator[str]:
         """Yield each key that fits an SQLite pattern and may have an entry."""
-        pending = {key for key in self.pending(space) if apsw.strglob(glob, key) == 0}
+        joined = self._callers()
+        written = [key for where, key in (joined.keys if joined else ()) if where == space and key]
+        pending = {key for key in (*self.pending(space), *written) if apsw.strglob(glob, key) == 0}
         yield from pending
         after = ""
         while rows := self.store.look(KEYS, (space, after, glob, KEYS_AT_ONCE)):
@@ -165,9 +180,8 @@ class ProcessCache:
     def pending(self, space: str) -> list[str]:
         """Return the keys of a space whose writes are on their way."""
         with self._lock:
-            return [
-                key for (where, key), change in self._changes.items() if where == space and key and change != GONE
-            ]
+            changes = self._changes.items()
+            return [key for (where, key), change in changes if where == space and key and change.stored is not None]
 
     def end(self, milliseconds: int | None) -> float:
         """Return when a timeout is over, for a :class:`Change`."""
@@ -208,6 +222,15 @@ class ProcessCache:
     def _changed(self, space: str, key: str) -> Change | None:
         return self._changes.get((space, key)) or self._changes.get((space, None))
 
+    def _callers(self) -> Joined | None:
+        """Return the caller's transaction, if it has cache writes."""
+        transaction = writing_transaction(self.store.folder) if self._joined else None
+        return None if transaction is None else self._joined.get(transaction.id)
+
+    def _written_by_caller(self, space: str, key: str) -> Joined | None:
+        joined = self._callers()
+        return joined if joined is not None and joined.has(space, key) else None
+
     def _log_time(self) -> int:
         """Return the node's log time, but no less than that of the newest entry that a read has seen."""
         elapsed = uptime()
@@ -217,6 +240,65 @@ class ProcessCache:
         return max(elapsed + self._ahead, self._newest)
 
     # ---- writes
+
+    def join(self, keys: Collection[Key]) -> Joined | None:
+        """Return the caller's transaction if a write to these keys must be part of it: see :mod:`~.joined`.
+
+        A key that has a write in the queue, whose call has returned, stays in the queue: the order must not change.
+        """
+        transaction = writing_transaction(self.store.folder)
+        if transaction is None:
+            return None
+        joined = self._joined.get(transaction.id)
+        if joined is None:
+            joined = self._joined[transaction.id] = Joined(transaction, self.now)
+            transaction.when_gone(partial(self._joined.pop, transaction.id))
+        if any(self._is_queued(*key) and not joined.has(*key) for key in keys):
+            joined.keys.difference_update(keys)
+            joined.globs.clear()
+            return None
+        return joined
+
+    def _is_queued(self, space: str, key: str | None) -> bool:
+        with self._lock:
+            if key is None:
+                return any(where == space and not change.awaited for (where, _), change in self._changes.items())
+            change = self._changed(space, key)
+        return change is not None and not change.awaited
+
+    def execute_in(self, joined: Joined, statements: Sequence[Asked], keys: Collection[Key]) -> list[Result] | None:
+        """As :meth:`execute`, in the caller's transaction."""
+        if not self.store.has_protocol():
+            return None
+        if not all(self.store.look(table.lookup, ()) for table in (ENTRIES, MARKS)):
+            joined.create_tables()
+        return joined.execute([*self.marks.raised(), *statements], keys)
+
+    def keep_deleted(self, joined: Joined, keys: Iterable[Key], value: Stored | None = None) -> None:
+        """Delete these entries again if the transaction is rolled back; with ``value``, only those that have it.
+
+        Otherwise a lock would have no holder, or a session would come back. An entry that the transaction has added
+        needs nothing, and must get nothing: it may be a mutex with a new holder by then.
+        """
+        found = {key: rows[0][0] for key in keys if (rows := self.store.look(GET, key))}
+        again: dict[Key, Asked] = {
+            key: (RELEASE, (*key, stored)) for key, stored in found.items() if value in {None, stored}
+        }
+        if again:
+            self.after_rollback(joined, again)
+
+    def after_rollback(self, joined: Joined, deletions: Mapping[Key, Asked]) -> None:
+        """Queue deletions if the transaction, or its innermost savepoint, is rolled back."""
+
+        def repeat() -> None:
+            joined.keys.difference_update(deletions)
+            if any(key is None for _, key in deletions):
+                joined.globs.clear()
+            changes = {key: Change(None) for key in deletions}
+            if self._hand_over(changes, list(deletions.values())) is None:
+                self.owe(changes, "too many writes are waiting")
+
+        joined.transaction.on_rollback(repeat)
 
     def send(self, changes: Mapping[Key, Change], statements: Sequence[Asked]) -> Sent | None:
         """Hand a write over, and wait only if the queue is full. Never raises; None where it was dropped."""

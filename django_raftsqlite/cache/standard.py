@@ -155,10 +155,10 @@ class StandardCache(BaseCache):
             self._misses = dict([*self._misses.items()][-MOST_MISSES // 2 :])
         self._misses.update(dict.fromkeys(names, local.marks.missed(open_transactions())))
 
-    def _look(self, name: str) -> tuple[Stored | None, list[Asked]]:
+    def _look(self, name: str, *, lasting: bool = False) -> tuple[Stored | None, list[Asked]]:
         """Return this machine's entry if it is readable, and otherwise the statement that removes exactly that."""
         try:
-            stored = process_cache(self._alias).get(self._space, name)
+            stored = process_cache(self._alias).get(self._space, name, lasting=lasting)
         except exceptions.Error:
             stored = None
         if stored is None or self._values.load(name, stored) is not MISSING:
@@ -264,7 +264,9 @@ class StandardCache(BaseCache):
             there += stored is not None
             first += unreadable
         counted = deletes(self._space, names)
-        done = self._write({(self._space, name): Change(None) for name in names}, first + counted, session=session)
+        changes: dict[Key, Change] = {(self._space, name): Change(None) for name in names}
+        self._keep_deleted(changes)
+        done = self._write(changes, first + counted, session=session)
         if isinstance(done, list):
             return sum(bool(alive) for result in done[-len(counted) :] for (alive,) in result.rows)
         return there
@@ -277,7 +279,21 @@ class StandardCache(BaseCache):
         """Run a statement that deletes the keys of a pattern, and return their number if it is known."""
         for work in self._after_commit():
             work.repeat(self._delete_passing, [glob])
-        return self._delete_unknown([asked])
+        local, everything = process_cache(self._alias), (self._space, None)
+        joined = local.join([everything])
+        if joined is None:
+            return self._delete_unknown([asked])
+        local.after_rollback(joined, {everything: (DELETE_PASSING_LIKE, (self._space, glob))})
+        joined.globs.add((self._space, glob))
+        with self._errors():
+            done = local.execute_in(joined, [asked], ())
+        return 0 if done is None else done[-1].rowcount
+
+    def _keep_deleted(self, keys: Collection[Key], value: Stored | None = None) -> None:
+        local = process_cache(self._alias)
+        if (joined := local.join(keys)) is not None:
+            with self._errors():
+                local.keep_deleted(joined, keys, value)
 
     def _delete_passing(self, globs: list[str]) -> None:
         self._delete_unknown([(DELETE_PASSING_LIKE, (self._space, glob)) for glob in globs])
@@ -287,7 +303,7 @@ class StandardCache(BaseCache):
         local, holders = process_cache(self._alias), self._lease_holders()
         done: Written
         if self._wait is not None and not self._holds_own(holders):
-            done = self._execute(statements) or False
+            done = self._execute(statements, [(self._space, None)]) or False
         else:
             hidden: list[Key] = [(self._space, name) for name in (None, *local.pending(self._space))]
             done = self._write({key: Change(None) for key in hidden} if holders else {}, statements)
@@ -327,10 +343,13 @@ class StandardCache(BaseCache):
         return list(data) if done is False else list(refused.values()), done
 
     def _write(self, changes: Mapping[Key, Change], statements: list[Asked], *, session: bool = False) -> Written:
-        """Write, and wait as ``OPTIONS["wait"]`` says. Only sessions and ``"wait": True`` raise."""
+        """Write, and wait as ``OPTIONS["wait"]`` says. Only sessions, ``"wait": True`` and transactions raise."""
         local, holders = process_cache(self._alias), self._lease_holders() if self._wait in {None, True} else []
-        if (session and self._wait is not False) or (self._wait is True and not self._holds_own(holders)):
-            return self._execute(statements, seen=True) or False
+        seen = (session and self._wait is not False) or (self._wait is True and not self._holds_own(holders))
+        if seen or local.join(changes) is not None:
+            return self._execute(statements, changes, seen=seen or None) or False
+        if self._wait is None and not holders:
+            changes = {key: change._replace(awaited=True) for key, change in changes.items()}
         sent = local.send(changes, statements)
         if sent is None:
             return False
@@ -359,13 +378,16 @@ class StandardCache(BaseCache):
         kept = self._keep(key, name, value, lasting=lasting)
         if kept is None:
             return False
+        place = self._space, name
+        if sql == ADD and process_cache(self._alias).join([place]) and self._look(name, lasting=True)[0] is not None:
+            return False  # a transaction that polls a mutex must stay idle, or the holder could never release it
         statements = self._upkeep(1, kept.size)
         own_session = self._is_own_session(key)
         if not own_session:
             statements += self._look(name)[1]
         statements.append((sql, (self._space, name, self._milliseconds(timeout), *kept)))
         seen = self._wait is not False if self._is_session(key) else None
-        done = self._execute(statements, seen=seen, name=name)
+        done = self._execute(statements, [place], seen=seen, depends=True)
         if done is not None and done[-1].rows and not (own_session or lasting):
             for work in self._after_commit():
                 work.claim(self._delete, name)
@@ -378,12 +400,12 @@ class StandardCache(BaseCache):
         place = self._space, name
         while True:
             if type(delta) is int and fits(delta):
-                done = self._execute([(INCREASE, (delta, *place, delta))], name=name)
+                done = self._execute([(INCREASE, (delta, *place, delta))], [place], depends=True)
                 if done is not None and done[-1].rows:
                     return done[-1].rows[0][0]
             # What was sent before is applied by now.
             with self._errors():
-                stored = local.get(*place)
+                stored = local.get(*place, lasting=local.join([place]) is not None)
             value = MISSING if stored is None else self._values.load(name, stored)
             if stored is None or value is MISSING:
                 raise ValueError(f"Key {key!r} not found")
@@ -391,7 +413,7 @@ class StandardCache(BaseCache):
             if type(stored) is int and type(result) is int and not fits(result):
                 raise OverflowError(f"{value} + {delta} is too large for the key {key!r}")
             kept = self._values.dump(name, result)
-            done = self._execute([(REPLACE, (kept, self._size(name, kept), *place, stored))], name=name)
+            done = self._execute([(REPLACE, (kept, self._size(name, kept), *place, stored))], [place], depends=True)
             if done is not None and done[-1].rows:
                 return result
 
@@ -453,14 +475,16 @@ class StandardCache(BaseCache):
             return []
 
     def _execute(
-        self, statements: list[Asked], *, seen: bool | None = None, name: str | None = None
+        self, statements: list[Asked], keys: Collection[Key], *, seen: bool | None = None, depends: bool = False
     ) -> list[Result] | None:
-        """Write, and return the results. ``seen``: by the same user, on every node. ``name``: what there is for
-        this key decides."""
+        """Write these keys, and return the results. ``seen``: by the same user, on every node. ``depends``: what
+        there is for the keys decides."""
         local = process_cache(self._alias)
         with self._errors():
-            after = () if name is None else ((self._space, name), (self._space, None))
-            done = local.execute(statements, after=after)
+            if (joined := local.join(keys)) is not None:
+                done = local.execute_in(joined, statements, keys)
+            else:
+                done = local.execute(statements, after=(*keys, (self._space, None)) if depends else ())
         if self._wait is True if seen is None else seen:
             local.store.wrote()
         return done

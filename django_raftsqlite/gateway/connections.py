@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import os
 import sys
+import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 
+from django.db import connections
+
 from .. import dbapi
-from ..sqlite.entry import Fence
+from ..sqlite.entry import Fence, Result
 from .locks import Held
 
 
@@ -70,6 +75,68 @@ def lease_claim(connection: Any) -> bytes | None:
     """Return the id of the open transaction's claim on the write lease, or None if it has not written."""
     claim: bytes | None = None if connection.connection is None else connection.connection.claim
     return claim
+
+
+def writing_transaction(folder: Path | None) -> OpenTransaction | None:
+    """Return the caller's transaction that holds the write lease of the node in this directory, under any alias."""
+    for each in connections.all(initialized_only=True):
+        driver = each.connection
+        if (
+            has_node(each)
+            and lease_claim(each) is not None
+            and not driver.lost
+            and driver.node.config.folder == folder
+        ):
+            return OpenTransaction(each)
+    return None
+
+
+class OpenTransaction:
+    """The transaction that a Django connection has open. This object keeps neither of them alive.
+
+    ``id`` is unique until the callback of :meth:`when_gone` is called.
+    """
+
+    def __init__(self, connection: Any) -> None:
+        transaction = connection.connection._executor.transaction
+        self.id = id(transaction)
+        self._connection = weakref.proxy(connection)
+        self._transaction = weakref.ref(transaction)
+
+    def run(self, sql: str, values: tuple[Any, ...]) -> Result:
+        """Run a statement, even if Django has marked the block for rollback. Raises django.db's exceptions."""
+        driver = self._connection.connection
+        try:
+            with self._connection.wrap_database_errors, driver.lock:
+                answer = driver.run(sql, values)
+        finally:
+            if not driver.in_transaction and self._connection.in_atomic_block:  # SQLite has rolled it back
+                self._connection.needs_rollback = True
+        return Result(None, answer.rows, answer.rowcount)
+
+    def when_gone(self, callback: Callable[[], object]) -> None:
+        """Call a function some time after the transaction has ended, in any thread."""
+        weakref.finalize(self._transaction(), callback).atexit = False
+
+    def on_rollback(self, callback: Callable[[], object]) -> None:
+        """Call a function if the current ``atomic()`` block is rolled back. It must not wait for a write.
+
+        Django has no such hook, but a rollback discards the block's ``on_commit`` hooks. So this watches one of them.
+        """
+        transaction: Any = self._transaction()
+        process = os.getpid()
+
+        def hook() -> None:
+            watch.detach()
+
+        def discarded() -> None:
+            if not transaction.committed and os.getpid() == process:  # an earlier hook may have raised
+                callback()
+
+        if will_commit(self._connection):
+            watch = weakref.finalize(hook, discarded)
+            watch.atexit = False
+            self._connection.on_commit(hook)
 
 
 def knows_entry_time(connection: Any) -> bool:
