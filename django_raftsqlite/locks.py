@@ -1,4 +1,4 @@
-"""Locks that the whole group knows: :class:`lock`."""
+"""Locks that the whole cluster knows: :class:`lock`."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ SHORTEST_LEASE = 2.0
 class Held:
     """A lock that this process holds, until its ``with`` block ends or the lock is lost. Any thread may use it.
 
-    ``name`` is the lock's name. ``token`` is an integer that increases with each new holder of a lock in this group.
+    ``name`` is the lock's name. ``token`` is an integer that increases with each new holder of a lock in the cluster.
     Send it to systems outside the database, so that they can reject a lower token than they have seen.
     """
 
@@ -40,7 +40,7 @@ class Held:
         self._using = using
 
     def check(self) -> None:
-        """Ask the group whether the lock is still held. Raises LockLost, or Unavailable if there is no answer.
+        """Ask the cluster whether the lock is still held. Raises LockLost, or Unavailable if there is no answer.
 
         The lock can be lost right afterwards, so use :meth:`atomic` to protect writes to the database.
         """
@@ -64,20 +64,20 @@ class Held:
 
 
 class lock:
-    """Hold a group-wide lock while a block or function runs. Waiters get it in order of arrival::
+    """Hold a cluster-wide lock while a block or function runs. Waiters get it in order of arrival::
 
         with lock("invoices", lease=30, wait=10) as held, held.atomic():
             ...
 
     ``lease`` (seconds)
-        It is renewed by a thread as long as the process lives. If the process dies, or is cut off from the group,
+        It is renewed by a thread as long as the process lives. If the process dies, or is cut off from the cluster,
         others can have it after about one and a half times as long.
     ``wait`` (seconds)
         How long to wait for the lock before LockTimeout is raised; 0 does not wait.
 
     ``async with`` and decorated functions, also asynchronous ones, do the same. A lock is not reentrant: its holder
     would wait for itself. Raises ValueError for bad arguments, TransactionManagementError within a transaction that
-    has written, LockTimeout, Unavailable, and NotSupportedError until the whole group runs a release that has locks.
+    has written, LockTimeout, Unavailable, and NotSupportedError until all members run a release that has locks.
     """
 
     def __init__(self, name: str, *, lease: float = 30.0, wait: float = 10.0, using: str | None = None) -> None:
@@ -98,6 +98,7 @@ class lock:
         self.using = DEFAULT_DB_ALIAS if using is None else using
         self._mutex = threading.Lock()
         self._held: locks.Held | None = None
+        self._connection: Any = None  # whose transaction encloses the ``async with`` block
 
     def __enter__(self) -> Held:
         return self._hold(self._take(self._look_around()))
@@ -105,26 +106,25 @@ class lock:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        connection = connections[self.using]
-        claim = lease_claim(connection)
-        # Uncommitted writes: others may have the lock when they are committed, and no sooner.
-        self._give_back(claim, wait=claim is None or in_test_transaction(connection))
+        self._give_back(connections[self.using])
 
     async def __aenter__(self) -> Held:
-        claim = await sync_to_async(self._look_around)()
+        claim, enclosing = await sync_to_async(lambda: (self._look_around(), self._enclosing()))()
         given_up = threading.Event()
         taking = _in_own_thread(lambda: self._take(claim, given_up))
         try:
-            return self._hold(await asyncio.wrap_future(taking))
+            held = self._hold(await asyncio.wrap_future(taking))
         except asyncio.CancelledError:  # the thread continues, and may still get the lock
             given_up.set()
             taking.add_done_callback(_abandon)
             raise
+        self._connection = enclosing
+        return held
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        await asyncio.shield(asyncio.wrap_future(_in_own_thread(self._give_back)))
+        await asyncio.shield(asyncio.wrap_future(_in_own_thread(lambda: self._give_back(self._connection))))
 
     def __call__(self, function: F) -> F:
         """Decorate; raises TypeError for a generator function, whose body would run after the lock was given back."""
@@ -178,6 +178,11 @@ class lock:
             )
         return claim
 
+    def _enclosing(self) -> Any:
+        """Return this thread's connection if it is in a transaction, and otherwise None."""
+        connection = connections[self.using]
+        return connection if connection.in_atomic_block else None
+
     def _take(self, claim: bytes | None, given_up: threading.Event | None = None) -> locks.Held:
         with self._mutex:
             if self._held is not None:
@@ -191,11 +196,13 @@ class lock:
             self._held = held
         return Held(held, self.using)
 
-    def _give_back(self, claim: bytes | None = None, *, wait: bool = True) -> None:
+    def _give_back(self, connection: Any) -> None:
+        claim = None if connection is None else lease_claim(connection)
         with self._mutex:
             held, self._held = self._held, None
         if held is not None:
-            held.release(claim=claim, wait=wait)
+            # Uncommitted writes: others may have the lock when they are committed, and no sooner.
+            held.release(claim=claim, wait=claim is None or in_test_transaction(connection))
 
 
 def _is_async(function: Callable[..., Any]) -> bool:

@@ -24,9 +24,9 @@ from .values import MISSING
 
 
 class GroupCache(StandardCache):
-    """A cache in a Raft group: reads are local, and a write returns when this machine has applied it.
+    """A replicated cache: reads are local, and a write returns when this machine has applied it.
 
-    ``LOCATION`` names the database, which should be a group of its own. Caches with the same ``LOCATION`` and
+    ``LOCATION`` names the database, which should be its own cluster. Caches with the same ``LOCATION`` and
     ``KEY_PREFIX`` share their entries. docs/cache.md describes the ``OPTIONS``.
 
     In a pattern, ``*`` is any text and ``?`` is one character. ``itersize`` tunes Redis, and has no effect here.

@@ -22,6 +22,7 @@ from ..gateway import uptime
 from .registry import process_cache
 from .standard import StandardCache, awaited
 from .statements import ADD, EXTEND, RELEASE, RENEW, Asked
+from .values import MISSING
 
 logger = logging.getLogger("django_raftsqlite.cache")
 
@@ -51,7 +52,7 @@ class Lock:
         thread_local: bool | None = None,
     ) -> None:
         self.name = cache.make_and_validate_key(key, version=version)
-        self.timeout = timeout
+        self.timeout = timeout or None  # in django-redis, 0 means never too
         self.sleep = sleep
         self.blocking = blocking
         self.blocking_timeout = blocking_timeout
@@ -120,7 +121,7 @@ class Lock:
             raise
         if added is None:
             raise NotSupportedError(
-                f"cache.lock({self._key!r}) needs a group whose members all run a release that has GroupCache: "
+                f"cache.lock({self._key!r}) needs a cluster whose members all run a release that has GroupCache: "
                 "upgrade the others first"
             )
         if added and cancelled.is_set():
@@ -152,7 +153,8 @@ class Lock:
 
     def _holder(self) -> object:
         with self._cache._errors():
-            return process_cache(self._cache._alias).get(self._cache._space, self.name, lasting=True)
+            stored = process_cache(self._cache._alias).get(self._cache._space, self.name, lasting=True)
+        return None if stored is None or self._cache._values.load(self.name, stored) is MISSING else stored
 
     def _prolong(self, mine: int | None, seconds: float | None, sql: str) -> bool:
         if self.timeout is None:

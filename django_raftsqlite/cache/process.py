@@ -302,7 +302,7 @@ class ProcessCache:
 
     def send(self, changes: Mapping[Key, Change], statements: Sequence[Asked]) -> Sent | None:
         """Hand a write over, and wait only if the queue is full. Never raises; None where it was dropped."""
-        trouble: object = "its group does not answer"
+        trouble: object = "its cluster does not respond"
         if not self._outage.lasts():
             try:
                 if not self._prepare():
@@ -327,7 +327,7 @@ class ProcessCache:
         if not self._await(answers):
             # It may still arrive, after what others have written meanwhile. So its keys are deleted behind it.
             if not answers.cancel():
-                self._drop(changes, "its group does not answer")
+                self._drop(changes, "its cluster does not respond")
             return None
         error = _error_of(answers)
         if error is None:
@@ -404,7 +404,7 @@ class ProcessCache:
             if key not in self._owed:
                 return
         raise Unavailable(
-            "the write was not sent: the group has not accepted an earlier write to this key", "too slow"
+            "the write was not sent: the cluster has not accepted an earlier write to this key", "too slow"
         )
 
     def _prepare(self) -> bool:
@@ -513,5 +513,5 @@ class ProcessCache:
 
 def _error_of(answers: futures.Future[list[Answer]]) -> BaseException | None:
     if answers.cancelled():
-        return Unavailable("its group does not answer", "no leader")
+        return Unavailable("its cluster does not respond", "no leader")
     return answers.exception() or next((answer for answer in answers.result() if isinstance(answer, Exception)), None)

@@ -364,7 +364,7 @@ class StandardCache(BaseCache):
     # ---- writes whose answer counts
 
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
-        """See BaseCache. Of all nodes, one gets True. Raises django.db.OperationalError if the group cannot tell."""
+        """See BaseCache. Of all nodes, one gets True. Raises django.db.OperationalError without a leader."""
         return bool(self._put_if(ADD, key, value, timeout, version))
 
     def _put_if(

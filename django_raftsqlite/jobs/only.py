@@ -133,10 +133,10 @@ class CommandRunner:
                     raise CommandError(str(error), returncode=1) from error
                 except Error as error:
                     if time.monotonic() >= deadline:
-                        raise CommandError(f"{self._name}: gave up waiting for the group: {error}") from error
+                        raise CommandError(f"{self._name}: gave up waiting for the cluster: {error}") from error
                     if str(error) != trouble:
                         trouble = str(error)
-                        self._tell(f"{self._name}: waiting for the group to respond: {error}")
+                        self._tell(f"{self._name}: waiting for the cluster to respond: {error}")
                     time.sleep(PAUSE)
         except _Stopped:
             pass

@@ -442,6 +442,7 @@ def test_what_a_killed_process_owed_is_deleted_by_another(cache: GroupCache, nod
         (lambda cache: cache.add("a", "new"), True, "new"),
         (lambda cache: cache.get_or_set("a", "new"), "new", "new"),
         (lambda cache: cache.incr("a", ignore_key_check=True), 1, 1),
+        (lambda cache: cache.lock("a").locked(), False, None),
         (lambda cache: cache.lock("a").acquire(blocking=False) and cache.delete("a"), True, None),
     ],
 )
@@ -602,6 +603,12 @@ def test_a_lock_is_one_holders_until_it_is_released_or_its_time_is_over(
     assert not cache.lock("job").acquire(blocking=False)
     assert other.release()
     assert not other.release()
+
+
+def test_a_lock_with_a_timeout_of_zero_never_expires_as_in_django_redis(cache: GroupCache) -> None:
+    with cache.lock("job", timeout=0):
+        assert cache.ttl("job") is None
+        assert not cache.lock("job").acquire(blocking=False)
 
 
 def test_only_its_holder_can_extend_a_lock(cache: GroupCache) -> None:

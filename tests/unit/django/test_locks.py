@@ -10,6 +10,7 @@ import shlex
 import textwrap
 import threading
 import time
+import unittest
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from io import StringIO
@@ -252,6 +253,19 @@ def test_locks_work_within_the_transaction_of_a_test_case() -> None:
     result = Case("test").run()
     assert result is not None
     assert not result.errors + result.failures, result.errors + result.failures
+
+
+def test_an_asynchronous_test_case_gives_its_lock_back() -> None:
+    class Case(TestCase):
+        async def test(self) -> None:
+            for number in range(2):
+                async with lock("async", wait=0):
+                    await Event.objects.acreate(text=str(number))
+
+    result = unittest.TestResult()
+    Case("test")(result)
+    assert not result.errors + result.failures, result.errors + result.failures
+    assert claims("async") == []
 
 
 def test_functions_have_the_lock_while_they_run() -> None:
