@@ -280,10 +280,10 @@ class ProcessCache:
         Otherwise a lock would have no holder, or a session would come back. An entry that the transaction has added
         needs nothing, and must get nothing: it may be a mutex with a new holder by then.
         """
-        found = {key: rows[0][0] for key in keys if (rows := self.store.look(GET, key))}
-        again: dict[Key, Asked] = {
-            key: (RELEASE, (*key, stored)) for key, stored in found.items() if value in {None, stored}
-        }
+        again: dict[Key, Asked] = {}
+        for space, key in keys:
+            if key and any(end is None or end > self.now() for _, end, _ in self.store.look(GET, (space, key))):
+                again[space, key] = deletes(space, [key])[0] if value is None else (RELEASE, (space, key, value))
         if again:
             self.after_rollback(joined, again)
 

@@ -100,7 +100,7 @@ class OpenTransaction:
     def __init__(self, connection: Any) -> None:
         transaction = connection.connection._executor.transaction
         self.id = id(transaction)
-        self._connection = weakref.proxy(connection)
+        self._connection: Any = weakref.proxy(connection)
         self._transaction = weakref.ref(transaction)
 
     def run(self, sql: str, values: tuple[Any, ...]) -> Result:

@@ -144,6 +144,17 @@ def test_a_rollback_undoes_the_writes_but_not_the_deletions(cache: GroupCache, n
     assert committed(node) == {"count": 1, "set": 1}
 
 
+def test_a_write_that_waited_for_the_rollback_brings_no_deleted_entry_back(
+    cache: GroupCache, node: ProcessNode
+) -> None:
+    cache.set("session", 1)
+    with ThreadPoolExecutor() as pool, selling(undo=True):
+        pool.submit(GroupCache(SITE, {}).set, "session", 2, xx=True)
+        eventually(lambda: batches.sender(node, 10.0)._at_work, "the other thread waits")
+        cache.delete("session")
+    assert committed(node) == {}
+
+
 def test_a_lock_is_released_in_a_broken_transaction(cache: GroupCache, node: ProcessNode) -> None:
     with pytest.raises(IntegrityError), transaction.atomic(using=SITE), cache.lock("job"):
         sell(1)
