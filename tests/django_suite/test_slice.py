@@ -25,7 +25,7 @@ RUNS = [
     pytest.param(way, django, LABELS, id=f"Django {django}, {way}", marks=() if quick else pytest.mark.slice)
     for django in ("5.2", "6.1")
     for way in (ONE_NODE, FOLLOWER, ATTACHED)
-    for quick in [django == "5.2" or way == ONE_NODE]
+    for quick in [(django == "5.2") != (way == ONE_NODE)]  # each way once, and each version
 ]
 RUNS.append(pytest.param(ONE_NODE, "5.2", MORE_LABELS, id="Django 5.2, queries", marks=pytest.mark.slice))
 

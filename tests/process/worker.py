@@ -12,6 +12,7 @@ The process ends cleanly at the end of its standard input, so that it never outl
 from __future__ import annotations
 
 import faulthandler
+import gc
 import json
 import logging
 import os
@@ -78,6 +79,7 @@ def main(module: str) -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the test, which then stops its processes
     through_proxies(json.loads(os.environ.get("TEST_DIAL", "{}")))
 
+    gc.disable()  # imports make no garbage, and hundreds of these processes would look for it
     import django
 
     django.setup()
@@ -87,6 +89,8 @@ def main(module: str) -> None:
     from django_raftsqlite.node.registry import close_nodes
 
     verbs = import_module(module)
+    gc.freeze()
+    gc.enable()
     if deadly := os.environ.get("TEST_DIE_AT"):
         verbs.VERBS["die_at"](*json.loads(deadly))
     mutex = threading.Lock()
