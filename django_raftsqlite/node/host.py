@@ -346,6 +346,7 @@ class HostedNode(Calls):
             self._core.on_message(peer, message)
             if kind == "node.progress" and message.get("paused"):
                 self._preference.adopt_pause(message["paused"])
+            if kind == "node.progress" and any(map(message.get, ("paused", "stuck", "suspect"))):
                 self._name_heirs()  # at once: this node may be about to lead
 
     def on_view(self, view: RaftView) -> None:
@@ -449,6 +450,12 @@ class HostedNode(Calls):
         sound = self.suspect is None and self._core.stuck is None
         self._driver.prefer(self._preference.heirs(self._core.willing(), sound=sound))
 
+    def _decline_to_lead(self) -> None:
+        """Tell the others that this node applies nothing, before it hands over. Otherwise they would hand back."""
+        if not self._closing:
+            self._core.announce()
+            self._name_heirs()
+
     def _look_for_idleness(self, now: float) -> None:
         """A transaction that does nothing while others wait loses its turn; it may be run again."""
         turn, limit = self._turns.holder, self.config.lease_timeout
@@ -471,6 +478,8 @@ class HostedNode(Calls):
             logger.error("node %s is stuck, and keeps trying: %s", address, stuck, extra=told)
         reason, index = (None, 0) if stuck is None else (str(stuck), stuck.index)
         self._driver.call(self._core.hinder, reason, index)
+        if stuck is not None and stuck.tries == 1:
+            self._driver.call(self._decline_to_lead)
         self._driver.call(self._driver.hinder, index)
 
     def on_aborted(self, abort: Abort) -> None:
@@ -557,4 +566,5 @@ class HostedNode(Calls):
 
     def on_suspect(self, reason: str) -> None:
         self._driver.call(self._core.distrust, reason)
+        self._driver.call(self._decline_to_lead)
         self._driver.call(self._driver.halt)
