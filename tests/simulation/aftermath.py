@@ -21,6 +21,9 @@ if TYPE_CHECKING:
 
 VERIFIED = 20.0
 HEALED = 40.0
+CLOCKS_MEET = 2.0
+CLOCKS_APART = 250
+"""Milliseconds. A report takes its time, and the clocks run at different speeds until the next one."""
 
 
 class Aftermath:
@@ -44,6 +47,8 @@ class Aftermath:
         simulation.wait(lambda: not simulation.busy, HEALED, "every client has its answer")
         simulation.wait(lambda: not simulation.restores.under_way, HEALED, "every restore has its answer")
         simulation.wait(simulation.settled, HEALED, "all nodes have applied the same")
+        if simulation.scenario.services:
+            simulation.wait(self._clocks_agree, CLOCKS_MEET, "all hosts have the same log time")
         if simulation.scenario.upgrade:
             self._upgrade()
         if simulation.scenario.damaged:
@@ -73,6 +78,15 @@ class Aftermath:
             simulation.wait(self._archived, 10 * HEALED, "all that was committed is archived")
             simulation.settling = True
             simulation.storage.check()
+
+    def _clocks_agree(self) -> bool:
+        """Otherwise a key that has expired on one member is alive on another."""
+        times = [
+            machine.host._log_time._ahead + 1000 * machine.process.monotonic()
+            for machine in self._simulation.there
+            if machine.host is not None and machine.process is not None
+        ]
+        return max(times) - min(times) < CLOCKS_APART
 
     def _archived(self) -> bool:
         leader = self._simulation.leader()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from django_raftsqlite.exceptions import DatabaseError, HostLost
@@ -19,11 +21,18 @@ PATIENCE = 2.0
 
 
 class Changes:
-    """``removed`` are the addresses whose removal was asked for: their nodes may stop themselves, and say why."""
+    """``removed`` are the addresses whose removal was asked for: their nodes may stop themselves, and say why.
+
+    ``lost`` counts the disks that were lost during an "election", and during a "change" of the members.
+    """
 
     def __init__(self, simulation: Simulation) -> None:
         self._simulation = simulation
+        self._random = simulation.chance("changes")
         self._asking = 0
+        self._at_vote = False
+        self._at_change: Machine | None = None
+        self.lost: Counter[str] = Counter()
         self.removed: set[str] = set()
 
     def join(self, fault: Fault) -> None:
@@ -61,11 +70,41 @@ class Changes:
         simulation.world.spawn(leader.process, ask, "remove")
 
     def wipe(self, fault: Fault, machine: Machine) -> None:
-        """A machine loses its disk; one at a time, and no change is under way, so that a quorum is left.
+        """A machine loses its disk, if a quorum is left without it. ``amount`` chooses the moment.
 
-        Half of the times another member has missed what was committed last, and the leader is cut off meanwhile.
+        That may be the next vote, or the next change of the members, each of which is provoked. At the worst moment,
+        another member has missed what was committed last, and the leader is cut off meanwhile.
         """
-        self._wipe_soon(machine, self._simulation.world.now + PATIENCE, worst=fault.amount > 0.5)
+        simulation = self._simulation
+        if fault.amount < 0.25:
+            self._at_vote = True
+            simulation.faults.happen(replace(fault, kind="isolate", who=-1, lasts=1.0))
+        elif fault.amount < 0.5:
+            self._at_change = machine
+            simulation.faults.happen(replace(fault, kind=self._random.choice(["join", "join", "remove"])))
+        else:
+            self._wipe_soon(machine, simulation.world.now + PATIENCE, worst=fault.amount > 0.7)
+
+    def voted(self, voter: Machine) -> None:
+        """A vote is on its way. The disk that is lost is the voter's, or any other."""
+        if self._at_vote:
+            self._at_vote = False
+            machine = self._random.choice([voter, self._random.choice(self._simulation.there)])
+            self._lose_in_a_moment(machine, "election")
+
+    def changing(self) -> None:
+        """A leader has a configuration that is not committed yet."""
+        machine, self._at_change = self._at_change, None
+        if machine is not None:
+            self._lose_in_a_moment(machine if machine.part else self._random.choice(self._simulation.there), "change")
+
+    def _lose_in_a_moment(self, machine: Machine, during: str) -> None:
+        def lose() -> None:
+            if not self._over and self._may_lose(machine):
+                self.lost[during] += 1
+                self._lose(machine)
+
+        self._simulation.world.after(self._random.uniform(0.0, 2 * self._simulation.network.delay[1]), lose)
 
     def _wipe_soon(self, machine: Machine, until: float, *, worst: bool) -> None:
         world = self._simulation.world
@@ -114,21 +153,16 @@ class Changes:
         return self._simulation.winding_down or self._simulation.faults.over
 
     def _may_lose(self, machine: Machine) -> bool:
-        simulation = self._simulation
-        leader = simulation.leader()
-        if leader is None or self._asking:
+        """Whether a majority keeps its disks, in every configuration that is in force or may still come to be."""
+        there, committed = self._simulation.there, self._simulation.checks.members
+        if not machine.part or any(each.touched for each in there):
             return False
-        members = leader.replica.members
-        if len(members.voters) < 3 or members.index > leader.replica.commit_index or machine.address not in members:
-            return False
-        for each in simulation.machines:
-            if not each.part:
-                continue
-            member = members.get(each.address)
-            known = each.log is not None and each.log.members.index >= members.index
-            if member is None or not known or each.log is None or member.id != each.log.member_id:
-                return False
-            if member.role is Role.NEWCOMER or each.touched:
+        disks = {each.address: each.member_id for each in there if each is not machine}
+        pending = [each.members for each in there if each.members.index > committed.index]
+        for members in [committed, *pending]:
+            counting = [member for member in members if member.role is not Role.LEARNER]
+            intact = {member.address for member in counting if member.id and disks.get(member.address) == member.id}
+            if len(members.voters & intact - self.removed) <= len(counting) - len(intact):
                 return False
         return True
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from django_raftsqlite.raft.consensus import payload_of
 from django_raftsqlite.raft.log import CONFIGURATION
+from django_raftsqlite.raft.members import Members
 from django_raftsqlite.sqlite.entry import Outcome, RequestId, Status
 
 from .restores import Rows
@@ -37,6 +38,7 @@ class Checks:
     request that was decided; ``votes`` whom a member voted for in a term; ``copies`` the indexes of the copies that
     members took. ``spared`` is the leader that no fault comes near, and its term; ``healed`` how often a member took
     another's content because its own was not to be relied on, and ``stuck`` how often an entry could not be applied.
+    ``members`` is the newest configuration that is committed.
     """
 
     def __init__(self, simulation: Simulation) -> None:
@@ -56,6 +58,7 @@ class Checks:
         self.stuck = 0
         self.aborted: set[RequestId] = set()
         self.changes = 0
+        self.members = Members.none()
         self.spared: tuple[Machine, int] | None = None
 
     def log(self) -> list[tuple[int, int, bytes]]:
@@ -84,6 +87,8 @@ class Checks:
             return
         if replica.is_leader and replica.log.motions:
             self.simulation.poisons.moved(replica.log.motions[-1])
+        if replica.is_leader and replica.log.members.index > replica.commit_index:
+            self.simulation.changes.changing()
         place = (replica.is_leader, replica.term)
         if place != machine.place:
             machine.place = place
@@ -157,6 +162,8 @@ class Checks:
         self.payloads[index] = payload
         self.committed_terms[index] = machine.replica.term if machine.replica is not None else term
         self.last_committed = max(self.last_committed, index)
+        assert machine.log is not None
+        self.members = max(self.members, machine.log.members_at(index), key=lambda members: members.index)
         holders = [m.address for m in self.simulation.machines if m.holds(index, term)]
         machine.world.note(f"{machine.address} commits {index} of term {term}, on the disks of {','.join(holders)}")
         acknowledged = {m.address for m in self.simulation.machines if m.acknowledged(index, term)}
@@ -229,8 +236,9 @@ class Checks:
 
     def voted(self, address: str, term: int, candidate: str) -> None:
         """A member's vote leaves it."""
-        disk = self.simulation.machine_at(address).disks
-        known = self.votes.setdefault((f"{address} disk {disk}", term), candidate)
+        machine = self.simulation.machine_at(address)
+        self.simulation.changes.voted(machine)
+        known = self.votes.setdefault((f"{address} disk {machine.disks}", term), candidate)
         if known != candidate:
             raise Violation(f"{address} votes for {known} and for {candidate} in term {term}")
 

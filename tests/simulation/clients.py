@@ -20,12 +20,14 @@ from django_raftsqlite.exceptions import (
     Unavailable,
     WriteAborted,
 )
+from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.sqlite.entry import Fence
 from django_raftsqlite.sqlite.locks import LockAction, LockRequest
 
 from .guests import Share
 from .history import DONE, FAILED, NOTHING, TOKENS, UNKNOWN, Counter
 from .machine import Machine
+from .services import TABLES, Services
 from .world import Process, Violation
 
 if TYPE_CHECKING:
@@ -47,6 +49,7 @@ LEASE = 300
 """Milliseconds of a lock, which nobody renews."""
 CLOCKS_DIFFER = 1.08
 """By how much two processes' seconds differ at most; see Process."""
+EXPECTED = (Unavailable, HostLost, LeaseTimeout, TransactionConflict, CommitOutcomeUnknown, LockLost, WriteAborted)
 
 
 class Client:
@@ -95,6 +98,9 @@ class Client:
             (1, self._schema),
             (30 * self.simulation.scenario.locks, self._lock),
         ]
+        if self.simulation.scenario.services:
+            services = Services(self, connection)
+            actions += [(15, services.queue), (10, services.stamp), (20, services.swap)]
         pace = self.random.choice([0.01, 0.03, 0.1])
         while not self.simulation.winding_down:
             (action,) = self.random.choices([a for _, a in actions], [w for w, _ in actions])
@@ -105,36 +111,46 @@ class Client:
             action(connection)
             self.simulation.finished(self)
 
-    def _note(self, text: str) -> None:
+    def note(self, text: str) -> None:
         self.simulation.world.note(f"{self.name}: {text}")
+
+    @staticmethod
+    def expect(error: OperationalError) -> None:
+        """Raise what no fault explains."""
+        if not isinstance(error, EXPECTED):
+            raise error
+
+    def new_share(self) -> ProcessNode:
+        """Return another share of the node, with origins of its own."""
+        return ProcessNode(self._share.config, self._share._backends)
 
     def _attempt(self, operation: int, what: str, act: Callable[[], Any]) -> Any:
         """Do it, and remember how it ended."""
         history = self.simulation.history
-        self._note(f"{operation} {what}")
+        self.note(f"{operation} {what}")
         try:
             value = act()
         except CommitOutcomeUnknown as error:
             how, why = UNKNOWN, str(error)
         except OperationalError as error:
-            _expected(error)
+            self.expect(error)
             how, why = FAILED, f"{type(error).__name__} {error}"
             history.conflicts += isinstance(error, TransactionConflict)
         else:
             history.end(operation, DONE)
-            self._note(f"{operation} done {value}")
+            self.note(f"{operation} done {value}")
             return value
         history.end(operation, how)
-        self._note(f"{operation} {how}")
+        self.note(f"{operation} {how}")
         self.simulation.world.remark(why)
         return None
 
-    def _learn(self, operation: int, key: int, value: int) -> None:
+    def learn(self, operation: int, key: int, value: int) -> None:
         counter = (self.simulation.restores.era_of(operation), value)
         self.simulation.history.learn(key, counter)
         self.machine.show({key: counter})
 
-    def _key(self) -> int:
+    def key(self) -> int:
         return self.random.randrange(self.simulation.scenario.keys)
 
     def _filler(self) -> str:
@@ -160,7 +176,7 @@ class Client:
         except CommitOutcomeUnknown:
             return
         except OperationalError as error:
-            _expected(error)
+            self.expect(error)
             return
         if found != rows and (found or not self.simulation.scenario.restores):
             raise Violation(f"{self.name} created the row {rows}, and finds {found}")
@@ -175,7 +191,7 @@ class Client:
 
     def _count(self, connection: Connection, sql: str, *others: str) -> None:
         """Count with one statement, which takes the operation and the key, and gives what the counter was."""
-        key = self._key()
+        key = self.key()
         operation = self.simulation.history.begin(key)
 
         def act() -> int:
@@ -186,11 +202,11 @@ class Client:
 
         value = self._attempt(operation, f"{sql.split(maxsplit=1)[0]} on {key}", act)
         if value is not None:
-            self._learn(operation, key, value + 1)
+            self.learn(operation, key, value + 1)
 
     def _transaction(self, connection: Connection) -> None:
         """Read, think, write."""
-        key = self._key()
+        key = self.key()
         operation = self.simulation.history.begin(key)
         chance = self.random
 
@@ -220,7 +236,7 @@ class Client:
 
         value = self._attempt(operation, f"transaction on {key}", act)
         if value is not None:
-            self._learn(operation, key, value + 1)
+            self.learn(operation, key, value + 1)
 
     def _transfer(self, connection: Connection) -> None:
         chance = self.random
@@ -241,17 +257,17 @@ class Client:
                 if not isinstance(error, IntegrityError):
                     raise
 
-        self._unless_unavailable("transfer", act)
+        self.unless_unavailable("transfer", act)
 
-    def _unless_unavailable(self, what: str, act: Callable[[], None]) -> bool:
-        self._note(what)
+    def unless_unavailable(self, what: str, act: Callable[[], None]) -> bool:
+        self.note(what)
         try:
             act()
         except OperationalError as error:
-            _expected(error)
-            self._note(f"{what}: {type(error).__name__}")
+            self.expect(error)
+            self.note(f"{what}: {type(error).__name__}")
             return False
-        self._note(f"{what}: done")
+        self.note(f"{what}: done")
         return True
 
     def _check_money(self, balances: dict[int, int]) -> None:
@@ -262,7 +278,7 @@ class Client:
         """A local read never goes back on its machine, whatever happened to that and its processes."""
         counters: dict[int, Counter] = {}
         shown = dict(self.machine.shown)
-        if not self._unless_unavailable("read", lambda: counters.update(self._counters(connection))):
+        if not self.unless_unavailable("read", lambda: counters.update(self._counters(connection))):
             return
         for key, value in shown.items():
             if counters.get(key, NOTHING) < value:
@@ -312,7 +328,7 @@ class Client:
 
         self._demanded = demanded
         try:
-            if not self._unless_unavailable(f"{demanded.level} read", act):
+            if not self.unless_unavailable(f"{demanded.level} read", act):
                 return False
         finally:
             self._demanded = LOCAL
@@ -336,7 +352,7 @@ class Client:
             wish = LockRequest(act, "lock", owner, LEASE, self.name)
             tokens.append(self._share.ask_lock(wish, timeout=self.simulation.scenario.timeout)[0])
 
-        self._unless_unavailable("lock", lambda: ask(LockAction.TRY))
+        self.unless_unavailable("lock", lambda: ask(LockAction.TRY))
         token = tokens[-1]
         if not token:
             return
@@ -358,14 +374,14 @@ class Client:
 
         connection.fences = (Fence("lock", token),)
         try:
-            if self._unless_unavailable(f"write with token {token}", write):
+            if self.unless_unavailable(f"write with token {token}", write):
                 if token < written:
                     raise Violation(f"{self.name} has written with token {token}, after {written} had")
                 history.written = max(history.written, token)
         finally:
             connection.fences = ()
         if self.random.random() < 0.7:
-            self._unless_unavailable("unlock", lambda: ask(LockAction.RELEASE))
+            self.unless_unavailable("unlock", lambda: ask(LockAction.RELEASE))
 
     def _counters(self, connection: Connection) -> dict[int, Counter]:
         if not self.simulation.restores.watched:
@@ -385,11 +401,11 @@ class Client:
             else:
                 raise Violation(f"{self.name} inserted what is unique, and there")
 
-        self._unless_unavailable("duplicate", act)
+        self.unless_unavailable("duplicate", act)
 
     def _large(self, connection: Connection) -> None:
         """A transaction that goes through the log in parts, where parts are small."""
-        key = self._key()
+        key = self.key()
         operation = self.simulation.history.begin(key)
 
         def act() -> int:
@@ -409,19 +425,12 @@ class Client:
 
         value = self._attempt(operation, f"large on {key}", act)
         if value is not None:
-            self._learn(operation, key, value + 1)
+            self.learn(operation, key, value + 1)
 
     def _schema(self, connection: Connection) -> None:
         name = f"i{self.random.randrange(4)}"
         sql = self.random.choice([f"CREATE INDEX IF NOT EXISTS {name} ON done (k)", f"DROP INDEX IF EXISTS {name}"])
-        self._unless_unavailable(sql, lambda: connection.cursor().execute(sql))
-
-
-def _expected(error: OperationalError) -> None:
-    """Raise what no fault explains."""
-    known = (Unavailable, HostLost, LeaseTimeout, TransactionConflict, CommitOutcomeUnknown, LockLost, WriteAborted)
-    if not isinstance(error, known):
-        raise error
+        self.unless_unavailable(sql, lambda: connection.cursor().execute(sql))
 
 
 def leave_to_the_dead(connection: Connection) -> None:
@@ -429,12 +438,12 @@ def leave_to_the_dead(connection: Connection) -> None:
     connection.unusable = connection.unusable or Error("its process is dead")
 
 
-def set_up(connection: Connection, keys: int) -> None:
+def set_up(connection: Connection, keys: int, *, services: bool) -> None:
     """Make the tables; again and again, until it is sure that they are there."""
     cursor = connection.cursor()
     cursor.execute("BEGIN IMMEDIATE")
     try:
-        for sql in SCHEMA:
+        for sql in [*SCHEMA, *(TABLES if services else ())]:
             cursor.execute(sql)
         # The counter counts what is done, whoever does it.
         cursor.execute(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import gc
 import multiprocessing
 import os
 import sys
@@ -27,6 +28,8 @@ _COUNTED = (
     "elections",
     "snapshots",
     "changes",
+    "lost_in_elections",
+    "lost_in_changes",
     "healed",
     "stuck",
     "aborted",
@@ -39,6 +42,7 @@ _COUNTED = (
 
 def _run(seed: int) -> tuple[Report, float]:
     began = time.process_time()
+    gc.freeze()  # the collection after each run need not go through the modules again
     report = run(scenarios.make(seed))
     report.trace, report.log = [], []
     return report, time.process_time() - began

@@ -92,6 +92,9 @@ class GuestBackend:
     def reach(self, lineage: bytes, version: int, *, timeout: float) -> bool:
         return self._call(lambda: self._host.reach(lineage, version, timeout=timeout))
 
+    def end_transaction(self, name: str, by: str, *, timeout: float) -> str:
+        return self._call(lambda: self._host.end_transaction(name, by, timeout=timeout))
+
     def status(self) -> dict[str, Any]:
         return self._call(self._host.status)
 

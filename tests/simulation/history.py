@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Collection
 from typing import Any
 
@@ -18,7 +19,8 @@ class History:
     """``operations``: by number, the key and what became of it. ``known`` is, by key, the highest counter that any
     client knows to be committed, with the era that it is of (see Restores), which counts first; ``learned`` when
     that was, in order. ``tokens`` are states that clients have read: lineage, version, and the counters in them.
-    ``locked`` and ``written`` are the highest tokens with which somebody got a lock, and wrote.
+    ``locked`` and ``written`` are the highest tokens with which somebody got a lock, and wrote. ``stamped`` is the
+    highest log time of an acknowledged write, and ``replaced`` says how often each version of a key was replaced.
     """
 
     def __init__(self, now: Callable[[], float]) -> None:
@@ -30,7 +32,9 @@ class History:
         self.reads = 0
         self.demanding_reads = 0
         self.conflicts = 0
-        self.locked = self.written = 0
+        self.locked = self.written = self.stamped = 0
+        self.replaced: dict[int, int] = defaultdict(int)
+        self._batches: list[tuple[str, list[int], bool]] = []
 
     def begin(self, key: int) -> int:
         self.operations.append([key, OPEN])
@@ -38,6 +42,10 @@ class History:
 
     def end(self, operation: int, how: str) -> None:
         self.operations[operation][1] = how
+
+    def queued(self, queue: str, operations: list[int], *, atomic: bool) -> None:
+        """Note a batch. Its operations have one key."""
+        self._batches.append((queue, operations, atomic))
 
     def learn(self, key: int, value: Counter) -> None:
         if value > self.known.get(key, NOTHING):
@@ -77,3 +85,17 @@ class History:
         for key, values in seen.items():
             if values != set(range(len(values))) or counters[key] != len(values):
                 raise Violation(f"counter {key} is {counters[key]}, and {len(values)} transactions counted")
+        self._check_batches({operation: value for operation, _, value in rows})
+
+    def _check_batches(self, values: dict[int, int]) -> None:
+        """Queued writes take effect in their order, and an atomic batch as a whole."""
+        last: dict[tuple[str, int], int] = {}
+        for queue, operations, atomic in self._batches:
+            executed = [operation for operation in operations if operation in values]
+            if atomic and executed and executed != operations:
+                raise Violation(f"of the atomic batch {operations}, only {executed} was executed")
+            for operation in executed:
+                place = queue, self.operations[operation][0]
+                if place in last and values[operation] < values[last[place]]:
+                    raise Violation(f"operation {last[place]} was queued before {operation}, and executed after it")
+                last[place] = operation

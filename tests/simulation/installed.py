@@ -18,6 +18,8 @@ import apsw
 import pysyncobj.syncobj as library
 
 from django_raftsqlite.common import files, priority
+from django_raftsqlite.dbapi.connection import Connection
+from django_raftsqlite.gateway import batches
 from django_raftsqlite.node import calls, clock_file, host, process
 from django_raftsqlite.node.integrity import note, suspect
 from django_raftsqlite.node.log import archive, snapshot_source, snapshot_target
@@ -27,6 +29,7 @@ from django_raftsqlite.sqlite import clock, connections, copying, wal
 from django_raftsqlite.sqlite import vfs as replay_vfs
 
 from . import disk
+from .clients import leave_to_the_dead
 from .loop import LoopThread
 from .network import Network, Transport
 from .primitives import Threads
@@ -105,7 +108,7 @@ class Log(raft_log.RaftLog):
 def _modules() -> list[ModuleType]:
     package = "django_raftsqlite."
     outside = tuple(package + name for name in _OUTSIDE)
-    layers = tuple(package + name for name in ("dbapi", "node", "raft", "sqlite"))
+    layers = tuple(package + name for name in ("dbapi", "node", "raft", "sqlite", "keys", "gateway.batches"))
     return [module for name, module in sorted(sys.modules.items()) if name.startswith(layers) and name not in outside]
 
 
@@ -134,6 +137,12 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
         if owner is not None:
             owner.connections.append(connection)
         return connection
+
+    connected: list[Connection] = []
+
+    def connect(*arguments: Any, **keywords: Any) -> Connection:
+        connected.append(Connection(*arguments, **keywords))
+        return connected[-1]
 
     class BoundLog(Log):
         pass
@@ -174,6 +183,9 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
         put(clock, "_system_random", chance)
         put(raft_log, "UnhookedConnection", partial(tracked, raft_log.UnhookedConnection, vfs=disk.VFS_NAME))
         put(connections, "Connection", partial(tracked, connections.Connection))
+        put(batches, "Connection", connect)
+        put(batches, "Finalize", lambda *_, **__: None)
+        put(batches, "open_node", lambda _config: simulation.share_of(world.process))
         logger = logging.getLogger("django_raftsqlite")
         put(logger, "disabled", True)
         for child in ("raft", "node", "dbapi", "sqlite"):
@@ -183,6 +195,8 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
         try:
             yield vfs
         finally:
+            for each in connected:
+                leave_to_the_dead(each)
             for connection in opened:
                 with suppress(apsw.Error):
                     connection.close(True)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from django_raftsqlite.exceptions import HostLost
 from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
 from django_raftsqlite.node.host import HostedNode
+from django_raftsqlite.raft.members import Members
 from django_raftsqlite.sqlite.aborts import Work
 from django_raftsqlite.sqlite.entry import RequestId
 from django_raftsqlite.sqlite.errors import NodeFault
@@ -166,6 +167,8 @@ class Machine:
         self.learner = False
         self.disks = 0
         self._lost: list[tuple[int, dict[int, int], int]] = []
+        self.member_id = b""
+        self._members = Members.none()
         self._waiting: dict[_Answer, None] = {}
         self._before: tuple[int, dict[int, int], int] | None = None
 
@@ -197,6 +200,11 @@ class Machine:
         """The member, None while there is none that works."""
         driver = None if self.host is None else self.host._driver
         return None if driver is None or driver._failed is not None else driver._replica
+
+    @property
+    def members(self) -> Members:
+        """The newest configuration in its log, also while it is down."""
+        return self._members if self.log is None else self.log.members
 
     def sync_seconds(self) -> float:
         mean = max(self.slow_sync, self.simulation.scenario.sync if self.simulation.ready else 0.0)
@@ -275,7 +283,7 @@ class Machine:
         ((newest,),) = log._execute("SELECT max(idx) FROM entry WHERE substr(command, 1, 1) = x'10'")
         if (newest or 0) > log.members.index:
             raise Violation(f"{self.address} has forgotten the members of its entry {newest}")
-        self.log = log
+        self.log, self.member_id = log, log.member_id
 
     def kill(self, process: Process | None = None, *, power: bool = False) -> None:
         """Its process is killed; or, with all others, by a power failure."""
@@ -296,6 +304,7 @@ class Machine:
         self.commit_seen = self.applied_seen = 0
         if log is not None:
             self._before = log.proven_index, dict(log.terms), log.first_index
+            self._members = log.members
         process.kill()
         transport = None if host is None else host._driver._transport
         if transport is not None:
@@ -322,6 +331,7 @@ class Machine:
         if self._before is not None:
             self._lost.append(self._before)
         self._before, self.touched, self.shown = None, None, {}
+        self.member_id = b""
 
     def kill_guest(self, guest: Process) -> None:
         """An attached process is killed."""

@@ -290,5 +290,8 @@ class _Secrets:
     def token_bytes(self, count: int) -> bytes:
         return self._world.random.randbytes(count)
 
+    def randbelow(self, limit: int) -> int:
+        return self._world.random.randrange(limit)
+
     def randbits(self, count: int) -> int:
         return self._world.random.getrandbits(count)

@@ -33,6 +33,7 @@ class Scenario:
     ``spared``: faults hit a minority without the leader alone, which must lead to the end. ``damaged``: in the end a
     byte of a member's table is another one on its disk, which must be found and healed. ``restores``: backups are
     taken and put in the place of the content. ``archive``: the log is archived. ``locks``: clients take a lock.
+    ``services``: clients queue batches, and use keys and the log's clock.
     ``small_cache``: apply writes to the WAL before COMMIT, as it does in a large transaction.
     """
 
@@ -64,6 +65,7 @@ class Scenario:
     restores: bool = False
     archive: bool = False
     locks: bool = False
+    services: bool = False
     small_cache: bool = False
 
     def without(self, faults: set[int]) -> Scenario:
@@ -215,6 +217,7 @@ def make(seed: int, *, kinds: dict[str, int] | None = None) -> Scenario:
         restores=restores,
         archive=archive,
         locks=random.Random(f"locks {seed}").random() < 0.15,
+        services=random.Random(f"services {seed}").random() < 0.3,
         small_cache=poisoned and poisons.random() < 0.5,
         damaged=nodes > 2 and apart.random() < 0.5,
     )

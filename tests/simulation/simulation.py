@@ -61,6 +61,8 @@ class Report:
     elections: int = 0
     snapshots: int = 0
     changes: int = 0
+    lost_in_elections: int = 0
+    lost_in_changes: int = 0
     healed: int = 0
     stuck: int = 0
     aborted: int = 0
@@ -98,6 +100,7 @@ class Simulation:
         self.winding_down = self.settling = False
         self.ready = False
         self.busy: dict[Client, float] = {}
+        self._shares: dict[Process, Share] = {}
         self._names = 0
 
     def chance(self, name: str) -> random.Random:
@@ -122,6 +125,10 @@ class Simulation:
     def machine_of_process(self, process: Process) -> Machine:
         """Who runs it."""
         return next(machine for machine in self.machines if machine.process is process)
+
+    def share_of(self, process: Process) -> Share:
+        """Return the node as the clients of a process have opened it."""
+        return self._shares[process]
 
     def hosting(self, machine: Machine, process: Process, host: object) -> None:
         """A machine's process hosts its node; on the machine's own task."""
@@ -152,7 +159,7 @@ class Simulation:
 
     def begin_clients(self, machine: Machine, process: Process) -> None:
         """The clients of a process begin."""
-        share = Share(machine, process)
+        share = self._shares[process] = Share(machine, process)
         for number in range(self.scenario.clients):
             client = Client(self, machine, process, share, number)
             self.world.spawn(process, client.run, f"client {number}")
@@ -233,7 +240,7 @@ class Simulation:
 
     def _set_up(self) -> None:
         def act(connection: Connection) -> None:
-            set_up(connection, self.scenario.keys)
+            set_up(connection, self.scenario.keys, services=self.scenario.services)
 
         leader = self.leader()
         assert leader is not None
@@ -320,6 +327,8 @@ def run(scenario: Scenario, *, keep_trace: bool = False, switched_off: Callable[
         elections=simulation.checks.elections,
         snapshots=simulation.checks.snapshots,
         changes=simulation.checks.changes,
+        lost_in_elections=simulation.changes.lost["election"],
+        lost_in_changes=simulation.changes.lost["change"],
         healed=simulation.checks.healed,
         stuck=simulation.checks.stuck,
         aborted=len(simulation.checks.aborted),

@@ -15,7 +15,7 @@ from .scenario import make
 from .simulation import run
 
 SEEDS = (0, 5, 28)
-"""Which do not take long; `make simulate` has no locks in its runs."""
+"""These do not take long. `make simulate` has locks in every seventh seed."""
 
 
 def looks_at_no_fence() -> Any:

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
+import pytest
+
 from django_raftsqlite.raft.founding import Founding
 
 from . import switches
@@ -34,3 +38,10 @@ def test_without_disk_ids_and_the_rule_for_empty_founders_it_is_lost(monkeypatch
         monkeypatch.setattr(*patch)
     monkeypatch.setattr(Founding, "may_vote", lambda _founding, _request: True)
     assert any("without committed entry" in str(run(scenario(seed)).violation) for seed in SEEDS)
+
+
+@pytest.mark.parametrize(("amount", "counted"), [(0.1, "lost_in_elections"), (0.3, "lost_in_changes")])
+def test_a_disk_is_lost_during_an_election_and_during_a_change_of_members(amount, counted):
+    report = run(replace(scenario(0), seconds=2.0, spares=1, faults=(Fault(0.3, "wipe", 1, amount=amount),)))
+    assert report.violation is None
+    assert getattr(report, counted) == 1

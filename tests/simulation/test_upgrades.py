@@ -19,7 +19,7 @@ SEEDS = range(int(os.environ.get("RAFTSQLITE_UPGRADE_SEEDS", "8")))
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_members_of_two_versions_work_together_and_use_the_new_protocol_when_all_speak_it(seed: int) -> None:
-    report = run(replace(make(seed), upgrade=True))
+    report = run(replace(make(seed), upgrade=True, services=False))
     assert report.violation is None
     assert report.done
 
@@ -32,6 +32,6 @@ def test_a_protocol_that_is_used_before_all_speak_it_is_found() -> None:
             Protocol, "_spoken", lambda protocol: dict.fromkeys(protocol._raft.view.members.by_address, 2)
         )
 
-    report = run(replace(make(0), upgrade=True), switched_off=hasty)
+    report = run(replace(make(0), upgrade=True, services=False), switched_off=hasty)
     assert report.violation is not None
     print(report.violation.splitlines()[0])
