@@ -33,7 +33,7 @@ class DatabaseSchemaEditor(SQLiteDatabaseSchemaEditor):
         behind = getattr(self.connection, "behind", None)
         if behind is not None and not self.collect_sql:
             raise OperationalError(
-                "Nothing is migrated, since this node may not know which migrations the group has applied: "
+                "Nothing is migrated, since this node may not know which migrations the cluster has applied: "
                 f"{behind}. Run migrate again when `manage.py raft status` shows a leader."
             )
         if self.collect_sql:

@@ -1,4 +1,4 @@
-"""``manage.py raft drill`` proves that a restore would work, without touching the group."""
+"""``manage.py raft drill`` proves that a restore would work, without touching the cluster."""
 
 from __future__ import annotations
 
@@ -19,9 +19,11 @@ from ..sources import archive_beside, source_or_archive
 def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
     parser = verbs.add_parser(
-        "drill", help="restore the backups and the archive into a scratch folder; exit status 1 if that fails"
+        "drill", help="restore the backups and the archive into a scratch directory; exit status 1 if that fails"
     )
-    parser.add_argument("source", nargs="?", metavar="SOURCE", help="a folder of backups; default: the archive's")
+    parser.add_argument(
+        "source", nargs="?", metavar="SOURCE", help="a directory of backups; default: the archive's storage"
+    )
     parser.add_argument(
         "--max-age",
         type=_duration,
@@ -45,7 +47,7 @@ def run(context: Context) -> None:
         try:
             note_drill(context.config, passed=passed is not None)
         except OSError as error:
-            context.command.stderr.write(f"the metrics do not learn of this drill: {error}")
+            context.command.stderr.write(f"the result of this drill was not recorded for the metrics: {error}")
     what = passed.backup.file
     if passed.reached is not None:
         what += f" and the archive up to log index {passed.reached.index}"
@@ -56,7 +58,7 @@ def run(context: Context) -> None:
 def _drill(context: Context) -> Passed:
     place, name = source_or_archive(context)
     if name is not None:
-        raise CommandError(f"a drill takes a folder of backups or --storage, and {name} is not a folder")
+        raise CommandError(f"a drill takes a directory of backups or --storage, and {name} is not a directory")
     drill = Drill(context.config, owner_for(context), place, archive_beside(context, place), progress_for(context))
     return drill.run(context.options["max_age"])
 
