@@ -8,6 +8,7 @@ WORKDIR /srv/site
 COPY requirements.txt ./
 RUN pip install --no-cache-dir -r requirements.txt
 
+# Run "manage.py collectstatic" before you build, and list the directories with your keys in .dockerignore.
 COPY . ./
 
 # All containers of a node need the same user id, and files on the volume keep it. It is a number, so that Kubernetes can see

@@ -9,6 +9,7 @@ WORKDIR /srv/site
 COPY requirements.txt ./
 RUN pip install --no-cache-dir -r requirements.txt
 
+# Run "manage.py collectstatic" before you build, and list the directories with your keys in .dockerignore.
 COPY . ./
 
 RUN useradd --uid 10001 --no-create-home site
