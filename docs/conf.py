@@ -34,5 +34,7 @@ highlight_language = "text"
 
 html_theme = "furo"
 html_title = f"django-raftsqlite {release}"
+html_static_path = ["_static"]
+html_css_files = ["custom.css"]
 html_copy_source = False
 html_show_sphinx = False
