@@ -83,7 +83,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
     run(folder, "-m", "django", *start)
     site = folder / "site1"
     (settings,) = blocks("quickstart.md", "python")
-    for name, text in (("settings.py", settings.replace("...", "*INSTALLED_APPS")), ("urls.py", URLS)):
+    for name, text in (("settings.py", settings), ("urls.py", URLS)):
         with (site / "site1" / name).open("a") as file:
             file.write(text)
     (site / "gunicorn.conf.py").write_text(blocks("processes.md", "python")[0])

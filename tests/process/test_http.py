@@ -29,7 +29,7 @@ from .conftest import NewCluster
 pytest.importorskip("waitress", reason="the extra http is not installed")
 
 PAGE = Path(__file__).parents[2] / "docs" / "http-api.md"
-PROGRAMS = {"sh": ["bash", "-e"], "python": [sys.executable], "js": ["node", "--input-type=module"]}
+PROGRAMS = {"sh": ["bash", "-e"], "python": [sys.executable]}
 
 
 @pytest.fixture(scope="module")
@@ -39,7 +39,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HTTPServer]:
 
 
 def test_the_examples_of_the_documentation_work(server: HTTPServer) -> None:
-    blocks = re.findall(r"```(sh|python|js)\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    blocks = re.findall(r"```(sh|python)\n(.*?)```", PAGE.read_text(), re.DOTALL)
     said = []
     for language, text in blocks:
         program = PROGRAMS[language]

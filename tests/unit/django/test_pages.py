@@ -47,7 +47,7 @@ def run(page: str, names: dict[str, Any]) -> int:
     Entries of a dictionary (``"OPTIONS": {...}``) are collected in ``names["entries"]``.
     """
     promised = 0
-    for name in ("INSTALLED_APPS", "urlpatterns"):  # every project has them
+    for name in ("INSTALLED_APPS", "MIDDLEWARE", "urlpatterns"):  # every project has them
         names.setdefault(name, [])
     for block in blocks(page, "python"):
         if block.startswith('"'):
@@ -150,7 +150,7 @@ def below(folder: Path, value: Any) -> Any:
         file = folder / Path(value).name
         file.write_text("" if file.suffix == ".sqlite3" else f"the content of {file.name}")
         return str(file)
-    return "a secret that is long enough" if value == "..." else value
+    return value
 
 
 @pytest.mark.parametrize("page", WITH_SETTINGS)
@@ -233,7 +233,7 @@ def test_the_page_of_transactions(database: Any) -> None:
         pk = Item.objects.create(left=10, state="new").pk
         run(
             "transactions.md",
-            {"Item": Item, "Job": Item, "pk": pk, "F": F, "transaction": transaction, "retry": retry},
+            {"Item": Item, "Job": Item, "pk": pk, "F": F, "transaction": transaction},
         )
         assert Item.objects.values_list("left", "state").get() == (7, "taken")
     finally:
@@ -252,8 +252,8 @@ def test_the_page_of_reads() -> None:
     assert names["stock"] == 7
     names["send_invoice"].delay.assert_called_once()
     names["dashboard"](None)
-    for path in set(names["MIDDLEWARE"]) - {...}:
-        import_string(path)
+    (middleware,) = names["MIDDLEWARE"]
+    import_string(middleware)
 
 
 @pytest.mark.usefixtures("database")
@@ -267,6 +267,19 @@ def test_the_page_of_monitoring() -> None:
         client = Client(headers={"Authorization": f"Bearer {token}", "Accept": "application/json"})
         for path in ("/raft/readyz?leader", "/health/", job["metrics_path"]):
             assert client.get(path).status_code == 200, path
+
+
+@pytest.mark.usefixtures("database")
+def test_the_project_serves_the_http_api(tmp_path: Path) -> None:
+    urls: Any = ModuleType("urls")
+    urls.urlpatterns = []
+    exec(blocks("http-api.md", "python")[-1], vars(urls))
+    users = tmp_path / "users.json"
+    users.write_text(json.dumps([{"username": "*", "perms": ["ready"]}]))
+    eventually(lambda: node_status()["ready"], "the node is ready")
+    with override_settings(ROOT_URLCONF=urls, ALLOWED_HOSTS=["testserver"], RAFTSQLITE_HTTP_USERS=users):
+        assert Client().get("/rqlite/readyz").status_code == 200
+        assert Client().get("/rqlite/status").status_code == 401
 
 
 def test_the_hooks_for_celery(database: Any) -> None:
