@@ -1,7 +1,7 @@
-"""A Django storage whose files live in a Raft group, so that every machine has them. See docs/files.md.
+"""A Django storage whose files live in a Raft cluster, so that every machine has them. See docs/files.md.
 
 ``backend`` is the storage, ``files`` its open files, and ``views`` sends them over HTTP. ``store`` keeps them in two
-tables of the ``database``, and ``transfer`` copies them from and to a folder.
+tables of the ``database``, and ``transfer`` copies them from and to a directory.
 """
 
 from __future__ import annotations

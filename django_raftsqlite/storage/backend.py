@@ -1,4 +1,4 @@
-"""Django's storage interface, on the files of a group."""
+"""Django's storage interface, on the files of a cluster."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ needs them if another machine takes the name first."""
 class GroupStorage(Storage):
     """Keeps files in a replicated database of their own. docs/files.md explains the options.
 
-    Besides what any storage raises, the methods raise ``django.db.OperationalError`` if the group does not answer.
+    Besides what any storage raises, the methods raise ``django.db.OperationalError`` if the cluster does not answer.
     """
 
     def __init__(
@@ -144,17 +144,17 @@ class GroupStorage(Storage):
         return not name or self.find(name) is not None or any(self.store.below(name, page=1))
 
     def listdir(self, path: str) -> tuple[list[str], list[str]]:
-        folder, store = clean_name(path), self.store
+        directory, store = clean_name(path), self.store
         store.database.catch_up()
-        folders: dict[str, None] = {}
+        directories: dict[str, None] = {}
         files = []
-        for entry in store.below(folder):
-            first, slash, _ = entry.name.removeprefix(f"{folder}/").partition("/")
+        for entry in store.below(directory):
+            first, slash, _ = entry.name.removeprefix(f"{directory}/").partition("/")
             if slash:
-                folders[first] = None
+                directories[first] = None
             else:
                 files.append(first)
-        return list(folders), files
+        return list(directories), files
 
     def size(self, name: str) -> int:
         return self._entry(name).size

@@ -126,10 +126,10 @@ class Store:
             return self.find(name, ask_leader=False)
         return Entry(*rows[0]) if rows else None
 
-    def below(self, folder: str, page: int = 1000) -> Iterator[Entry]:
-        """Yield the files in a folder and its subfolders by name, as far as this node has them."""
+    def below(self, directory: str, page: int = 1000) -> Iterator[Entry]:
+        """Yield the files in a directory and its subdirectories by name, as far as this node has them."""
         # "0" follows "/", and SQLite sorts any blob behind all text.
-        after, end = (f"{folder}/", f"{folder}0") if folder else ("", b"")
+        after, end = (f"{directory}/", f"{directory}0") if directory else ("", b"")
         while rows := self._rows(f"{_STORED} AND name > ? AND name < ? ORDER BY name LIMIT ?", after, end, page):
             yield from (Entry(*row) for row in rows)
             after = rows[-1][1]

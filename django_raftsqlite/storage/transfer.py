@@ -1,4 +1,4 @@
-"""Copies files between a folder and the store. Both directions skip what is there, so they can be repeated."""
+"""Copies files between a directory and the store. Both directions skip what is there, so they can be repeated."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Transfer:
     """One import or export. A file that cannot be copied is reported through ``warn``, and the others continue."""
 
     store: Store
-    folder: Path
+    directory: Path
     overwrite: bool
     progress: Progress
     warn: Callable[[str], object]
@@ -34,9 +34,9 @@ class Transfer:
     failed: int = 0
 
     def import_files(self) -> None:
-        """Copy the folder's files into the store, under their paths and with their modification times."""
+        """Copy the directory's files into the store, under their paths and with their modification times."""
         self.store.database.catch_up()
-        found = list(self._walk(self.folder, ()))
+        found = list(self._walk(self.directory, ()))
         with self.progress.step(f"importing {len(found)} files", sum(size for _, size in found)) as advance:
             for name, size in found:
                 self._attempt(name, partial(self._import, name))
@@ -50,7 +50,7 @@ class Transfer:
             )
 
     def export_files(self) -> None:
-        """Copy all stored files into the folder."""
+        """Copy all stored files into the directory."""
         self.store.database.catch_up()
         total = sum(entry.size for entry in self.store.below(""))
         with self.progress.step("exporting", total) as advance:
@@ -73,16 +73,16 @@ class Transfer:
 
     def _walk(self, path: Path, parents: tuple[tuple[int, int], ...]) -> Iterator[tuple[str, int]]:
         """Yield the name and size of each file. Links are followed, as FileSystemStorage follows them."""
-        name = path.relative_to(self.folder).as_posix()
+        name = path.relative_to(self.directory).as_posix()
         try:
             found = path.stat()
             identity = found.st_dev, found.st_ino
             if stat.S_ISREG(found.st_mode):
                 yield name, found.st_size
             elif not stat.S_ISDIR(found.st_mode):
-                self._fail(name, "it is neither a file nor a folder")
+                self._fail(name, "it is neither a file nor a directory")
             elif identity in parents:
-                self._fail(name, "it is a link to a folder that contains it")
+                self._fail(name, "it is a link to a directory that contains it")
             else:
                 for child in sorted(path.iterdir()):
                     yield from self._walk(child, (*parents, identity))
@@ -93,7 +93,7 @@ class Transfer:
         def refuse() -> str:
             raise FileExistsError(_DIFFERS)
 
-        path = self.folder / name
+        path = self.directory / name
         entry = self.store.find(clean_name(name), ask_leader=False)
         if entry is not None and not self._may_replace(path, entry):
             return False
@@ -105,9 +105,9 @@ class Transfer:
         return True
 
     def _export(self, entry: Entry) -> bool:
-        path = self.folder / clean_name(entry.name)
-        if not Path(os.path.realpath(path)).is_relative_to(self.folder.resolve()):
-            raise SuspiciousFileOperation(f"a link leads out of {self.folder}")
+        path = self.directory / clean_name(entry.name)
+        if not Path(os.path.realpath(path)).is_relative_to(self.directory.resolve()):
+            raise SuspiciousFileOperation(f"a link leads out of {self.directory}")
         if path.exists() and not self._may_replace(path, entry):
             return False
         path.parent.mkdir(parents=True, exist_ok=True)

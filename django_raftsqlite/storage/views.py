@@ -32,10 +32,10 @@ _SAFETY = {"X-Content-Type-Options": "nosniff", "Content-Security-Policy": "sand
 def serve(
     request: HttpRequest, name: str, *, public: Sequence[str], storage: str | Storage = "default", max_age: int = 3600
 ) -> HttpResponseBase:
-    """Send a file to anybody, if it is in a folder that ``public`` lists. The folder "" contains all files."""
-    folders = [folder.strip("/") for folder in ([public] if isinstance(public, str) else public)]
-    if not any(name.startswith(f"{folder}/") or not folder for folder in folders):
-        raise Http404("This file is not in a public folder.")
+    """Send a file to anybody, if it is in a directory that ``public`` lists. The directory "" contains all files."""
+    directories = [directory.strip("/") for directory in ([public] if isinstance(public, str) else public)]
+    if not any(name.startswith(f"{directory}/") or not directory for directory in directories):
+        raise Http404("This file is not in a public directory.")
     store = group_storage(storage).store
     # The user's session plays no part, because its cookie must not get into a shared cache.
     return _respond(request, name, store, store.find, {"Cache-Control": f"public, max-age={max_age}"})

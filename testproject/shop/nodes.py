@@ -10,10 +10,10 @@ from django_raftsqlite import node_status
 
 
 def describe_node() -> dict[str, Any]:
-    """The node's status and its place in the group; ``{"engine": ..., "error": ...}`` where there is none."""
+    """The node's status and its place in the cluster; ``{"engine": ..., "error": ...}`` where there is none."""
     engine = settings.DATABASES["default"]["ENGINE"]
     if engine != "django_raftsqlite":
-        return {"engine": engine, "error": "Django's own SQLite backend: there is no group"}
+        return {"engine": engine, "error": "Django's own SQLite backend: there is no cluster"}
     try:
         status = node_status()
     except DatabaseError as error:

@@ -71,7 +71,7 @@ def order_list(request: HttpRequest) -> HttpResponse:
 
 @require_GET
 def node(request: HttpRequest) -> HttpResponse:
-    """The node that serves this page, and its group."""
+    """The node that serves this page, and its cluster."""
     return render(request, "shop/node.html", {"node": describe_node()})
 
 

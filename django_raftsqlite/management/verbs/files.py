@@ -23,12 +23,14 @@ def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
     files = verbs.add_parser("files", help="import, export and undelete uploaded files: see docs/files.md")
     actions = files.add_subparsers(dest="action", required=True, metavar="ACTION")
-    importing = actions.add_parser("import", help="copy a folder into the storage; run it again to continue")
-    exporting = actions.add_parser("export", help="copy all files into a folder; run it again to continue")
+    importing = actions.add_parser("import", help="copy a directory into the storage; run it again to continue")
+    exporting = actions.add_parser("export", help="copy all files into a directory; run it again to continue")
     undelete = actions.add_parser("undelete", help="bring back deleted files, after a restore of the site")
     sweep = actions.add_parser("sweep", help="remove expired files and abandoned uploads now, not within the hour")
     for action in (importing, exporting):
-        action.add_argument("folder", type=Path, metavar="DIR", help="the folder, such as the former MEDIA_ROOT")
+        action.add_argument(
+            "directory", type=Path, metavar="DIR", help="the directory, such as the former MEDIA_ROOT"
+        )
         action.add_argument("--overwrite", action="store_true", help="replace different files with the same names")
     undelete.add_argument(
         "--since", required=True, metavar="TIME", help="files deleted since then, such as 2026-12-24T10:42:00Z"
@@ -51,11 +53,11 @@ def run(context: Context) -> None:
 
 
 def _transfer(context: Context, store: Store) -> None:
-    folder, importing = context.options["folder"], context.options["action"] == "import"
-    if not folder.is_dir() and (importing or folder.exists()):
-        raise CommandError(f"{folder} is not a folder")
+    directory, importing = context.options["directory"], context.options["action"] == "import"
+    if not directory.is_dir() and (importing or directory.exists()):
+        raise CommandError(f"{directory} is not a directory")
     warn = context.command.stderr.write
-    transfer = Transfer(store, folder, context.options["overwrite"], progress_for(context), warn)
+    transfer = Transfer(store, directory, context.options["overwrite"], progress_for(context), warn)
     if importing:
         transfer.import_files()
     else:
