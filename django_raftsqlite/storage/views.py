@@ -78,6 +78,11 @@ def _respond(
 def _send(request: HttpRequest, store: Store, entry: Entry, headers: dict[str, str]) -> HttpResponseBase:
     etag = f'"{entry.sha256}"'
     headers = {**headers, **_SAFETY, "ETag": etag, "Last-Modified": http_date(entry.modified)}
+    guessed, compression = mimetypes.guess_type(f"/{entry.name.replace('?', '_').replace('#', '_')}")
+    kind = guessed if guessed and not compression else "application/octet-stream"
+    if kind.startswith(("audio/", "video/")):
+        # Chromium's player fetches the file again, and cannot do so without an origin. Scripts stay forbidden.
+        headers["Content-Security-Policy"] = "sandbox allow-same-origin"
     if conditional := get_conditional_response(request, etag, int(entry.modified)):
         for header, value in (headers if conditional.status_code == 304 else _SAFETY).items():
             conditional[header] = value
@@ -92,8 +97,7 @@ def _send(request: HttpRequest, store: Store, entry: Entry, headers: dict[str, s
             status = 206
             headers["Content-Range"] = f"bytes {start}-{end - 1}/{entry.size}"
             headers["Content-Encoding"] = "identity"  # or GZipMiddleware would compress the range
-    kind, compression = mimetypes.guess_type(f"/{entry.name.replace('?', '_').replace('#', '_')}")
-    headers["Content-Type"] = kind if kind and not compression else "application/octet-stream"
+    headers["Content-Type"] = kind
     headers["Content-Length"] = str(end - start)
     headers["Accept-Ranges"] = "bytes"
     pieces: Any = store.read(entry, start, start if request.method == "HEAD" else end)

@@ -387,6 +387,11 @@ def test_every_file_is_sandboxed(storage, name, kind):
     assert headers == [kind, "sandbox", "nosniff"]
 
 
+def test_a_video_keeps_its_origin_so_that_a_link_to_it_plays(video):
+    responses = get(), get(range="bytes=1-2"), get(if_none_match="*")
+    assert {response["Content-Security-Policy"] for response in responses} == {"sandbox allow-same-origin"}
+
+
 @pytest.mark.parametrize(
     ("asked", "status", "part"),
     [
