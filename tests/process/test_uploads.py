@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 
 from django_raftsqlite.storage.store import ABANDONED_AFTER, CHUNK
 
-from .cluster import ProcessEnded
+from .cluster import ProcessEnded, RemoteError, wait_until
 from .uploads import Generated, checksum
 
 WRITES = 3
@@ -28,26 +30,37 @@ def test_each_of_a_thousand_uploads_is_found_at_once_on_another_machine(group):
         assert group[(number + 1 + number % 2) % 3].call("read", name=name) == checksum(Generated(name, 2000))
 
 
-def test_a_killed_author_or_leader_leaves_a_whole_file_or_none(group):
-    for write, answered in [(1, False), (1, True), (2, False), (2, True), (3, False), (3, True)]:
-        name = f"author {write} {answered}"
-        node = group.followers()[0]
-        author = node.attach()
-        author.call("kill_at", write=write, pid=author.pid, answered=answered)
-        with pytest.raises(ProcessEnded):
-            author.call("save", name=name, size=SIZE)
-        possible = {None} if write < WRITES else {checksum(Generated(name, SIZE)), *([] if answered else [None])}
+@pytest.mark.parametrize("victim", ["author", "leader", "author that leads"])
+def test_a_kill_at_any_step_leaves_a_whole_file_or_none(group, victim):
+    steps = {f"{step}": step for step in product(range(1, WRITES + 1), (False, True))}
+    for name, (write, answered) in steps.items():
+        whole = checksum(Generated(name, SIZE))
+        leader, follower = group.wait_leader(), group.followers()[0]
+        author = follower.attach() if victim == "author" else (follower if victim == "leader" else leader).worker
+        killed = leader.worker if victim == "leader" else author
+        author.call("kill_at", write=write, pid=killed.pid, answered=answered)
+        if victim == "leader":
+            assert author.call("save", name=name, size=SIZE, wait=60) == name
+            possible = {whole}
+        else:
+            with pytest.raises(ProcessEnded):
+                author.call("save", name=name, size=SIZE)
+            possible = {None} if write < WRITES else {whole} if answered else {whole, None}
+        assert follower.call("read", name=name) in possible
+        if victim != "author":
+            leader.kill()
+            leader.start()
         assert {each.call("read", name=name) for each in group} <= possible
-
-    for write in range(1, WRITES + 1):
-        name = f"leader {write}"
-        leader, author = group.wait_leader(), group.followers()[0]
-        author.call("kill_at", write=write, pid=leader.worker.pid, answered=False)
-        assert author.call("save", name=name, size=SIZE, wait=60) == name
-        leader.kill()
-        leader.start()
-        assert {each.call("read", name=name) for each in group} == {checksum(Generated(name, SIZE))}
-
-    whole = WRITES + 1 + (group[0].call("read", name="author 3 False") is not None)
-    assert group[1].call("sweep", seconds_later=ABANDONED_AFTER) == [1 + whole, 1 + whole * WRITES]
+    stored = sum(group[0].call("read", name=name) is not None for name in steps)
+    assert group[1].call("sweep", seconds_later=ABANDONED_AFTER) == [1 + stored, 1 + stored * WRITES]
     group.converge()
+
+
+def test_a_follower_refuses_a_file_for_which_another_follower_has_no_room(group):
+    author, full = group.followers()
+    full.call("report_free", size=SIZE)
+    wait_until("the author has the report", lambda: author.call("least_free") < 2 * SIZE)
+    with pytest.raises(RemoteError, match=f"member {full.address} "):
+        author.call("save", name="large", size=SIZE)
+    assert author.call("sweep", seconds_later=0) == [1, 1]
+    assert author.call("save", name="small", size=10) == "small"

@@ -8,6 +8,7 @@ import os
 import random
 import signal
 import time
+from types import SimpleNamespace
 
 from django.conf import settings
 from django.core.files import File
@@ -80,12 +81,19 @@ def sweep(seconds_later):
     return [len(store.database.rows(f"SELECT id FROM raftsqlite_files{end}", ())) for end in ("", "_chunks")]
 
 
+def report_free(size):
+    """Make this node tell the others that its disk has so many bytes free."""
+    os.statvfs = lambda _: SimpleNamespace(f_bavail=size, f_frsize=1)
+
+
 VERBS = {
     "open": lambda: gateway("files").status()["node"],
     "save": save,
     "read": read,
     "kill_at": kill_at,
     "sweep": sweep,
+    "report_free": report_free,
+    "least_free": lambda: min(default_storage.store.database._free_space().values()),
 }
 
 
