@@ -165,12 +165,13 @@ def database_of(alias: str) -> Database:
     """Return this process's access to the database with this alias. Raises ImproperlyConfigured."""
     settings = connections.settings.get(alias, {})
     # A test runner replaces NAME. If it did not, the test must still not reach the site's own files.
-    name = None if in_tests() and not settings.get(TEST) else settings.get("NAME")
+    in_memory = in_tests() and not settings.get(TEST)
+    name = None if in_memory else settings.get("NAME")
     known = _opened.get(alias)
     if known is not None and known[0] == name and not known[1].closed:
         return known[1]
     check_alias(alias)
-    database = MemoryDatabase() if in_tests() and not settings.get(TEST) else NodeDatabase(alias)
+    database = MemoryDatabase() if in_memory else NodeDatabase(alias)
     if known is None:
         return _opened.setdefault(alias, (name, database))[1]
     _opened[alias] = name, database

@@ -227,7 +227,10 @@ class Store:
                 if not self._was_stored(entry.id):
                     raise
             return name
-        raise FileExistsError(f"{name!r} was not saved: get_available_name() only returns names that are taken")
+        raise FileExistsError(
+            f"{name!r} was not saved: get_available_name() only returns names that are taken. To replace files, "
+            'set "allow_overwrite" in the OPTIONS of STORAGES.'
+        )
 
     def _was_stored(self, file: int) -> bool:
         """Find out what became of a write with an unknown outcome. After this process's next write, it is final."""
