@@ -1,4 +1,4 @@
-"""``python -m tests.django_suite.uploads``: Django's and Wagtail's tests of files, on GroupStorage and on a folder.
+"""``python -m tests.django_suite.uploads``: Django's and Wagtail's tests of files, on GroupStorage and on disk.
 
 A test may fail on GroupStorage alone only if :data:`EXPLAINED` says why.
 """
@@ -25,17 +25,26 @@ EXPLAINED = {
         test_callable_function_storage_file_field test_empty_location test_setting_changed FileStoragePermissions.*
         test_file_get_accessed_time test_file_get_created_time test_file_get_modified_time test_file_path
         test_file_methods_pathlib_path test_file_storage_preserves_filename_case test_delete_deletes_directories
+        test_is_stored_locally test_sendfile_dummy_backend test_get_with_redirect_action
+        test_get_missing_source_image_file
     """,
     "they look at the disk, or change it, behind the storage's back": """
         FileSaveRaceConditionTest.* FileStoragePathParsing.* test_file_save_broken_symlink test_file_save_with_path
         test_file_save_without_name test_listdir test_makedirs_race_handling test_remove_race_handling
         test_save_overwrite_behavior_temp_file test_removing_temporary_file_after_save
+        test_reopen_based_on_storage_that_is_dynamically_set
+    """,
+    "without path(), Wagtail opens and closes a second file, and not the field's own": """
+        TestGetWillowImage.test_closes_image TestGetWillowImage.test_closes_image_on_exception
+    """,
+    "without path(), Wagtail spells the header Content-Disposition differently": """
+        TestServeView.test_content_disposition_header TestServeView.test_inline_content_disposition_header
     """,
     "they overwrite by FileSystemStorage's deprecated OS_OPEN_FLAGS, not by allow_overwrite": """
         *OSOpenFlagsTests.test_save_overwrite_behavior *OSOpenFlagsTests.test_save_doesnt_close
         *OSOpenFlagsWarningTests.*
     """,
-    "a folder is only the beginning of names, as on S3": """
+    "a directory is only the beginning of names, as on S3": """
         MemoryStorageIOTests.test_delete test_file_node_cannot_have_children test_open_dir_as_file
         test_directory_times_changing_after_file_*
     """,
@@ -65,9 +74,9 @@ def main() -> int:
             passed &= _compare(environment, ["runtests.py", *OPTIONS, *of_django], source / "tests")
         if of_wagtail:
             environment = wagtail_environment(options.django)
-            passed &= _compare(
-                environment, ["-m", "django", "test", "--keepdb", *OPTIONS, *of_wagtail], environment.folder
-            )
+            # Some tests open their pictures by a path that begins with "wagtail/".
+            packages = environment.folder / f"lib/python{environment.interpreter.name}/site-packages"
+            passed &= _compare(environment, ["-m", "django", "test", "--keepdb", *OPTIONS, *of_wagtail], packages)
     except Missing as error:
         sys.exit(str(error))
     return 0 if passed else 1

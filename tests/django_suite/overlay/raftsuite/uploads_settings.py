@@ -7,6 +7,9 @@ import shutil
 import sys
 from importlib.util import find_spec
 
+from django.conf import settings
+from django.core.signals import setting_changed
+
 from django_raftsqlite.configuration import TEST
 from raftsuite.databases import databases
 
@@ -24,6 +27,7 @@ if WAGTAIL:
             "NAME": shutil.copy(DATABASES["default"]["NAME"], os.environ["RAFTSUITE_FOLDER"])
         }
     TEST_RUNNER = "raftsuite.runner.Runner"
+    WAGTAILDOCS_SERVE_METHOD = "serve_view"
 else:
     from raftsuite.settings import *  # noqa: F403
 
@@ -36,3 +40,12 @@ if os.environ["RAFTSUITE_ENGINE"] != "sqlite3":
     STORAGES["default"] = {"BACKEND": "django_raftsqlite.storage.GroupStorage"}
     if not WAGTAIL:
         TEST_RUNNER = "raftsuite.uploads.Runner"
+
+
+def _keep_serve_view(setting: str, value: object, **_: object) -> None:
+    """Some tests reset the method that docs/files.md requires. Wagtail would then redirect, and read no file."""
+    if setting == "WAGTAILDOCS_SERVE_METHOD" and value is None and settings.STORAGES == STORAGES:
+        settings.WAGTAILDOCS_SERVE_METHOD = "serve_view"
+
+
+setting_changed.connect(_keep_serve_view)
