@@ -21,8 +21,8 @@ groups:
         for: 30s
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }} reaches no leader of {{ $labels.alias }}: it cannot write"
-          description: "If all nodes report this, a majority of the members is away. If only one does, its connection to the others is broken."
+          summary: "{{ $labels.instance }} cannot reach a leader of {{ $labels.alias }}: it cannot write"
+          description: "If all nodes report this, a majority of the members is down. If only one does, its connection to the others is broken."
       - alert: RaftNodeFailed
         expr: raftsqlite_failed == 1
         labels: { severity: page }
@@ -34,15 +34,15 @@ groups:
         for: 5m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }}: the content of {{ $labels.alias }} differs from the group's, and has not been replaced"
-          description: "It copies a sound member's content, unless on_divergence is \"stop\". manage.py raft status says what differs."
+          summary: "{{ $labels.instance }}: the content of {{ $labels.alias }} differs from the cluster's, and has not been replaced"
+          description: "It copies a healthy member's content, unless on_divergence is \"stop\". manage.py raft status says what differs."
       - alert: RaftNodeStuck
         expr: raftsqlite_stuck == 1
         for: 1m
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }}: the node of {{ $labels.alias }} cannot apply a committed statement, and refuses writes"
-          description: "manage.py raft status names the statement and the reason: usually a full disk, or a full folder for temporary files. The node continues as soon as there is room."
+          description: "manage.py raft status names the statement and the reason: usually a full disk, or a full directory for temporary files. The node continues as soon as there is room."
       - alert: RaftMajorityAtRisk
         expr: |
           raftsqlite_voters_reachable <= floor(raftsqlite_voters / 2) + 1 and raftsqlite_voters > 2 and raftsqlite_leads == 1
@@ -56,8 +56,8 @@ groups:
         for: 10m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }} does not reach {{ $labels.member }} ({{ $labels.alias }})"
-          description: "The group continues without it. It catches up when it is back."
+          summary: "{{ $labels.instance }} cannot reach {{ $labels.member }} ({{ $labels.alias }})"
+          description: "The cluster continues without it. It catches up when it is back."
       - alert: RaftLagging
         expr: raftsqlite_lag_entries > 1000
         for: 5m
@@ -99,7 +99,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }}: transactions wait over {{ $value | humanizeDuration }} for their turn ({{ $labels.alias }})"
-          description: "The group has one write lease. manage.py raft status says who holds it: make those transactions shorter."
+          description: "The cluster has one write lease. manage.py raft status says who holds it: make those transactions shorter."
       - alert: RaftDiskFull
         expr: raftsqlite_member_disk_free_bytes < 2 * raftsqlite_member_database_bytes + 1e9
         for: 10m

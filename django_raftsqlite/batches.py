@@ -101,11 +101,11 @@ def send(
 ) -> None:
     """Queue statements, and return at once. Within ``atomic()`` they are sent after its COMMIT, or never.
 
-    Statements are dropped and counted if the queue is full, or if the group cannot take them within ``timeout``
+    Statements are dropped and counted if the queue is full, or if the cluster cannot take them within ``timeout``
     seconds (default: ``OPTIONS["timeout"]``). ``failed`` is called with each error, also for dropped statements, and
     must not wait for another batch. Without ``failed``, errors go to the log.
 
-    Raises ProgrammingError for a statement that is not allowed in a batch, but never an error from the group.
+    Raises ProgrammingError for a statement that is not allowed in a batch, but never an error from the cluster.
     """
     connection = connections[using]
     sent = _Sent(using, _asked(connection, statements), atomic, timeout, failed, fences_of(connection))
@@ -144,9 +144,10 @@ def _gateway(connection: Any) -> Gateway:
 def _refuse_within_a_transaction(connection: Any, name: str) -> None:
     if in_own_transaction(connection):
         raise TransactionManagementError(
-            f"batches.{name}() within a transaction of database {connection.alias!r} would wait for that to end: "
-            "call it before or after the atomic() block, or use batches.send(), which goes out after the COMMIT. "
-            "(With ATOMIC_REQUESTS, each view is such a block, unless it has @transaction.non_atomic_requests.)"
+            f"batches.{name}() within a transaction of database {connection.alias!r} would wait for that transaction "
+            "to end: call it before or after the atomic() block, or use batches.send(), which goes out after the "
+            "COMMIT. (With ATOMIC_REQUESTS, each view is such a block, unless it has "
+            "@transaction.non_atomic_requests.)"
         )
 
 

@@ -51,11 +51,11 @@ class reads:
     - ``"leader"``: linearizable (ReadIndex, Raft thesis 6.4).
 
     ``reads(session=token)`` is short for ``reads("session", session=token)``. ``using`` names one alias; None means
-    all of them, or those that the token speaks of. The innermost block wins. The level belongs to the task or thread
+    all of them, or those that the token covers. The innermost block wins. The level belongs to the task or thread
     that entered the block. It counts when a query *runs*: a QuerySet made inside the block and evaluated after it is
     read at the level outside. A transaction keeps the level it began with.
 
-    A state that cannot be had within ``OPTIONS["timeout"]`` raises Unavailable from the query.
+    If the node cannot catch up within ``OPTIONS["timeout"]``, the query raises Unavailable.
 
     Raises ValueError for an unknown level, for arguments that do not fit together and for a token that this project
     has not signed; and when the block starts, ConnectionDoesNotExist (django.utils.connection) for an alias that is
@@ -102,7 +102,7 @@ class reads:
         seen = decode(token)
         if self.using is not None and self.using not in seen:
             raise ValueError(
-                f"reads(session=..., using={self.using!r}): the token is one of database {listed(seen)}."
+                f"reads(session=..., using={self.using!r}): the token belongs to database {listed(seen)}."
             )
         return seen
 

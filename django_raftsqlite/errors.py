@@ -24,7 +24,7 @@ from . import exceptions
 
 
 class Unavailable(OperationalError):
-    """The group could not take the request before its deadline, and surely did not execute it.
+    """The cluster could not take the request before its deadline, and certainly did not execute it.
 
     ``reason`` (str) is ``"no leader"``, ``"no quorum"``, ``"too slow"``, ``"stuck"``, ``"failed"`` or ``"suspect"``.
     """
@@ -44,12 +44,12 @@ class CommitOutcomeUnknown(OperationalError):
     """The deadline passed while a write was under way: it may or may not have been committed.
 
     Hooks of ``transaction.on_commit`` did not run. The connection stays usable, so that the application
-    can look whether its rows are there.
+    can check whether its rows are there.
     """
 
 
 class WriteAborted(OperationalError):
-    """No member could apply the write, so the group aborted it. Nothing of it is kept; the message has the cause.
+    """No member could apply the write, so the cluster aborted it. Nothing of it is kept; the message has the cause.
 
     Do not retry it unchanged: each attempt holds up all other writes.
     """

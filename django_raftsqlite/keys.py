@@ -99,7 +99,7 @@ class Namespace:
     """The keys of one namespace. Threads may share the object, and several objects may use one namespace.
 
     A value is None, text, bytes, a number, a boolean, or lists and dicts that JSON can hold. ``ttl`` (seconds or a
-    timedelta) is how long a key lives, by the group's own clock. The methods raise DataError for a key or value that
+    timedelta) is how long a key lives, by the cluster's clock. The methods raise DataError for a key or value that
     is too long, and the usual errors of the database.
     """
 

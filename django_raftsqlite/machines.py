@@ -37,7 +37,7 @@ def change_machine(
         if has_begun(statuses[alias]):
             order.append(alias)
         else:
-            yield f"{alias}: skipped, because that group has not begun on this machine"
+            yield f"{alias}: skipped, because that cluster has not started on this machine"
 
     def address_in(alias: str) -> str:
         return address if alias == first or not address else follower_address(alias, address)
@@ -52,7 +52,11 @@ def change_machine(
         try:
             done = nodes[alias].change_members(verb, address_in(alias), learner=learner, timeout=timeout)
         except OperationalError as error:
-            rest = f". It is done in {', '.join(order[:number])}: repeat it to finish" if number else ""
+            rest = (
+                f". The change was made in {', '.join(order[:number])}: run the command again to finish"
+                if number
+                else ""
+            )
             raise OperationalError(f"{alias}: {error}{rest}") from error
         yield f"{alias}: {done}"
         # The followers go to the machine that the first group has chosen.

@@ -94,9 +94,9 @@ def _info(seen: Sample) -> Values:
 
 
 FIGURES: tuple[Figure, ...] = (
-    Figure(InfoMetricFamily, "node", "The node, and the process that hosts it and counts for it.", _info),
+    Figure(InfoMetricFamily, "node", "The node, and the process that hosts it and keeps its counters.", _info),
     # The node and its group
-    _gauge("leads", "1 while this node leads its group, otherwise 0.", lambda s: s["role"] == "leader"),
+    _gauge("leads", "1 while this node leads its cluster, otherwise 0.", lambda s: s["role"] == "leader"),
     _gauge(
         "has_leader",
         "1 while this node reaches a leader (itself included), otherwise 0: then it cannot write.",
@@ -109,7 +109,7 @@ FIGURES: tuple[Figure, ...] = (
     ),
     _gauge(
         "suspect",
-        "1 while the content of this node is not relied on: it serves neither reads nor writes.",
+        "1 while the content of this node is suspect: it serves neither reads nor writes.",
         lambda s: s["suspect"] is not None,
     ),
     _gauge(
@@ -117,45 +117,45 @@ FIGURES: tuple[Figure, ...] = (
         "1 while this node cannot apply the next log entry: it votes, serves local reads, and refuses writes.",
         lambda s: s["stuck"] is not None,
     ),
-    _gauge("ready", "1 once this node has caught up with its group after its start.", lambda s: s["ready"]),
+    _gauge("ready", "1 once this node has caught up with its cluster after its start.", lambda s: s["ready"]),
     _gauge("term", "The Raft term.", lambda s: s["term"]),
     _gauge("commit_index", "The newest log entry that this node knows to be committed.", lambda s: s["commit_index"]),
     _gauge("applied_index", "The newest log entry that this node has applied.", lambda s: s["applied_index"]),
     _gauge(
         "lag_entries",
-        "Committed log entries that this node has yet to apply.",
+        "Committed log entries that this node has not applied yet.",
         lambda s: max(s["commit_index"] - s["applied_index"], 0),
     ),
     _gauge(
         "version",
-        "Transactions that the group has committed in this lineage; the same on all nodes that are up to date.",
+        "Transactions that the cluster has committed in this lineage; the same on all nodes that are up to date.",
         lambda s: s["version"],
     ),
-    _counter("elections", "Elections in which this node stood."),
-    _counter(
-        "leader_changes", "How often this node learnt of another leader than the one before, the first included."
-    ),
+    _counter("elections", "Elections in which this node was a candidate."),
+    _counter("leader_changes", "Leader changes that this node has seen, including the first leader."),
     # Members
-    _gauge("members", "Members of the group.", lambda s: len(s["members"])),
-    _gauge("voters", "Members that count for majorities.", lambda s: sum(votes(member) for member in s["members"])),
+    _gauge("members", "Members of the cluster.", lambda s: len(s["members"])),
+    _gauge(
+        "voters", "Members that count towards the majority.", lambda s: sum(votes(member) for member in s["members"])
+    ),
     _gauge(
         "voters_reachable",
-        "Voters with which this node has a session, itself included if it is one.",
+        "Voters that this node is connected to, including itself if it is a voter.",
         lambda s: sum(votes(member) and member["reachable"] for member in s["members"]),
     ),
     _member_gauge(
         "member_reachable",
-        "1 while this node has a session with the member (or is it), otherwise 0.",
+        "1 while this node is connected to the member (or is that member), otherwise 0.",
         lambda m: m["reachable"],
     ),
     _member_gauge(
         "member_lag_entries",
-        "Committed log entries that the member has yet to apply, as far as this node knows.",
+        "Committed log entries that the member has not applied yet, as far as this node knows.",
         lambda m: m["lag"],
     ),
     _member_gauge(
         "member_copy_bytes",
-        "Size of the copy of the database that the member is getting; missing where it gets none.",
+        "Size of the copy of the database that the member is receiving; missing if there is none.",
         lambda m: told["size"] if (told := m.get("catching_up")) else None,
     ),
     _member_gauge(
@@ -165,7 +165,7 @@ FIGURES: tuple[Figure, ...] = (
     ),
     _member_gauge(
         "member_catch_up_seconds",
-        "How long the member still needs for its copy, or for the log; missing where nobody can tell.",
+        "How long the member still needs for its copy, or for the log; missing if unknown.",
         lambda m: told["seconds"] if (told := m.get("catching_up")) else None,
     ),
     _member_gauge(
@@ -189,7 +189,7 @@ FIGURES: tuple[Figure, ...] = (
     ),
     _histogram(
         "commit_seconds",
-        "From the moment the node is given a write until it is committed and applied here; of those that were done.",
+        "Time from when the node receives a write until it is committed and applied here, for successful writes.",
         "commit",
     ),
     _histogram(
@@ -208,12 +208,15 @@ FIGURES: tuple[Figure, ...] = (
         "read_barrier",
     ),
     _counter("aborted_writes", "Writes, of any node, that were aborted because no member could apply them."),
-    _counter("rebases", "How often a transaction lost its place and was run again on the newest state."),
+    _counter("rebases", "How often a transaction had to be replayed on the newest state."),
     _counter("conflicts", "Transactions that ended with TransactionConflict."),
-    _counter("dropped_writes", "Writes that nobody waited for, and that the group did not take in time.", "dropped"),
+    _counter(
+        "dropped_writes", "Writes that nobody waited for, and that the cluster did not take in time.", "dropped"
+    ),
     _gauge(
         "waiting",
-        "Writes and transactions that wait for their turn: on this node, and on the leader also those of others.",
+        "Writes and transactions that are waiting for their turn on this node; on the leader, also those of other "
+        "nodes.",
         lambda s: s["waiting"],
     ),
     # Log and apply
@@ -223,7 +226,7 @@ FIGURES: tuple[Figure, ...] = (
     _histogram("apply_seconds", "How long it took to apply one log entry to the database file.", "apply"),
     _gauge(
         "applying_seconds",
-        "For how long one long entry has been applied (above 0.25 s), otherwise 0.",
+        "How long the current entry has been running, if that is over 0.25 s; otherwise 0.",
         lambda s: s["applying"]["seconds"] if s["applying"] else 0.0,
     ),
     # Files
@@ -250,12 +253,12 @@ FIGURES: tuple[Figure, ...] = (
     ),
     _status_counter(
         "snapshot_received_bytes",
-        "Bytes of snapshots that this node was sent.",
+        "Bytes of snapshots that this node received.",
         lambda s: s["snapshots"]["received_bytes"],
     ),
     _gauge(
         "last_backup_timestamp_seconds",
-        "Unix time of the last backup that the members know of; missing where they know of none.",
+        "Unix time of the last backup that the members know of; missing if they know of none.",
         lambda s: s["last_backup"]["time"] if s["last_backup"] else None,
     ),
     _gauge(
@@ -275,30 +278,31 @@ FIGURES: tuple[Figure, ...] = (
     ),
     _gauge(
         "archive_behind_entries",
-        "Committed log entries that are not archived yet; missing where there is no archive, or it is not known.",
+        "Committed log entries that are not archived yet; missing if unknown, or without an archive.",
         lambda s: s["archive"]["behind"] if s["archive"] else None,
     ),
     _gauge(
         "archive_gap",
-        "1 when the archive lacks entries of the log, so that a backup is to be taken; missing where there is none.",
+        "1 if the archive lacks log entries, so that you need to take a backup; missing without an archive.",
         lambda s: None if s["archive"] is None else s["archive"]["gap"] is not None,
     ),
     _gauge(
         "archive_failing",
-        "1 while the log cannot be archived, for example because the storage refuses; missing where there is no "
-        "archive.",
+        "1 while the log cannot be archived, for example because the storage fails; missing without an archive.",
         lambda s: None if s["archive"] is None else s["archive"]["problem"] is not None,
     ),
     # The cache
     _counter("cache_hits", "Values that GroupCache found in this database; a process reports every 100 hits."),
-    _counter("cache_misses", "Values that it did not find; a process reports every 100 misses."),
+    _counter("cache_misses", "Values that GroupCache did not find; a process reports every 100 misses."),
     # Processes
     _gauge(
         "attached_processes",
         "Processes of this machine that use the node besides the one that hosts it.",
         lambda s: len(s["host"].get("attached") or ()),
     ),
-    _gauge("origins", "Processes, of all nodes, that the group knows as authors of writes.", lambda s: s["origins"]),
+    _gauge(
+        "origins", "Processes, of all nodes, that the cluster knows as authors of writes.", lambda s: s["origins"]
+    ),
     _gauge("outcomes", "Outcomes of writes that are kept until their authors have them.", lambda s: s["outcomes"]),
 )
 

@@ -48,12 +48,12 @@ class SessionConsistencyMiddleware:
     applied that much. A node that has already done so does not wait, nor does a request that reads nothing.
 
     If that takes longer than ``OPTIONS["timeout"]``, the query raises :class:`~django_raftsqlite.Unavailable`. Unless
-    the view catches it, :meth:`unavailable` answers. It also answers if the group has no quorum, and if this node has
-    failed, is stuck or suspect, or was removed. It never answers a request that has, or may have, committed
+    the view catches it, :meth:`unavailable` answers. It also answers if the cluster has no quorum, and if this node
+    has failed, is stuck or suspect, or was removed. It never answers a request that has, or may have, committed
     something, since that request must not be repeated.
 
-    A token that was altered is ignored. So is one of another group, or of a state that a restore has removed, as soon
-    as the leader has confirmed that.
+    A token that was altered is ignored. So is one of another cluster, or of a state that a restore has removed, as
+    soon as the leader has confirmed that.
 
     This covers reads of the view, of what it calls, of a streamed body and of the middleware below. Put it above
     SessionMiddleware, so that every node knows a user who has just logged in.
@@ -105,7 +105,7 @@ class SessionConsistencyMiddleware:
         elif exception.reason in OF_THIS_NODE:
             logger.error("another node may be able to answer %s: %s", request.path, exception)
         elif request.method in SAFE_METHODS or len(aliases()) == len(connections.settings):
-            logger.error("the group cannot take %s at the moment: %s", request.path, exception)
+            logger.error("the cluster cannot take %s at the moment: %s", request.path, exception)
         else:
             return None  # it may have committed in a database of another backend
         return self.unavailable(request, exception)

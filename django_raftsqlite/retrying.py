@@ -81,14 +81,14 @@ class retry:
     (default: ``"default"``) or with autocommit off, TransactionManagementError is raised before anything runs; the
     block in which a TestCase runs does not count. Never repeated, whatever ``on`` says: an attempt that has committed
     something, and CommitOutcomeUnknown. Between two attempts it waits up to 10 ms, 20 ms, 40 ms, ... at most one
-    second, by chance. Threads and tasks may share one instance.
+    second, at random. Threads and tasks may share one instance.
 
     Raises ValueError for fewer than one attempt and for ``on=CommitOutcomeUnknown``, TypeError for wrong types.
     """
 
     def __init__(self, attempts: int = 5, on: Errors = TransactionConflict, *, using: str | None = None) -> None:
         if not isinstance(attempts, int):
-            raise TypeError(f"retry(attempts={attempts!r}): not a number. As a decorator it is written @retry().")
+            raise TypeError(f"retry(attempts={attempts!r}): not a number. As a decorator, write @retry().")
         if attempts < 1:
             raise ValueError(f"retry(attempts={attempts}): at least one is needed.")
         errors = on if isinstance(on, tuple) else (on,)
@@ -97,8 +97,8 @@ class retry:
                 raise TypeError(f"retry(on={error!r}): not an exception class.")
             if issubclass(error, CommitOutcomeUnknown):
                 raise ValueError(
-                    "retry(on=CommitOutcomeUnknown): what may have been committed must not be repeated blindly. Look "
-                    "whether it is there."
+                    "retry(on=CommitOutcomeUnknown): what may have been committed must not be repeated blindly. "
+                    "Check whether your rows exist first."
                 )
         self.attempts = attempts
         self.on = errors

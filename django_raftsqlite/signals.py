@@ -1,9 +1,9 @@
 """Signals of this backend.
 
-Each is sent with the class DatabaseWrapper as ``sender``, the alias as ``using``, and addresses ("host:port") where
-nodes and members are named: by the process that hosts the node, if nothing else is said, in a thread of its own, one
-after the other. So a receiver that is slow, or hangs, or raises (which is logged) keeps no write and no other node
-waiting, only the signals after it.
+Each is sent with the class DatabaseWrapper as ``sender``, the alias as ``using``, and addresses ("host:port") for
+nodes and members. Unless stated otherwise, the process that hosts the node sends them one after the other, in a
+separate thread. So a receiver that is slow, hangs or raises (which is logged) delays only the signals after it,
+never a write or another node.
 """
 
 from __future__ import annotations
@@ -26,30 +26,30 @@ if TYPE_CHECKING:
     from django.db.models import Model
 
 divergence_detected = Signal()
-"""Sent when a node's content is found to differ from what the group decided.
+"""Sent when a node's content is found to differ from what the cluster decided.
 
-Arguments: ``node`` (the node that says so), ``member`` (the one that differs), ``suspect`` (bool: whether ``member``
-stops serving; else nobody can tell which of ``node`` and ``member`` is wrong, and both continue), ``reason`` (str),
-``index`` (the log index at which it was found, or None where it was not by comparison). A suspect node's own database
-can be neither read nor written by a receiver.
+Arguments: ``node`` (the reporting node), ``member`` (the one that differs), ``suspect`` (bool: whether ``member``
+stops serving; otherwise there is no majority to decide between ``node`` and ``member``, and both continue),
+``reason`` (str), ``index`` (the log index at which a comparison found it, or None). A receiver can neither read nor
+write a suspect node's database.
 """
 
 leader_changed = Signal()
-"""Sent by each node when it learns of another leader than the one before, also of the first one after its start.
+"""Sent by each node when it learns of a new leader, including the first one after its start.
 
-Arguments: ``node`` (the node that says so), ``leader``, ``previous`` (None for the first one), ``term`` (int).
+Arguments: ``node`` (the reporting node), ``leader``, ``previous`` (None for the first one), ``term`` (int).
 """
 
 node_ready = Signal()
-"""Sent once after a process began to host a node, when that has applied all that was committed at that moment.
+"""Sent once after a process starts to host a node, when the node has applied everything that was committed by then.
 
 Arguments: ``node``, ``leader``, ``index`` (the log index up to which it had to apply).
 """
 
 member_changed = Signal()
-"""Sent by each node when it learns that a change of the group's members is committed.
+"""Sent by each node when it learns that a change of the cluster's members is committed.
 
-Arguments: ``node`` (the node that says so), ``member``, ``change`` ("added", "promoted" to a voter, "learner": a
+Arguments: ``node`` (the reporting node), ``member``, ``change`` ("added", "promoted" to a voter, "learner": a
 voter no longer, "readmitted": a voter that lost its disk, as a newcomer; or "removed"), ``index`` (the log index of
 the change).
 """

@@ -87,8 +87,8 @@ def votes(member: MemberStatus) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Demands:
-    """Conditions for a node to count as ready, besides that it answers, is sound, and has once caught up with its
-    group.
+    """Conditions for a node to count as ready, besides that it answers, is healthy, and has caught up with its
+    cluster since its start.
 
     ``leader``
         It reaches a leader, so that it can write.

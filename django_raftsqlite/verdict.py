@@ -48,7 +48,7 @@ def judge(groups: Mapping[str, NodeStatus | str], now: float | None = None) -> V
     }
     grave = any(finding.grave for each in findings.values() for finding in each)
     state = (
-        "Something does not work" if grave else "Something to look at" if any(findings.values()) else "All is well"
+        "Something is not working" if grave else "Something to look at" if any(findings.values()) else "All is well"
     )
     if len(groups) == 1:
         return Verdict(f"{state}: {_brief(*groups.values())}.", grave, findings)
@@ -61,7 +61,7 @@ def _brief(status: NodeStatus | str) -> str:
         return "the node does not answer"
     leader = f"{status['leader']} leads" if has_leader(status) else "there is no leader"
     reachable = sum(member["reachable"] for member in status["members"])
-    return f"{leader}, {reachable} of {len(status['members'])} members are in reach"
+    return f"{leader}, {reachable} of {len(status['members'])} members are reachable"
 
 
 def _of_group(alias: str, groups: Mapping[str, NodeStatus | str], now: float) -> Iterator[Finding]:
@@ -134,7 +134,7 @@ def _of_backup(last: BackupStatus | None, now: float) -> Iterator[Finding]:
             "No backup has been taken, as far as the members know. If raft serve should take one, its log says why."
         )
     elif now - last["time"] > BACKUP_AGE:
-        yield Finding(f"The last backup is {seconds(now - last['time'])} old.")
+        yield Finding(f"The last backup is {seconds(now - last['time'])} old. Take one with `manage.py raft backup`.")
 
 
 def _of_this_node(status: NodeStatus) -> Iterator[Finding]:
@@ -142,18 +142,18 @@ def _of_this_node(status: NodeStatus) -> Iterator[Finding]:
         yield Finding(f"This node stopped itself: {status['reason']}", grave=True)
     if status.get("suspect"):
         yield Finding(
-            f"This node serves neither reads nor writes, since its content differs: {status['suspect']}", grave=True
+            f"This node serves neither reads nor writes, because its content differs: {status['suspect']}", grave=True
         )
     if status.get("stuck"):
-        yield Finding(f"This node refuses writes, and keeps trying: {status['stuck']}", grave=True)
+        yield Finding(f"This node refuses writes, and keeps retrying: {status['stuck']}", grave=True)
     if undecided := status.get("undecided"):
         yield Finding(f"Nothing can be written, because {undecided['text']}.", grave=True)
     for reason in (status.get("differs") or {}).values():
         yield Finding(str(reason), grave=True)
     if not has_leader(status):
-        yield Finding("No leader is in reach: nothing can be written here.", grave=True)
+        yield Finding("No leader is reachable, so this node cannot write.", grave=True)
     elif not status.get("ready"):
-        yield Finding("This node has yet to catch up with its group.")
+        yield Finding("This node has not caught up with its cluster yet.")
 
 
 def _of_archive(archive: ArchiveStatus | None, backup: BackupStatus | None) -> Iterator[Finding]:
@@ -164,8 +164,8 @@ def _of_archive(archive: ArchiveStatus | None, backup: BackupStatus | None) -> I
             yield Finding(f"{str(problem)[:1].upper()}{str(problem)[1:]}")
     if archive["gap"] is not None:
         yield Finding(
-            f"The archive lacks what was committed before log index {archive['gap']}: take a backup, since moments "
-            "before the next one cannot all be restored."
+            f"The archive lacks what was committed before log index {archive['gap']}: take a backup, because "
+            "point-in-time recovery is incomplete until the next one."
         )
 
 
@@ -175,11 +175,15 @@ def _of_members(status: NodeStatus) -> Iterator[Finding]:
     away = [member["address"] for member in members if not member["reachable"]]
     if away:
         left = (len(voters) - 1) // 2 - sum(not member["reachable"] for member in voters)
-        none_left = " One more lost, and nothing can be written." if left == 0 else " No majority is left."
+        none_left = (
+            " If one more voter fails, nothing can be written."
+            if left == 0
+            else " No majority is left: start the members that are down, or repair the network."
+        )
         rest = "" if left > 0 or len(voters) == 1 else none_left
-        yield Finding(f"Not in reach: {', '.join(away)}.{rest}", grave=left < 0)
+        yield Finding(f"Unreachable: {', '.join(away)}.{rest}", grave=left < 0)
     if status.get("waiting_to_join"):
-        yield Finding("This node waits to be admitted to its group.")
+        yield Finding("This node is waiting to be admitted to its cluster.")
     if status.get("problem"):
         yield Finding(str(status["problem"]))
     versions = {version for member in members if (version := member.get("sqlite"))}
@@ -195,9 +199,9 @@ def _of_member(member: MemberStatus, *, own: bool) -> Iterator[Finding]:
         if member.get("failed"):
             yield Finding(f"{address} stopped itself: {member['failed']}", grave=True)
         if member.get("suspect"):
-            yield Finding(f"{address} serves nothing, since its content differs: {member['suspect']}", grave=True)
+            yield Finding(f"{address} serves nothing, because its content differs: {member['suspect']}", grave=True)
         if member.get("stuck"):
-            yield Finding(f"{address} refuses writes, and keeps trying: {member['stuck']}", grave=True)
+            yield Finding(f"{address} refuses writes, and keeps retrying: {member['stuck']}", grave=True)
     if (behind := member.get("catching_up")) is not None:
         yield Finding(f"{address} is catching up: {catching_up(behind)}.")
     offset = member.get("clock_offset") or 0.0

@@ -22,7 +22,7 @@ class BadQuery(ValueError):
 @require_safe
 @never_cache
 def livez(_request: HttpRequest) -> HttpResponse:
-    """Answer 200 without looking at the group, since restarting this process would not heal a group."""
+    """Answer 200 without looking at the cluster, since restarting this process would not repair it."""
     return HttpResponse("ok\n", content_type=PLAIN)
 
 
@@ -68,7 +68,7 @@ def status(request: HttpRequest) -> HttpResponse:
 @never_cache
 @guarded
 def metrics(_request: HttpRequest) -> HttpResponse:
-    """Answer with the figures of all nodes in Prometheus's text format, or with 501 without prometheus_client."""
+    """Answer with the metrics of all nodes in Prometheus's text format, or with 501 without prometheus_client."""
     try:
         from .metrics import exposition  # noqa: PLC0415 - an optional extra
     except ImportError:

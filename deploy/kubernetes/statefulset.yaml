@@ -39,7 +39,7 @@ metadata:
 spec:
   serviceName: raft
   replicas: 3
-  # Start all three at once: a new group begins when all its members are there. Updates still go one pod at a time.
+  # Start all three at once: a new cluster starts when all its members are up. Updates still go one pod at a time.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app: site}

@@ -117,7 +117,10 @@ class RaftAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
             self._note(request, alias, f"{what}: {told}")
         except Error as error:
             self.message_user(
-                request, f"This could not be noted in the admin's log: {error}", messages.WARNING, fail_silently=True
+                request,
+                f"This action could not be recorded in the admin's log: {error}",
+                messages.WARNING,
+                fail_silently=True,
             )
 
     def _note(self, request: HttpRequest, alias: str, text: str) -> None:
@@ -126,7 +129,7 @@ class RaftAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
             user_id=request.user.pk,
             content_type=kind,
             object_id=alias,
-            object_repr=f"Raft group {alias}"[:200],
+            object_repr=f"Raft cluster {alias}"[:200],
             action_flag=CHANGE,
             change_message=text,
         )

@@ -54,7 +54,7 @@ def _verify(alias: str, *_: str) -> str:
     node = node_of(alias)
     with connections[alias].wrap_database_errors:
         node.backend().verify(timeout=node.config.timeout)
-    return "The members are comparing their content; this page shows what they find."
+    return "The members are comparing their content; this page will show the result."
 
 
 def _snapshot(alias: str, *_: str) -> str:
@@ -116,40 +116,39 @@ def _backup(alias: str, *_: str) -> str:
     with _mutex:
         running = _backups.get(alias)
         if running is not None and running.is_alive():
-            raise ActionFailed("A backup is being taken already.")
+            raise ActionFailed("A backup is already in progress.")
         _backups[alias] = threading.Thread(target=run, name=f"raftsqlite-backup {alias}", daemon=True)
         _backups[alias].start()
-    return "A backup is being taken. This page shows it when it is complete; a failure is logged."
+    return "The backup has started. This page will show it when it is complete; a failure is logged."
 
 
 ACTIONS: tuple[Action, ...] = (
     Action(
         "verify",
         "Verify",
-        "All members compare their whole content, row by row, at one point of the log, while they keep working. It "
-        "reads the whole database on each of them, with low priority.",
+        "All members compare their entire content, row by row, at the same log index, while they keep working. Each "
+        "member reads its whole database, at low priority.",
         _verify,
     ),
     Action(
         "snapshot",
         "Snapshot",
         "The node that serves this page flushes its database file to disk and truncates its Raft log. This is not a "
-        "backup, and it happens automatically as the log grows. A member that is away meanwhile may need a copy of "
+        "backup, and it happens automatically as the log grows. A member that is down at the time may need a copy of "
         "the whole database when it returns.",
         _snapshot,
     ),
     Action(
         "backup",
         "Back up",
-        f'A consistent copy of the database is taken, and kept in the storage "{BACKUP_STORAGE}". Nobody waits '
-        "for it.",
+        f'A consistent copy of the database is saved in the storage "{BACKUP_STORAGE}". Reads and writes continue.',
         _backup,
         missing=_no_storage,
     ),
     Action(
         "transfer",
         "Make leader",
-        "The present leader hands over to this member. Writes wait for a moment, and nothing is lost.",
+        "The current leader hands over to this member. Writes wait for a moment, and nothing is lost.",
         _change("transfer"),
         about="member",
         offered=_is_other_voter,
@@ -157,8 +156,8 @@ ACTIONS: tuple[Action, ...] = (
     Action(
         "remove",
         "Remove",
-        "This node stops being a member, whether it runs or not: it no longer serves, and no longer counts for "
-        "majorities. Its machine also leaves the groups that follow this one. You can add it again.",
+        "This node is removed from the cluster, whether it is running or not: it stops serving, and no longer counts "
+        "towards the majority. Its machine also leaves the clusters that follow this one. You can add it again.",
         _change("remove"),
         about="member",
         offered=_is_other_member,

@@ -16,7 +16,7 @@ from ..status import aliases, has_leader, node_status
 View = Callable[..., HttpResponse]
 
 ADVICE = (
-    "{why} To see what is wrong, run `manage.py raft status` on one of the machines, or ask for raft/status with the "
+    "{why} To see what is wrong, run `manage.py raft status` on one of the machines, or request raft/status with the "
     "token in settings.RAFTSQLITE_STATUS_TOKEN.\n"
 )
 
@@ -39,7 +39,7 @@ def seen_without_a_leader(view: View, may_see: Callable[[HttpRequest], bool]) ->
                     return view(request, *args, **kwargs)
                 why = "There is no leader at the moment, so nobody can log in."
             except Error as error:
-                why = f"Who you are cannot be read from the database at the moment: {error}."
+                why = f"Your session cannot be read from the database at the moment: {error}."
         return HttpResponse(ADVICE.format(why=why), status=503, content_type="text/plain; charset=utf-8")
 
     for alias in aliases():

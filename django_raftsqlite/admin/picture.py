@@ -127,10 +127,10 @@ def _facts(status: NodeStatus, recent: Sequence[RecentPoint], now: float) -> Ite
         "" if since is None else f"for {seconds(since)}, term {status['term']}",
     )
     latest = recent[-1] if recent else None
-    yield "Writes", "?" if latest is None else f"{rate(writes_per_second(latest))} /s", "committed by the group"
+    yield "Writes", "?" if latest is None else f"{rate(writes_per_second(latest))} /s", "committed by the cluster"
     timed = next((point for point in reversed(recent) if point["p50"] is not None), None)
     if timed is None or timed["p50"] is None or timed["p99"] is None:
-        yield "Commit latency", UNKNOWN, "no commit on this node lately"
+        yield "Commit latency", UNKNOWN, "no recent commit on this node"
     else:
         below = f"99 % within {seconds(timed['p99'])}"
         yield (
@@ -160,7 +160,7 @@ def _last_snapshot(log: LogStatus) -> tuple[str, str, str]:
         return "Last snapshot", f"{seconds(log['synced_ago'])} ago", f"the Raft log begins at index {first}"
     if first > 1:
         return "Last snapshot", f"at log index {first}", "before this process hosted the node"
-    return "Last snapshot", "none yet", "the Raft log has all since its beginning"
+    return "Last snapshot", "none yet", "the Raft log has never been truncated"
 
 
 def _archive(archive: ArchiveStatus | None) -> tuple[str, str]:
@@ -168,9 +168,9 @@ def _archive(archive: ArchiveStatus | None) -> tuple[str, str]:
     if archive is None:
         return "none", 'OPTIONS["archive"] is not set'
     if archive["name"] is None:
-        return "not begun", "it begins with a leader"
+        return "not started", "it starts when there is a leader"
     if archive["index"] is None:
-        return "not known", "the leader has yet to look into the storage"
+        return "not known", "the leader has not checked the storage yet"
     end = f"it ends at index {archive['index']}"
     if archive["gap"] is not None:
         return "a gap", f"before log index {archive['gap']}; {end}"
@@ -181,7 +181,7 @@ def _verified(members: Sequence[MemberStatus]) -> Iterator[tuple[str, str, str]]
     """Return the newest verification that the members report."""
     told = [member["verified"] for member in members if member["verified"]]
     if not told:
-        yield "Verified", "not lately", "see the action"
+        yield "Verified", "not recently", "see Actions below"
         return
     index = max(each["index"] for each in told)
     digests = [each["digest"] for each in told if each["index"] == index]
@@ -204,20 +204,20 @@ def _row(member: MemberStatus, status: NodeStatus) -> Row:
         if member["suspect"]
         else "stuck"
         if member["stuck"]
-        else "away"
+        else "down"
         if not member["reachable"]
         else "catching up"
         if member["catching_up"]
         else "applying"
         if member["applying"]
-        else "in reach"
+        else "reachable"
     )
     trip = member["round_trip"]
     return Row(
         address=member["address"],
         role=member["role"] + (", reluctant" if member["reluctant"] else ""),
-        state="this node" if own and state == "in reach" else state,
-        well=state in {"in reach", "catching up", "applying"},
+        state="this node" if own and state == "reachable" else state,
+        well=state in {"reachable", "catching up", "applying"},
         copied=_copied(member["catching_up"]),
         own=own,
         lag=known(member["lag"]),

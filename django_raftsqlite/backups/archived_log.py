@@ -79,8 +79,8 @@ class Log:
                     return
                 if entry[0] == parted:
                     raise NoMoment(
-                        f"this database and a copy of it wrote into one archive, and nothing tells whose entries are "
-                        f"whose from log index {parted} on: what was before can be restored with --to-index"
+                        "this database and a copy of it wrote to the same archive, and their entries cannot be told "
+                        f"apart from log index {parted} on: restore an earlier state with --to-index"
                     )
                 if entry[0] >= wanted:
                     yield entry
@@ -133,7 +133,8 @@ class Log:
         digest = self._digests.get(machine.applied_index)
         if digest is not None and digest != machine.digest.hex():
             raise NoMoment(
-                f"at log index {machine.applied_index} a backup has another digest than the entries lead to"
+                f"at log index {machine.applied_index} the digest of a backup differs from that of the replayed log "
+                "entries"
             )
 
     def _read(self, name: SegmentName) -> list[LogEntry]:

@@ -101,8 +101,8 @@ class Drill:
         here = owner.whose(newest) is OwnerDescription.OWN or name == owner.archive
         if name is None or (here and name != owner.archive):
             raise RestoreFailed(
-                f"the newest backup, {newest.file}, was taken before the present archive was begun, so no later "
-                "moment can be restored. Take one: manage.py raft backup"
+                f"the newest backup, {newest.file}, was taken before the current archive was started, so "
+                "point-in-time recovery is not possible. Take one: manage.py raft backup"
             )
         return name, _state_of(self.config.name) if here else None
 
@@ -118,9 +118,13 @@ class Drill:
         try:
             reached, _ = self._restore(earlier, newest.index, folder)
         except RestoreFailed as error:
-            raise RestoreFailed(f"the moments from {earlier.file} to {newest.file} are lost: {error}") from error
+            raise RestoreFailed(
+                f"point-in-time recovery between {earlier.file} and {newest.file} is not possible: {error}"
+            ) from error
         if reached.digest != newest.digest:
-            raise RestoreFailed(f"the archive leads from {earlier.file} to another state than {newest.file} has")
+            raise RestoreFailed(
+                f"replaying the archive from {earlier.file} gives a state that differs from {newest.file}"
+            )
 
     def _restore(self, base: Manifest, index: int, folder: Path) -> tuple[Reached, State]:
         assert self.archive is not None

@@ -36,7 +36,7 @@ def check_target(config: NodeConfig, target: Path) -> None:
         if os.path.lexists(path):
             raise RestoreFailed(f"{path} exists, and is never overwritten: choose the name of a new file")
     if not target.parent.is_dir():
-        raise RestoreFailed(f"there is no folder {target.parent}")
+        raise RestoreFailed(f"there is no directory {target.parent}")
 
 
 def export(config: NodeConfig, get: Callable[[Path], T], target: Path, progress: Progress = SILENT) -> T:

@@ -70,7 +70,7 @@ def read_manifest(place: Place, name: str) -> Manifest:
     except ManifestError as error:
         raise NoBackup(f"the manifest of {name} in {place} cannot be used: {error}") from error
     if manifest.file != name:
-        raise NoBackup(f"the manifest of {name} in {place} is that of {manifest.file}")
+        raise NoBackup(f"the manifest of {name} in {place} belongs to {manifest.file}")
     return manifest
 
 
@@ -132,7 +132,7 @@ def fetch(place: Place, manifest: Manifest, target: Path, told: Callable[[int], 
     with closing(place.open(name)) as file:
         found = _write(file, kept, manifest.size, told)
     if found != (manifest.sha256, manifest.size):
-        raise NoBackup(f"{name} in {place} is damaged: it is not the file of its manifest")
+        raise NoBackup(f"{name} in {place} is damaged: it does not match its manifest")
     if manifest.compression is not None:
         try:
             with gzip.open(kept) as file:
@@ -141,7 +141,7 @@ def fetch(place: Place, manifest: Manifest, target: Path, told: Callable[[int], 
             raise NoBackup(f"{name} in {place} cannot be unpacked: {error}") from error
         kept.unlink()
     if found != (manifest.database_sha256, manifest.database_size):
-        raise NoBackup(f"{name} in {place} does not hold the database of its manifest")
+        raise NoBackup(f"{name} in {place} does not contain the database that its manifest describes")
 
 
 def _write(
@@ -176,8 +176,8 @@ def choose(found: Iterable[Found], place: Place, owner: Owner, name: str | None)
         newest = {(each.database, each.alias, each.node): each for each in complete}
         listed = "".join(f"\n  {each.file}, of {each.alias} on {each.node}" for each in newest.values())
         raise NoBackup(
-            f"it is not clear which backup in {place} is one of {owner.alias}: write the name of the one that is "
-            f"meant. The newest of each database:{listed}"
+            f"it is not clear which backup in {place} belongs to {owner.alias}: name the one that you want. The "
+            f"newest of each database:{listed}"
         )
     return own[-1]
 

@@ -94,12 +94,12 @@ def decode_manifest(data: bytes) -> Manifest:
         if name in _ADDED and name not in value:
             value[name] = None
         if name not in value or not isinstance(value[name], types) or isinstance(value[name], bool):
-            raise ManifestError(f"{name} is missing, or of another type")
+            raise ManifestError(f"{name} is missing, or has the wrong type")
     manifest = Manifest(**{name: value[name] for name in _TYPES})
     if not manifest.file or not manifest.file.isprintable() or "/" in manifest.file or manifest.file.startswith("."):
         raise ManifestError(f"its file is {manifest.file!r:.80}, which is not beside it")
     if any(each is not None and not _ID.fullmatch(each) for each in (manifest.id, manifest.database)):
-        raise ManifestError("its id, or that of its database, is none")
+        raise ManifestError("its id, or that of its database, is invalid")
     if manifest.compression not in (None, "gzip"):
         raise ManifestError(f"its compression is {manifest.compression!r:.40}")
     try:

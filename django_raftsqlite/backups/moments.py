@@ -91,8 +91,8 @@ def find_index(clocks: Iterable[tuple[int, int]], time: datetime) -> tuple[int, 
     if len(runs) > 1 or runs[0].first > passed:
         listed = "".join(f"\n  {run}" for run in runs)
         raise NoMoment(
-            f"a clock was wrong, so that {time.isoformat()} may mean more than one state. Choose by the log index; "
-            f"these entries say that they were written until then:{listed}"
+            f"a clock was wrong, so {time.isoformat()} may mean more than one state. Choose by log index; these "
+            f"entries are dated up to that time:{listed}"
         )
     return passed - 1, True
 
@@ -119,7 +119,7 @@ def replay(config: NodeConfig, kept: Kept, target: Target, path: Path, progress:
     """
     usable = [each for each in kept.backups if each.archive is not None]
     if not usable:
-        raise NoMoment("there is no backup of this database that was taken since the archive was begun: take one")
+        raise NoMoment("no backup of this database has been taken since the archive was started: take one")
     for name in dict.fromkeys(each.archive for each in reversed(usable)):
         assert name is not None
         log = Log(kept.archive, name, usable, kept.left)
@@ -134,7 +134,7 @@ def replay(config: NodeConfig, kept: Kept, target: Target, path: Path, progress:
             break  # a log that was restarted uses its indexes again: take the newest
     oldest = min(usable, key=lambda each: each.moment)
     raise NoMoment(
-        f"there is no backup from before {target}: the oldest one is of {oldest.time}, log index {oldest.index}"
+        f"there is no backup from before {target}: the oldest one is from {oldest.time}, log index {oldest.index}"
     )
 
 
@@ -178,6 +178,6 @@ def _apply(config: NodeConfig, log: Log, base: Manifest, end: int | None, path: 
             raise NoMoment(f"the archive ends at log index {index}")
         return Reached(base, index, _time(clock) if clock else None, end is not None, machine.digest.hex())
     except NodeFault as error:
-        raise NoMoment(f"the log entry behind {machine.applied_index} cannot be applied: {error}") from error
+        raise NoMoment(f"the log entry after {machine.applied_index} cannot be applied: {error}") from error
     finally:
         machine.close()

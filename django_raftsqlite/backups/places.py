@@ -82,7 +82,7 @@ class Folder:
         made = path.with_name(f".{path.name}.{os.getpid()}.part")
         with _told_as(f"{path} cannot be written"):
             if path.exists():
-                raise PlaceError(f"{path} exists already")
+                raise PlaceError(f"{path} already exists")
             path.parent.mkdir(parents=True, exist_ok=True)
             self._tidy(path.parent)
             made.unlink(missing_ok=True)
@@ -156,11 +156,11 @@ class StoragePlace:
         path = self._name(name)
         with _told_as(f"{path} in {self._label} cannot be written"):
             if self._storage.exists(path):
-                raise PlaceError(f"{path} exists already in {self._label}")
+                raise PlaceError(f"{path} already exists in {self._label}")
             saved = self._store.save(path, _Told(source, told))
             if saved != path:
                 self._storage.delete(saved)
-                raise PlaceError(f"{self._label} gave {path} another name, {saved}: somebody else wrote it")
+                raise PlaceError(f"{self._label} gave {path} another name, {saved}: another program wrote it")
             self._sync(saved)
 
     def _sync(self, name: str) -> None:
@@ -262,4 +262,6 @@ def check_kept(
     with _told_as(f"{name} cannot be read from {place}"), place.open(name) as file:
         found = digest_of(file, told)
     if found != (sha256, size):
-        raise PlaceError(f"{name} in {place} is not what was written: {found[1]} bytes of {size}, or other ones")
+        raise PlaceError(
+            f"{name} in {place} is not what was written: {found[1]} bytes of {size}, or different content"
+        )

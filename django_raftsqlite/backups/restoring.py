@@ -57,7 +57,7 @@ class Ready:
         seen = 0
         try:
             _check_space(node.status(), self.size)
-            with self.progress.step("sending it to the group", self.size) as told:
+            with self.progress.step("sending it to the cluster", self.size) as told:
 
                 def sent(size: int) -> None:
                     nonlocal seen
@@ -79,7 +79,7 @@ def _check_space(status: Mapping[str, Any], size: int) -> None:
         if free is not None and free < needed:
             raise RestoreFailed(
                 f"nothing was changed: {member['address']} has {free >> 20} MiB free on the disk of its database, "
-                f"and about {needed >> 20} MiB are needed while it takes over {size >> 20} MiB"
+                f"and about {needed >> 20} MiB are needed while it loads {size >> 20} MiB"
             )
 
 
@@ -126,7 +126,7 @@ def from_file(config: NodeConfig, path: Path, progress: Progress = SILENT) -> It
     if not path.is_file():
         raise RestoreFailed(f"there is no file {path}")
     if path.samefile(config.name) if config.name.exists() else False:
-        raise RestoreFailed(f"{path} is the file of this node itself")
+        raise RestoreFailed(f"{path} is this node's own database file")
     with _prepared(config, path, progress, path.stat().st_size) as ready:
         yield ready
 

@@ -124,8 +124,8 @@ class _Taking:
                 problem = self._claim(identity)
             if problem is not None:
                 self.progress.say(
-                    f"--keep will neither count {manifest.file} nor remove it, before it is adopted "
-                    f"(raft backups --adopt): {problem}"
+                    f"--keep will neither count nor remove {manifest.file} until it is adopted (raft backups "
+                    f"--adopt): {problem}"
                 )
             return manifest
         except (PlaceError, NoSpace, OSError, Error, apsw.Error) as error:
@@ -154,7 +154,7 @@ class _Taking:
         while not ((archive := (status := node.status())["archive"]) and archive["name"]):
             if (left := deadline - time.monotonic()) <= 0:
                 self.progress.say(
-                    "the archive has not begun, so `raft restore --to` cannot start from this backup: restart all "
+                    "the archive has not started, so `raft restore --to` cannot start from this backup: restart all "
                     'nodes with OPTIONS["archive"], and take another one'
                 )
                 return
@@ -259,4 +259,4 @@ def _note(config: NodeConfig, place: Place, manifest: Manifest) -> None:
     try:
         files.put(path, text, durable=False, mode=config.mode, shared=True)
     except OSError as error:
-        logger.warning("that a backup was taken is not noted in %s: %s", path, error)
+        logger.warning("the backup could not be recorded in %s: %s", path, error)

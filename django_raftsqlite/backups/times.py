@@ -52,7 +52,7 @@ def parse_moment(text: str, local: tzinfo = UTC) -> datetime:
             return datetime.now(UTC) - parse_duration(words[:-4])
         return _in_zone(*_split(words), local)
     except (ValueError, OverflowError) as error:
-        raise ValueError(f"{text!r} is not a clear moment: {error}. Write one {EXAMPLES}") from None
+        raise ValueError(f"{text!r} is not an exact time: {error}. Use a time {EXAMPLES}") from None
 
 
 def _split(words: str) -> tuple[datetime, str]:
@@ -95,7 +95,7 @@ def _in_zone(naive: datetime, zone: str, local: tzinfo) -> datetime:
     else:
         found = [each for each in _instants(naive, local) if each.tzname() == zone.upper()]
         if len(found) != 1:
-            raise ValueError(f"{zone} is neither an offset nor what TIME_ZONE is called at that time")
+            raise ValueError(f"{zone} is neither an offset nor the abbreviation of TIME_ZONE at that time")
     return found[0].astimezone(UTC)
 
 

@@ -42,7 +42,7 @@ def of_certificate(alias: str, node: NodeConfig) -> Messages:
         except (OSError, ValueError):
             yield checks.Error(
                 f"{where}: there is no certificate in {path}.",
-                hint="Write the path of a PEM file, such as manage.py raft cert makes.",
+                hint="Write the path of a PEM file, such as one from manage.py raft cert.",
                 id="raftsqlite.E012",
             )
             continue
@@ -50,8 +50,8 @@ def of_certificate(alias: str, node: NodeConfig) -> Messages:
         if end < now + SOON:
             what = f"has expired ({end:%Y-%m-%d})" if end < now else f"expires on {end:%Y-%m-%d}"
             yield checks.Warning(
-                f"{where}: {path} {what}. Without it this node talks to no other.",
-                hint="Replace it, on one node after the other: the page 'Security' says how.",
+                f"{where}: {path} {what}. Without it, this node cannot connect to the others.",
+                hint='Replace it on one node at a time: see the page "Security".',
                 id="raftsqlite.W014",
             )
         if path == own:
@@ -86,8 +86,8 @@ def _name(where: str, path: Path, names: frozenset[str], address: str) -> Messag
         yield checks.Error(
             f"{where}: {path} names {', '.join(sorted(names)) or 'nothing'}, but this node is {address}: the others "
             "refuse it.",
-            hint=f"manage.py raft cert issue {host} makes one that fits. Wildcards do not count, nor does the common "
-            "name.",
+            hint=f"manage.py raft cert issue {host} creates a matching one. Wildcards do not count, nor does the "
+            "common name.",
             id="raftsqlite.E012",
         )
 
@@ -102,8 +102,8 @@ def of_privacy(alias: str, node: NodeConfig, secret_files: Iterable[Path]) -> Me
             continue
         if mode & 0o004:
             yield checks.Warning(
-                f'DATABASES["{alias}"]["OPTIONS"]: {path} has mode {mode:#o}: every user of this machine can '
-                "read it, and be a member of the group with it.",
+                f'DATABASES["{alias}"]["OPTIONS"]: {path} has mode {mode:#o}: every user of this machine can read '
+                "it, and use it to join the cluster.",
                 hint=f"chmod 600 {path}, or 640 with a group of its own.",
                 id="raftsqlite.W013",
             )

@@ -31,7 +31,7 @@ def wrong_offset(alias: str, node: NodeConfig) -> Problem | None:
     return Problem(
         "E003",
         f'DATABASES["{alias}"]["OPTIONS"]["port_offset"]',
-        f"is {first.offset}, which makes this node {node.address}, but its folder {node.folder} belongs to the "
+        f"is {first.offset}, which makes this node {node.address}, but its directory {node.folder} belongs to the "
         f"member with the port {port + best}.",
         f'Write "port_offset": {best}.',
     )

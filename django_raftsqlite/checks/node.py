@@ -70,7 +70,7 @@ def of_backups(alias: str, status: NodeStatus) -> Iterator[checks.CheckMessage]:
     else:
         return
     yield checks.Warning(
-        f"{alias}: {text} Replication does not help against a DELETE too many.",
-        hint="Run manage.py raft backup every day, and try raft restore once.",
+        f"{alias}: {text} Replication does not protect against an accidental DELETE.",
+        hint="Run manage.py raft backup every day, and test raft restore once.",
         id="raftsqlite.W012",
     )

@@ -87,7 +87,7 @@ def of_deployment(configurations: Mapping[str, Configuration]) -> Messages:
         for path, text in sources:
             if secret and secret in text:
                 yield checks.Warning(
-                    f"{where} stands in {path}: whoever reads the code can join the group, or look into it.",
+                    f"{where} is hard-coded in {path}: anyone who can read the code can join or inspect the cluster.",
                     hint="Read it from the environment (RAFTSQLITE_<ALIAS> for the options), or from a file that is "
                     "not part of the code.",
                     id="raftsqlite.W007",
@@ -111,8 +111,8 @@ def _members(alias: str, node: NodeConfig) -> Messages:
     count = len(node.peers) or (node.discovery.expect or 0 if node.discovery is not None else 0)
     if known is None and count and count % 2 == 0:
         yield checks.Warning(
-            f'DATABASES["{alias}"]["OPTIONS"]["peers"] has {count} members, which survive the loss of no more nodes '
-            f"than {count - 1} would.",
+            f'DATABASES["{alias}"]["OPTIONS"]["peers"] has {count} members, which tolerate no more failures than '
+            f"{count - 1}.",
             hint="Use 3 or 5 members.",
             id="raftsqlite.W001",
         )
@@ -123,10 +123,11 @@ def _members(alias: str, node: NodeConfig) -> Messages:
         and (len(known.voters) > 1 or len(node.peers) > 1)
     ):
         yield checks.Warning(
-            f'DATABASES["{alias}"]["OPTIONS"]["peers"] names {_listed(node.peers)}, but the voters of the group are '
-            f"{_listed(known.voters)}. The group keeps track of its members; this setting only begins a new group.",
-            hint="Write the group's voters there: with a new disk, this node could otherwise begin an empty group. "
-            "They are changed by manage.py raft add and manage.py raft remove.",
+            f'DATABASES["{alias}"]["OPTIONS"]["peers"] names {_listed(node.peers)}, but the voters of the cluster '
+            f"are {_listed(known.voters)}. The cluster keeps track of its members; this setting is only used to "
+            "start a new cluster.",
+            hint="List the cluster's voters there: otherwise this node could start an empty cluster after a disk "
+            "replacement. To change the voters, use manage.py raft add and manage.py raft remove.",
             id="raftsqlite.W005",
         )
 
@@ -148,8 +149,8 @@ def _files(alias: str, node: NodeConfig) -> Messages:
         uid = os.geteuid()
         if found.st_uid != uid and not node.mode & 0o060:
             yield checks.Warning(
-                f'DATABASES["{alias}"]["NAME"]: {path} belongs to uid {found.st_uid}, but this process runs as '
-                f"uid {uid}. Files that it makes are then closed to the others.",
+                f'DATABASES["{alias}"]["NAME"]: {path} belongs to uid {found.st_uid}, but this process runs as uid '
+                f"{uid}. The other processes will not be able to open the files that it creates.",
                 hint='Run every process of the node as one user, or share a group and set OPTIONS["mode"] to "0660".',
                 id="raftsqlite.W003",
             )
@@ -170,9 +171,9 @@ def _file_system(alias: str, node: NodeConfig) -> Messages:
     kind = file_system_of(node.name.parent)
     if kind in NETWORK_FILE_SYSTEMS:
         yield checks.Warning(
-            f'DATABASES["{alias}"]["NAME"]: {node.name} is on a network file system ({kind}). SQLite needs locks and '
-            "shared memory that these do not give reliably, and the node an fsync that means it: data may be lost.",
-            hint="Write a path on a local disk. The group keeps the copies on other machines.",
+            f'DATABASES["{alias}"]["NAME"]: {node.name} is on a network file system ({kind}). SQLite needs reliable '
+            "locks and shared memory, and the node needs a reliable fsync. Without them, data may be lost.",
+            hint="Write a path on a local disk. The cluster keeps the copies on other machines.",
             id="raftsqlite.W009",
         )
 
@@ -182,8 +183,9 @@ def _temporary_files(alias: str, node: NodeConfig) -> Messages:
         problem = lacking(node.name)
         if problem is not None:
             yield checks.Warning(
-                f'DATABASES["{alias}"]["NAME"]: {problem}; a node without that room is stuck until it is there.',
-                hint="Make room there, or name another folder in the environment variable SQLITE_TMPDIR.",
+                f'DATABASES["{alias}"]["NAME"]: {problem}; a node that runs out of space there is stuck until you '
+                "free some.",
+                hint="Free some space there, or name another directory in the environment variable SQLITE_TMPDIR.",
                 id="raftsqlite.W015",
             )
 
@@ -209,8 +211,8 @@ def _atomic_requests(alias: str, settings_dict: Mapping[str, Any], configuration
     if settings_dict.get("ATOMIC_REQUESTS") and configuration.transaction_mode in {"IMMEDIATE", "EXCLUSIVE"}:
         yield checks.Warning(
             f'DATABASES["{alias}"] has ATOMIC_REQUESTS and OPTIONS["transaction_mode"] = '
-            f'"{configuration.transaction_mode}": each request, also one that only reads, waits for the write lease '
-            "of the group, and holds it to its end.",
+            f'"{configuration.transaction_mode}": every request, even one that only reads, waits for the cluster\'s '
+            "write lease and holds it until the request ends.",
             hint='Leave "transaction_mode" out: a transaction takes the lease at its first write. Or set '
             "ATOMIC_REQUESTS to False and use atomic() in the views that write.",
             id="raftsqlite.W008",
@@ -251,16 +253,16 @@ def _init_command(alias: str, configuration: Configuration) -> Messages:
 def _shared(first: str, second: str, one: NodeConfig, other: NodeConfig) -> Messages:
     if replace(one, observers=(), name=other.name) != replace(other, observers=()):
         yield checks.Error(
-            f'DATABASES["{first}"] and DATABASES["{second}"] have one NAME, {other.name}, and different OPTIONS: '
-            "which of them hold for their one node depends on which alias is used first.",
-            hint="Write different files for different databases. For one database with two levels of reads, let all "
-            'other options be equal ("reads", "max_staleness", "transaction_mode" and "init_command" may differ).',
+            f'DATABASES["{first}"] and DATABASES["{second}"] have the same NAME, {other.name}, and different '
+            "OPTIONS: they share one node, which takes the OPTIONS of whichever alias is used first.",
+            hint="Write different files for different databases. For one database with two read levels, keep all "
+            'other options equal ("reads", "max_staleness", "transaction_mode" and "init_command" may differ).',
             id="raftsqlite.E010",
         )
     else:
         yield checks.Warning(
-            f'DATABASES["{first}"] and DATABASES["{second}"] have one NAME, {other.name}: they are one database with '
-            "two names, and transactions of one wait for those of the other.",
+            f'DATABASES["{first}"] and DATABASES["{second}"] have the same NAME, {other.name}: they are one database '
+            "with two names, and transactions of one wait for those of the other.",
             hint="Write different files, or silence this check if you mean it.",
             id="raftsqlite.W006",
         )
@@ -273,9 +275,10 @@ def _token() -> Messages:
         not isinstance(token, str) or 0 < len(token) < TOKEN_MINIMUM for token in given
     ):
         yield checks.Error(
-            f"RAFTSQLITE_STATUS_TOKEN is not a text of at least {TOKEN_MINIMUM} characters, nor a list of such "
-            "texts: what is shorter opens nothing.",
-            hint='Write what python -c "import secrets; print(secrets.token_urlsafe(32))" prints, or leave it out.',
+            f"RAFTSQLITE_STATUS_TOKEN is not a string of at least {TOKEN_MINIMUM} characters, or a list of such "
+            "strings: a shorter token is never accepted.",
+            hint='Use the output of python -c "import secrets; print(secrets.token_urlsafe(32))", or remove the '
+            "setting.",
             id="raftsqlite.E011",
         )
 

@@ -82,7 +82,7 @@ class Delivery:
             if self._left_out and self._waiting.empty():
                 left_out, self._left_out = self._left_out, 0
                 logging.getLogger("django_raftsqlite.node").warning(
-                    "%d lines of the log were not given to handlers that are too slow, as %r is", left_out, handler
+                    "%d log lines were dropped because a handler is too slow: %r", left_out, handler
                 )
 
 

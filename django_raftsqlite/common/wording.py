@@ -67,8 +67,8 @@ def left_archive(archive: Mapping[str, Any], backup: Mapping[str, Any] | None) -
     if not archive["left"] or (backup is not None and backup["index"] >= archive["begun"]):
         return None
     return (
-        f"a copy of this database writes into the archive {archive['left']}, so another one starts from log index "
-        f"{archive['begun']} on: give the copy a storage of its own"
+        f"a copy of this database writes to the archive {archive['left']}, so a new archive starts at log index "
+        f"{archive['begun']}: give the copy its own storage"
     )
 
 

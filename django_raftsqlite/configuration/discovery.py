@@ -96,7 +96,7 @@ class Discovery:
         """Raises LookupFailed."""
         found = self.find()
         if len(found) > MOST:
-            raise LookupFailed(f"it names {len(found)} nodes; a group has {MOST} at most")
+            raise LookupFailed(f"it names {len(found)} nodes; a cluster has {MOST} at most")
         for address in sorted(found):
             parsed = parse_address(address)
             if isinstance(parsed, str):
@@ -133,7 +133,7 @@ def parse(option: str, url: str, node: str, *, tls: bool) -> Discovery:
     known = ("expect", "server") if parts.scheme == "dns+srv" else ("expect",)
     for key, _ in query:
         if key not in known or len(dict(query)) < len(query):
-            raise Misspelt(f"is {url!r}: {key!r} is unknown, or there twice.{suggest(key, known)}", example)
+            raise Misspelt(f"is {url!r}: {key!r} is unknown or repeated.{suggest(key, known)}", example)
     parameters = dict(query)
     expect = _expect(option, url, parameters.get("expect"))
     find: Callable[[], frozenset[str]]
@@ -147,16 +147,17 @@ def parse(option: str, url: str, node: str, *, tls: bool) -> Discovery:
 def _expect(option: str, url: str, text: str | None) -> int | None:
     if option == "join":
         if text is not None:
-            raise Misspelt(f"is {url!r}: a node that joins founds no group.", 'Leave "expect" out.')
+            raise Misspelt(f"is {url!r}: a node that joins does not found a cluster.", 'Leave "expect" out.')
         return None
     advice = (
-        f"Write how many nodes found the group together, from 2 to {MOST}, such as {url.partition('?')[0]!r} with "
-        '"?expect=3" at its end. It stays when members are added later. For a group of one, leave "peers" out.'
+        f"Write how many nodes found the cluster together, from 2 to {MOST}, such as {url.partition('?')[0]!r} with "
+        '"?expect=3" at its end. Keep that number when you add members later. For a standalone node, leave "peers" '
+        "out."
     )
     if text is None:
         raise Misspelt(
-            f'is {url!r} without "expect": a node that finds only some of the members, or only itself, '
-            "could take them for the whole group.",
+            f'is {url!r} without "expect": a node that finds only some of the members, or only itself, could mistake '
+            "them for the whole cluster.",
             advice,
         )
     if not text.isascii() or not text.isdigit() or not 2 <= int(text[:9]) <= MOST:
@@ -170,20 +171,21 @@ def _addresses(url: str, place: str, node: str, example: str) -> Addresses:
         raise Misspelt(f"is {url!r}: {parsed}.", example)
     name, port = parsed
     if _ip(name) is not None:
-        raise Misspelt(f"is {url!r}: {name} is an address, and there is nothing to be looked up.", example)
+        raise Misspelt(f"is {url!r}: {name} is an IP address, so there is nothing to look up.", example)
     host, own_port = _split(node)
     own = _ip(host)
     if own is None:
         raise Misspelt(
-            f'is {url!r}, and "node" is {node!r}: A and AAAA records tell IP addresses only, and members are known '
-            "by the text of their addresses.",
-            f"Write {example.split()[1]} (SRV records tell names), or an IP address as node, if it stays the same.",
+            f'is {url!r}, and "node" is {node!r}: A and AAAA records contain only IP addresses, and members are '
+            "identified by their exact addresses.",
+            f"Write {example.split()[1]} (SRV records contain names), or an IP address as node, if it stays the "
+            "same.",
         )
     text = f"[{own}]:{port}" if own.version == 6 else f"{own}:{port}"
     if own_port != port or node != text:
         raise Misspelt(
-            f'is {url!r}, and "node" is {node!r}: all members are to be on the port {port}, their addresses written '
-            "as DNS has them.",
+            f'is {url!r}, and "node" is {node!r}: all members must use the port {port}, and their addresses must be '
+            "spelled as in DNS.",
             f"Write {text!r} as node, or another port here.",
         )
     return Addresses(name, port, own.version)
@@ -191,20 +193,20 @@ def _addresses(url: str, place: str, node: str, example: str) -> Addresses:
 
 def _services(url: str, name: str, node: str, server: str | None, example: str) -> Services:
     if ":" in name:
-        raise Misspelt(f"is {url!r}: SRV records tell the ports, so there is none to be written.", example)
+        raise Misspelt(f"is {url!r}: SRV records contain the ports, so leave the port out.", example)
     fault = parse_address(f"{name}:1")
     if isinstance(fault, str):
         raise Misspelt(f"is {url!r}: {fault}.", example)
     host, _ = _split(node)
     if host != host.lower().rstrip("."):
         raise Misspelt(
-            f'is {url!r}, and "node" is {node!r}: members are known by the text of their addresses, and names from '
-            "DNS are in small letters, without a dot at the end.",
+            f'is {url!r}, and "node" is {node!r}: members are identified by their exact addresses, and names from '
+            "DNS are lowercase, without a dot at the end.",
             f"Write {node.replace(host, host.lower().rstrip('.'))!r} as node.",
         )
     if importlib.util.find_spec("dns") is None:
         raise Misspelt(
-            f"is {url!r}, and dnspython, which looks SRV records up, is not installed.",
+            f"is {url!r}, and dnspython, which looks up SRV records, is not installed.",
             'Write: pip install "django-raftsqlite[dns]"',
         )
     return Services(name, None if server is None else _server(url, server))

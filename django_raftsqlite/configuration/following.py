@@ -151,7 +151,7 @@ def _read_offset(given: Given, follows: str, databases: Databases) -> int:
         given.problem(
             "E003",
             "port_offset",
-            f'is {offset}, and so is that of DATABASES["{others[offset]}"]: both groups would use one port.',
+            f'is {offset}, and so is that of DATABASES["{others[offset]}"]: both clusters would use the same port.',
             f'Write "port_offset": {free} for the one that is new.',
         )
     return int(offset)
@@ -205,11 +205,11 @@ def founders_of(first: NodeStatus, offset: int) -> Named:
     members = [member for member in first["members"] if member["role"] != "learner"]
     addresses = frozenset(shifted(member["address"], offset) for member in members)
     if not first["ready"] or not first["leader_reachable"] or first["waiting_to_join"]:
-        return Named(addresses, found=False, search="waits until that group serves on this machine")
+        return Named(addresses, found=False, search="waits until that cluster is ready on this machine")
     if first["node"] not in {member["address"] for member in members}:
         return Named(addresses, found=False, search=None)
     away = [member["address"] for member in members if not member["reachable"]]
     if away:
-        why = f"cannot begin a new group while {', '.join(away)} is down: start that machine, or remove it"
+        why = f"cannot start a new cluster while {', '.join(away)} is down: start that machine, or remove it"
         return Named(addresses, found=False, search=why)
     return Named(addresses, found=True, search=None)

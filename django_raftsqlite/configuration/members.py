@@ -22,8 +22,8 @@ def read_members(given: Given) -> tuple[str, tuple[str, ...]]:
                 "E003",
                 "node",
                 f'is missing, although "{other}" is given.',
-                'Write the address of this node, such as "127.0.0.1:7101"; '
-                "the environment variable of the alias can say it for each node.",
+                'Write the address of this node, such as "127.0.0.1:7101"; the environment variable of the alias can '
+                "set it for each node.",
             )
         return LOCALHOST, (LOCALHOST,)
     good = _check_address(given, "node", node)
@@ -32,7 +32,7 @@ def read_members(given: Given) -> tuple[str, tuple[str, ...]]:
             "E003",
             "join",
             'is given, and so is "peers".',
-            'Write "peers" (the same on all nodes) to begin a group, or "join" for a node that comes later.',
+            'Write "peers" (the same on all nodes) to start a cluster, or "join" for a node that is added later.',
         )
     if peers is None or join is not None or is_url(peers):
         own = node if good else LOCALHOST
@@ -42,8 +42,8 @@ def read_members(given: Given) -> tuple[str, tuple[str, ...]]:
             "E003",
             "peers",
             f"is {kind(peers)}." if peers else "is empty.",
-            "Write a list of all voting members, this node included, such as "
-            '["127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103"]; leave it out for a group of one.',
+            'Write a list of all voting members, this node included, such as ["127.0.0.1:7101", "127.0.0.1:7102", '
+            '"127.0.0.1:7103"]; leave it out for a standalone node.',
         )
         return LOCALHOST, (LOCALHOST,)
     faulty = [peer for peer in peers if not _check_address(given, "peers", peer)]
@@ -57,7 +57,7 @@ def read_members(given: Given) -> tuple[str, tuple[str, ...]]:
             "E003",
             "node",
             f"is {node!r}, which is not one of the peers {list(peers)!r}.",
-            "Write the address exactly as it stands in peers, or add it there on every node.",
+            "Write the address exactly as it appears in peers, or add it there on every node.",
         )
         return LOCALHOST, (LOCALHOST,)
     return node, tuple(peers)
@@ -79,7 +79,7 @@ def read_join(given: Given, node: str) -> tuple[str, ...]:
     faulty = [member for member in join if not _check_address(given, "join", member)]
     if not faulty and node in join:
         given.problem(
-            "E003", "join", f"names this node itself, {node!r}.", "Write the address of a member of the group."
+            "E003", "join", f"names this node itself, {node!r}.", "Write the address of a member of the cluster."
         )
     return tuple(join)
 
@@ -105,7 +105,7 @@ def read_learner(given: Given) -> bool:
         given.problem(
             "E003",
             "role",
-            'is "learner", and "join" is missing: a group begins with voters.',
+            'is "learner", and "join" is missing: a new cluster starts with voters only.',
             'Write "join": ["the address of a member"] in place of "peers".',
         )
     return bool(role == "learner")

@@ -44,13 +44,13 @@ def _read_name(given: Given) -> Path:
     elif str(name).startswith("file:"):
         given.problem("E002", '["NAME"]', f"is {str(name)!r}: URIs are not supported.", advice)
     elif _is_folder(Path(name)):
-        given.problem("E002", '["NAME"]', f"is {str(name)!r}, which is a folder.", advice)
+        given.problem("E002", '["NAME"]', f"is {str(name)!r}, which is a directory.", advice)
     elif not Path(name).absolute().parent.is_dir():
         given.problem(
             "E002",
             '["NAME"]',
-            f"is {str(name)!r}, and the folder {str(Path(name).absolute().parent)!r} does not exist.",
-            "Make that folder, or write the path of a file in one that exists.",
+            f"is {str(name)!r}, and the directory {str(Path(name).absolute().parent)!r} does not exist.",
+            "Create that directory, or write the path of a file in one that exists.",
         )
     else:
         return _linked(Path(name).absolute())
@@ -98,7 +98,7 @@ def read_mode(given: Given) -> int:
             "E005",
             "mode",
             f"is {shown}: not a file mode that lets the owner read and write.",
-            'Write an octal number or text, such as 0o600 or "0600" (one user) or "0660" (a group).',
+            'Write an octal number or string, such as 0o600 or "0600" (one user) or "0660" (a Unix group).',
         )
         return default
     return mode

@@ -24,8 +24,8 @@ _SOURCES = ("file", "env")
 _FILES = ("certificate", "key", "authority")
 
 _HOW = (
-    'Write the same random text on every node, such as what python -c "import secrets; '
-    'print(secrets.token_hex(32))" prints; or {"file": path} or {"env": name of a variable} for where it is.'
+    'Write the same random string on every node, such as the output of python -c "import secrets; '
+    'print(secrets.token_hex(32))"; or {"file": path} or {"env": name of a variable} to read it from there.'
 )
 _TLS_ADVICE = 'Write {"certificate": path, "key": path, "authority": path}, all of them PEM files.'
 
@@ -52,8 +52,8 @@ def check_security(
         given.problem(
             "E004",
             "secret",
-            f'is missing, and so is "tls": a group of {count} nodes would trust whoever connects.',
-            'Write "secret" (the same random text on every node; loopback addresses only) or "tls" '
+            f'is missing, and so is "tls": a cluster of {count} nodes would trust whoever connects.',
+            'Write "secret" (the same random string on every node; loopback addresses only) or "tls" '
             '({"certificate": path, "key": path, "authority": path}).',
         )
     elif tls is None:
@@ -63,8 +63,8 @@ def check_security(
                 given.problem(
                     "E004",
                     "tls",
-                    f"is missing, and the member {peer!r} is not on a loopback address: what the nodes send "
-                    "each other would cross the network in the clear.",
+                    f"is missing, and the member {peer!r} is not on a loopback address: what the nodes send each "
+                    "other would cross the network unencrypted.",
                     'Write {"certificate": path, "key": path, "authority": path}, or use addresses such as '
                     '"127.0.0.1:7101" when all nodes are on this machine.',
                 )
@@ -125,7 +125,7 @@ class Secrets:
         keys = list(value)
         if len(keys) != 1 or keys[0] not in _SOURCES:
             guess = suggest(str(keys[0]), _SOURCES) if len(keys) == 1 else ""
-            self._fault(where, f'is a dictionary with other keys than "file" or "env", one of them.{guess}')
+            self._fault(where, f'is a dictionary that must have exactly one key, "file" or "env".{guess}')
             return None
         key, name = str(keys[0]), value[keys[0]]
         where = f'{where}["{key}"]'
@@ -138,7 +138,7 @@ class Secrets:
                 return f"is {name!r}, which ", os.environ[name].strip()
             return None
         if not isinstance(name, str | os.PathLike) or not os.fspath(name):
-            self._fault(where, f"is {kind(name)}.", "Write the path of a file that holds the secret alone.")
+            self._fault(where, f"is {kind(name)}.", "Write the path of a file that contains only the secret.")
             return None
         path = Path(name).absolute()
         self.files.append(path)
@@ -157,7 +157,7 @@ class Secrets:
         self._fault(
             where,
             f"is {str(path)!r}, which this user (uid {os.getuid()}) cannot read: {reason}.",
-            "Name a file that holds the secret alone, and that this user may read.",
+            "Name a file that contains only the secret, and that this user may read.",
         )
         return None
 
@@ -198,7 +198,7 @@ class TLS:
         elif not isinstance(value, str | os.PathLike):
             self._fault(where, f"is {kind(value)}.")
         elif Path(value).is_dir():
-            self._fault(where, f"is {str(value)!r}, which is a folder.", "Write the path of a PEM file.")
+            self._fault(where, f"is {str(value)!r}, which is a directory.", "Write the path of a PEM file.")
         elif not Path(value).is_file():
             self._fault(where, f"is {str(value)!r}, and there is no such file.", "Write the path of a PEM file.")
         elif not os.access(value, os.R_OK):

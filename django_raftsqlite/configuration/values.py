@@ -162,7 +162,7 @@ def read_on_divergence(given: Given) -> Literal["resync", "stop"]:
             "E005",
             "on_divergence",
             f"is {value!r}.{suggest(value, ('resync', 'stop'))}",
-            'Write "resync" (a node whose content differs replaces it by that of a sound member) or "stop" (it '
-            "serves nothing until somebody looks).",
+            'Write "resync" (a node whose content differs copies it from a healthy member) or "stop" (it serves '
+            "nothing until you repair it).",
         )
     return "stop"

@@ -40,7 +40,7 @@ def refuse_unlike(node: Node, names: frozenset[str], timeout: float, *, in_schem
         what = "'localtime'" if name == LOCAL_TIME else f"{name}()"
         where = " (the schema uses it for this write)" if in_schema else ""
         raise NotSupportedError(
-            f"{what} gives something else on the node {unlike[name]} than here, so no write can use it{where}: "
+            f"{what} gives a different result on the node {unlike[name]} than here, so no write can use it{where}: "
             "compute the value in Python, or run all nodes on the same base image, kind of processor and time zone."
         )
 

@@ -184,7 +184,7 @@ class Executor:
             reader = self._open_snapshot(transaction)
         elif not self._readers.serves(reader):
             raise TransactionConflict(
-                "this node's database was replaced by that of a sound member after this transaction began to read"
+                "this node's database was replaced with a healthy member's copy after this transaction began to read"
             )
         counts = self.counting.counts() if classified.counting else None
         if counts is not None:
@@ -267,7 +267,9 @@ class Executor:
                 self._readers.forget_schema()
                 self.counting.changes = changes
                 if time.monotonic() >= deadline:
-                    raise LeaseTimeout(f"database is locked: the write lost its place too often: {error}") from error
+                    raise LeaseTimeout(
+                        f"database is locked: the write had to start over too often: {error}"
+                    ) from error
                 continue
             if classified.keyword in DEFINING:
                 self._readers.forget_schema()

@@ -232,8 +232,9 @@ class Stream:
     def _read_out(self) -> None:
         self._step(DRAIN_LIMIT)
         self.end(
-            "the SELECT was ended: it was half read for long, kept the WAL from being reset, which is above its limit"
-            f' (OPTIONS["wal_limit"]), and had more than {DRAIN_LIMIT} rows to read; read it faster, or in parts'
+            "the SELECT was ended: it was left half read for a long time, kept the WAL from being reset, which is "
+            f'above its limit (OPTIONS["wal_limit"]), and had more than {DRAIN_LIMIT} rows to read; read it faster, '
+            "or in parts"
         )
 
     def close(self) -> None:

@@ -151,7 +151,7 @@ class Script:
             found = session.repeat([item.statement for item in items])
             for place, item in enumerate(items):
                 if place >= len(found) or not item.same(found[place]):
-                    raise _conflict(item.statement.sql, "would be answered differently now")
+                    raise _conflict(item.statement.sql, "would now give a different result")
 
     def _add(self, item: Read | Step) -> None:
         if self._unrepeatable is not None:
@@ -159,7 +159,9 @@ class Script:
         self._bytes += _size(item.statement)
         if self._bytes > LIMIT:
             self._items.clear()
-            self.unrepeatable(item.statement.sql, f"is beyond the {LIMIT} bytes that are remembered to be run again")
+            self.unrepeatable(
+                item.statement.sql, f"is beyond the {LIMIT} bytes of statements that are kept for replay"
+            )
             return
         self._items.append(item)
 
@@ -174,8 +176,8 @@ def _size(statement: Statement) -> int:
 def _conflict(sql: str, why: str) -> TransactionConflict:
     shown = sql if len(sql) <= 200 else sql[:197] + "..."
     return TransactionConflict(
-        f"another transaction was committed since this one began, and a statement of it {why}: {shown!r};"
-        " the transaction was rolled back and can be retried as a whole"
+        f"another transaction was committed since this one began, and one of this transaction's statements {why}: "
+        f"{shown!r}; the transaction was rolled back and can be retried as a whole"
     )
 
 

@@ -111,7 +111,7 @@ class Transaction:
         if self.lost is not None:
             why = str(self.lost) or type(self.lost).__name__
             raise TransactionConflict(
-                f"this transaction was rolled back already ({why}); end it with ROLLBACK and retry it whole"
+                f"this transaction has already been rolled back ({why}); end it with ROLLBACK and retry it as a whole"
             ) from self.lost
 
     def keep_turn(self) -> None:
@@ -234,7 +234,9 @@ class Transaction:
                 raise
             except LeaseLost:
                 if time.monotonic() >= deadline:
-                    raise LeaseTimeout("database is locked: the write lease was lost again and again") from None
+                    raise LeaseTimeout(
+                        "database is locked: the transaction repeatedly lost the write lease"
+                    ) from None
 
     def _begin_unless_empty(self, select: Statement, deadline: float) -> WriteSession | None:
         """Begin a session, and keep it only if the SELECT gives rows there."""
@@ -486,7 +488,7 @@ def _is_empty(session: WriteSession, select: Statement, deadline: float) -> bool
             (found,) = session.repeat([select])
         except Moved:
             if time.monotonic() >= deadline:
-                raise LeaseTimeout("database is locked: the state moved on again and again") from None
+                raise LeaseTimeout("database is locked: other transactions repeatedly committed first") from None
             session.resume()
         else:
             return isinstance(found, Result) and not found.rows
@@ -498,6 +500,6 @@ def _savepoint(name: str) -> Statement:
 
 def _not_in_time(error: Exception) -> TransactionConflict:
     return TransactionConflict(
-        f"the transaction was rolled back: it lost its place ({error}) and did not get the write lease again in time;"
-        " nothing of it was committed and it can be retried as a whole"
+        f"the transaction was rolled back: it lost the write lease ({error}) and did not get it back in time; "
+        "nothing of it was committed and it can be retried as a whole"
     )

@@ -154,7 +154,7 @@ class Held:
                 logger.warning("%s", error, extra={"raft_event": "lock_lost", "raft_node": self._node.config.address})
                 return
             except Error as error:
-                logger.debug("the lock %r was not renewed yet: %s", self.fence.name, error)
+                logger.debug("the lock %r has not been renewed yet: %s", self.fence.name, error)
         if self._release_later:
             flush_fenced(self._node, self.fence)
             _leave(self._node, self._wish, self.lease, None)

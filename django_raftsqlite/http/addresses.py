@@ -59,7 +59,7 @@ def advertising(config: NodeConfig, url: str | None) -> Iterator[None]:
             try:
                 told = _tell(Gateway.open(config), url, told)
             except Error as error:
-                logger.debug("the address of the HTTP API is not known to the group yet: %s", error)
+                logger.debug("the address of the HTTP API is not known to the cluster yet: %s", error)
 
     thread = threading.Thread(target=work, name="raftsqlite-http-address", daemon=True)
     thread.start()

@@ -32,7 +32,7 @@ OUTAGES = (Unavailable, LeaseTimeout, TransactionConflict, CommitOutcomeUnknown,
 """Errors of the group, whose texts name nodes, processes and the statements of others."""
 
 _SAID: dict[type[Exception], str] = {
-    Unavailable: "not written: the group cannot be reached",
+    Unavailable: "not written: the cluster cannot be reached",
     LeaseTimeout: "database is locked",
     TransactionConflict: "not written: another transaction came first",
     CommitOutcomeUnknown: "it is not known whether this was written: check before you send it again",

@@ -251,7 +251,7 @@ class Api:
     def load(self, asking: ApiRequest) -> HttpResponse:
         """Replace the whole content by a SQLite file, or run a dump."""
         if self._backups is None:
-            return _plain(403, "loading is off: start the server with --allow-load BACKUP_FOLDER\n")
+            return _plain(403, "loading is off: start the server with --allow-load BACKUP_DIRECTORY\n")
         body = Body(asking.http).unpacked()
         begun = body.read(len(MAGIC))
         if begun != MAGIC:

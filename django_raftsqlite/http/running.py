@@ -294,7 +294,7 @@ class RequestRunner:
                     raise
                 # What was written before stays, so the client has to hear of both.
                 told += [StatementOutcome(error, 0.0, reads)] * len(some)
-                untried = Refused("not written: an earlier statement could not reach the group")
+                untried = Refused("not written: an earlier statement could not reach the cluster")
                 told += [StatementOutcome(untried, 0.0, unit.reads) for unit in units[len(told) :]]
                 break
         return told

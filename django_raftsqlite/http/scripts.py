@@ -82,7 +82,7 @@ def _as_one_transaction(script: Iterable[str]) -> Script:
             deferred = switch[1]
         transaction += not within
     if within:
-        raise Refused("nothing was loaded: the script ends before its COMMIT, so it may have been cut off")
+        raise Refused("nothing was loaded: the script ends before its COMMIT, so it may have been truncated")
     if len(settings) > 1:
         raise Refused(
             "nothing was loaded: with PRAGMA foreign_keys=ON, all statements must be in one transaction. Put BEGIN "

@@ -73,15 +73,15 @@ def destination(context: Context, *, reading: bool = False) -> tuple[Place, str 
     dest, storage = context.options["dest"], context.options["storage"]
     if storage is not None:
         if dest is not None:
-            raise CommandError("write a DEST or --storage, not both")
+            raise CommandError("give a DEST or --storage, not both")
         return storage_place(storage, context.alias), None
     if dest is None:
-        raise CommandError("write where to: a DEST, or --storage with one of STORAGES")
+        raise CommandError("give a destination: a DEST, or --storage with one of STORAGES")
     path = Path(dest).absolute()
     if path.is_dir():
         return Folder(path, context.config.mode), None
     if reading or not path.parent.is_dir() or dest.endswith("/"):
-        raise CommandError(f"there is no folder {path if reading or dest.endswith('/') else path.parent}")
+        raise CommandError(f"there is no directory {path if reading or dest.endswith('/') else path.parent}")
     return Folder(path.parent, context.config.mode), path.name
 
 
@@ -103,13 +103,13 @@ def _tell_of_others(context: Context, place: Place, left: Sequence[Manifest], ow
     unknown = [each for each in left if owner.whose(each) is OwnerDescription.UNKNOWN and each.alias == context.alias]
     if unknown:
         context.inform(
-            f"{len(unknown)} more stay, since it is not known whose they are. Adopt those that are of this "
-            "database, and they are counted: raft backups --adopt NAME"
+            f"{len(unknown)} more backups were kept, because their database is unknown. Adopt those of this "
+            "database, so that --keep counts them: raft backups --adopt NAME"
         )
     if any(owner.whose(each) is OwnerDescription.COPY for each in left):
         context.inform(
-            f"a copy of this database keeps its backups in {place}, too, so what was taken before those stays. "
-            "Give the copy another place, and adopt what it leaves here"
+            f"a copy of this database keeps its backups in {place}, too, so older backups were kept. Give the copy "
+            "another location, and adopt the backups that it leaves here"
         )
 
 
@@ -123,13 +123,13 @@ def replace_content(context: Context, ready: Ready, what: str) -> None:
         for name in empty_caches(context.alias):
             context.inform(f'The cache "{name}" was emptied, except for sessions and locks.')
     except DatabaseError as error:
-        context.inform(f"The cache was not emptied ({error}). When its group answers, call cache.clear().")
+        context.inform(f"The cache was not emptied ({error}). When its cluster answers, call cache.clear().")
 
 
 def _ask(context: Context, what: str) -> None:
     name = context.config.name.name
     if not sys.stdin.isatty():
-        raise CommandError(f"all content of {name} would be replaced: say --yes, or run this in a terminal")
+        raise CommandError(f"all content of {name} would be replaced: add --yes, or run this in a terminal")
     try:
         answer = input(
             f"Everything in {context.alias} ({name}), on all members, will be "

@@ -46,7 +46,7 @@ def init_authority(folder: Path, name: str, days: int) -> str:
     from cryptography.hazmat.primitives.asymmetric import ec  # noqa: PLC0415
 
     if not 1 <= len(name) <= 64 or not name.isprintable():
-        raise CertificateError(f"an authority is called by 1 to 64 characters, not {name!r:.80}")
+        raise CertificateError(f"the name of a CA must have 1 to 64 characters, not {name!r:.80}")
     key = ec.generate_private_key(ec.SECP256R1())
     subject = _name(name)
     usage = dict.fromkeys(_USAGES, False) | {"key_cert_sign": True, "crl_sign": True}
@@ -146,7 +146,7 @@ def _builder(
     if authority is not None and until > authority.not_valid_after_utc:
         until = authority.not_valid_after_utc
     if until <= now:
-        raise CertificateError(f"the authority has expired ({until:%Y-%m-%d}): make another one, in another folder")
+        raise CertificateError(f"the CA has expired ({until:%Y-%m-%d}): create a new one in another directory")
     return (
         x509.CertificateBuilder()
         .subject_name(subject)
@@ -169,14 +169,14 @@ def _load_authority(folder: Path) -> tuple[x509.Certificate, ec.EllipticCurvePri
     path, key_path = folder / "authority.pem", folder / "authority.key"
     for each in (path, key_path):
         if not each.is_file():
-            raise CertificateError(f"there is no {each}: make an authority with raft cert init, or name its --dir")
+            raise CertificateError(f"there is no {each}: create a CA with raft cert init, or name its --dir")
     try:
         certificate = x509.load_pem_x509_certificate(path.read_bytes())
         key = serialization.load_pem_private_key(key_path.read_bytes(), password=None)
     except (ValueError, TypeError) as error:
         raise CertificateError(f"{path} and {key_path} cannot be read: {error}") from error
     if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
-        raise CertificateError(f"{key_path} is not the key of {path}, as raft cert init makes them")
+        raise CertificateError(f"{key_path} is not the key of {path}, as raft cert init creates them")
     return certificate, key
 
 
@@ -195,7 +195,9 @@ def _write_pair(
     paths = folder / f"{stem}.key", folder / f"{stem}.pem"
     for path in paths:
         if path.exists():
-            raise CertificateError(f"{path} is there already, and is not replaced: remove it, or name another folder")
+            raise CertificateError(
+                f"{path} already exists, and is never overwritten: remove it, or name another directory"
+            )
     _create(paths[0], private, 0o600)
     try:
         _create(paths[1], certificate, 0o644)

@@ -60,7 +60,7 @@ def plan_cluster(
     a folder keeps the shape it was made with. ``follows`` maps a follower to its first group. Raises ClusterError.
     """
     if nodes < 1:
-        raise ClusterError(f"--nodes is {nodes}: write a number from 1, best 3 or 5")
+        raise ClusterError(f"--nodes is {nodes}: use at least 1, preferably 3 or 5")
     last = raft_port + nodes * len(aliases) - 1
     for option, first, end in (("--port", port, port + nodes - 1), ("--raft-port", raft_port, last)):
         if not 1 <= first <= end <= HIGHEST_PORT:
@@ -117,7 +117,7 @@ def _make_private(folder: Path) -> None:
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
-        raise ClusterError(f"the folder {folder} cannot be made: {error.strerror}") from error
+        raise ClusterError(f"the directory {folder} cannot be created: {error.strerror}") from error
 
 
 def _keep_shape(directory: Path, shape: Mapping[str, Any]) -> None:

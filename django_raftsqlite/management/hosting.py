@@ -128,7 +128,7 @@ class Hosting:
         each.node.close()
         # Whoever in this process uses the alias meanwhile must find a node that may host.
         each.node = open_node(each.config)
-        self._tell(each, f"the node of {each.alias!r} failed, and is opened again in {each.pause:g} s: {reason}")
+        self._tell(each, f"the node of {each.alias!r} failed, and will be reopened in {each.pause:g} s: {reason}")
         each.due = time.monotonic() + each.pause
         each.pause = min(2 * each.pause, LONGEST_PAUSE)
 

@@ -13,7 +13,7 @@ GROUPS = {
         "http": "serve the HTTP API",
     },
     "Inspect": {
-        "status": "show whether all groups are healthy, and their details",
+        "status": "show whether all clusters are healthy, and their details",
         "verify": "compare the content of all members",
         "transactions": "list the transactions that write or wait to write",
         "locks": "list the locks and their holders",
@@ -34,7 +34,7 @@ GROUPS = {
     "Repair": {
         "end": "roll back a transaction that blocks the others",
         "unlock": "take a lock away from its holder",
-        "retry": "make a stuck node try its next log entry again",
+        "retry": "retry a stuck node's failed log entry now",
         "abort": "abort a request that the reachable members cannot apply",
         "snapshot": "truncate this node's Raft log",
         "recover": "continue from this machine after most machines are lost",

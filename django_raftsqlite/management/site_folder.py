@@ -39,7 +39,9 @@ class SiteFolder:
         except FileNotFoundError:
             return
         except OSError as error:
-            raise CommandError(f"{path} cannot be used: {error.strerror}. Name another folder with --dir.") from error
+            raise CommandError(
+                f"{path} cannot be used: {error.strerror}. Name another directory with --dir."
+            ) from error
         except (ValueError, KeyError, TypeError, AttributeError) as error:
             raise CommandError(f"{path / RECORD} is not as raft init wrote it: {error!r}") from error
 

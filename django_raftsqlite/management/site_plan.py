@@ -75,7 +75,7 @@ class Plan:
         addresses = [with_port(host, WEB_PORT) for host in self.hosts]
         servers = (f"    server {file_stem(host)} {with_port(host, WEB_PORT)} check" for host in self.hosts)
         found = {
-            ".gitignore": "# This folder has private keys.\n*\n",
+            ".gitignore": "# This directory has private keys.\n*\n",
             "haproxy.cfg": _render("haproxy.cfg", servers="\n".join(servers)),
             "nginx.conf": _render(
                 "nginx.conf",

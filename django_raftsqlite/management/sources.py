@@ -20,15 +20,15 @@ def source(context: Context) -> tuple[Place, str | None]:
     if storage is not None:
         return storage_place(storage, context.alias), named
     if named is None:
-        raise CommandError("write what to restore: a SOURCE, or --storage with one of STORAGES")
+        raise CommandError("name what to restore: a SOURCE, or --storage with one of STORAGES")
     path = Path(named).absolute()
     if path.is_dir():
         within = path / "raftsqlite" / context.alias  # as in a copy of a whole storage
         return Folder(within if within.is_dir() and not any(path.glob(f"*.sqlite3*{SUFFIX}")) else path), None
     if path.is_file() and not path.with_name(path.name + SUFFIX).exists() and find_unlike(path) is None:
         raise CommandError(
-            f"{path} is a SQLite database without a manifest, so `raft backup` did not write it. To replace "
-            f"the group's content with it: manage.py raft load {shlex.quote(named)}"
+            f"{path} is a SQLite database without a manifest, so `raft backup` did not write it. To replace the "
+            f"cluster's content with it: manage.py raft load {shlex.quote(named)}"
         )
     return Folder(path.parent), path.name
 

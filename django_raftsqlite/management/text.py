@@ -47,7 +47,7 @@ def render(alias: str, status: NodeStatus) -> str:
     if status.get("reason"):
         role += f" ({status['reason']})"
     if role == "joining":
-        role += f": {status.get('problem') or 'the group is asked to admit this node'}"
+        role += f": {status.get('problem') or 'asking the cluster to admit this node'}"
     pairs = [
         ("database", f"{alias}  {status['name']}"),
         ("node", status["node"]),
@@ -70,7 +70,7 @@ def render(alias: str, status: NodeStatus) -> str:
         )
     if (origins := status.get("origins")) is not None:
         parts = f", parts of {status['parted']} transactions" if status.get("parted") else ""
-        pairs.append(("requests", f"{status.get('outcomes')} outcomes kept for {origins} origins{parts}"))
+        pairs.append(("requests", f"{status.get('outcomes')} outcomes kept for {origins} processes{parts}"))
     wal = status.get("wal_bytes")
     if wal is not None:
         age = status.get("oldest_snapshot")
@@ -80,7 +80,7 @@ def render(alias: str, status: NodeStatus) -> str:
     if log:
         held = f"{log['entries']} entries from {log['first_index']} on, {log['bytes'] / 2**20:.1f} MiB"
         if (ago := log.get("synced_ago")) is not None:
-            held += f", cut {seconds(ago)} ago"
+            held += f", truncated {seconds(ago)} ago"
         pairs.append(("Raft log", held))
     if (archive := status.get("archive")) is not None:
         pairs.append(("archive", _archive(archive, status.get("last_backup"))))
@@ -94,7 +94,7 @@ def render(alias: str, status: NodeStatus) -> str:
     if status.get("suspect"):
         pairs.append(("SUSPECT", f"serves neither reads nor writes: {status['suspect']}"))
     if status.get("stuck"):
-        pairs.append(("STUCK", f"refuses writes, and keeps trying: {status['stuck']}"))
+        pairs.append(("STUCK", f"refuses writes, and keeps retrying: {status['stuck']}"))
     pairs += [("UNDECIDED", undecided["text"])] if (undecided := status.get("undecided")) else []
     pairs += [("DIFFERS", reason) for reason in (status.get("differs") or {}).values()]
     ranked = any(member.get("priority") not in (None, 1) or member.get("zone") for member in status["members"])
@@ -140,7 +140,7 @@ def at_work(status: NodeStatus) -> str:
     ]
     lines = list(table(rows)) if len(rows) > 1 else ["No transaction holds the write lease or waits for it."]
     if unknown := status["transactions_unknown"]:
-        lines += ["", f"Not known of {', '.join(unknown)}: not in reach, or an older release."]
+        lines += ["", f"No answer from {', '.join(unknown)}: unreachable, or running an older release."]
     return "\n".join(lines)
 
 
@@ -153,7 +153,7 @@ def table(rows: Sequence[Sequence[str]]) -> Iterable[str]:
 
 def _archive(archive: ArchiveStatus, backup: BackupStatus | None) -> str:
     if archive["name"] is None:
-        shown = "not begun yet"
+        shown = "not started yet"
     elif archive["index"] is None:
         shown = "not known yet"
     else:

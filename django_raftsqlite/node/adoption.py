@@ -25,7 +25,7 @@ from .telemetry.measures import last_backed_up
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-ADOPTED = "No other node has other content, so this one continues with it"
+ADOPTED = "No other node has different content, so this node continues with this file"
 
 
 def is_alone(config: NodeConfig) -> bool:
@@ -49,7 +49,7 @@ def begins_from_log(config: NodeConfig) -> bool:
     with _log(config) as log:
         if leads_to_all(log):
             logger.warning(
-                "node %s: %s is gone, and is made again from the log in %s. To start over, delete both",
+                "node %s: %s is gone, and is rebuilt from the log in %s. To start over, delete both",
                 config.address,
                 config.name,
                 config.folder,
@@ -57,8 +57,9 @@ def begins_from_log(config: NodeConfig) -> bool:
             return True
     if is_alone(config):
         raise OperationalError(
-            f"{config.name} is gone, and the log in {config.folder} does not have all that was in it. Put the file "
-            f"back, or a backup of it. To begin with an empty one, delete that folder as well: rm -r {config.folder}"
+            f"{config.name} is gone, and the log in {config.folder} is not enough to rebuild it. Put the file back, "
+            "or a backup of it. To start with an empty database, delete that directory as well: rm -r "
+            f"{config.folder}"
         )
     return False
 

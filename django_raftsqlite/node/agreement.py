@@ -21,9 +21,9 @@ NAME = "uses.json"
 
 _REFUSED = frozenset({"architecture", "functions", "sqlite"})
 _OF_BUILDS = {
-    "sqlite build": "install the same wheel of apsw on both: SQLite is built otherwise",
+    "sqlite build": "install the same wheel of apsw on both: SQLite is built differently",
     "sqlite limits": "install the same wheel of apsw on both: SQLite's limits differ",
-    "sqlite settings": 'have the same OPTIONS["functions"] and wheel of apsw on both: SQLite\'s settings differ',
+    "sqlite settings": 'use the same OPTIONS["functions"] and wheel of apsw on both: SQLite\'s settings differ',
 }
 _SHOWN = 3
 _GROUP = "group"
@@ -133,7 +133,7 @@ def _of_groups(here: Hello, there: Hello) -> Iterator[Difference]:
     nameless = there if ours else here
     if ours != theirs and ((ours and theirs) or nameless.fresh):
         names = " and ".join(f"{_on(side, side.facts.get(_GROUP, ''))}" for side in (there, here))
-        yield Difference(f'they are of two groups: OPTIONS["group"] is {names}', fatal=True)
+        yield Difference(f'they belong to different clusters: OPTIONS["group"] is {names}', fatal=True)
 
 
 def _of_builds(here: Hello, there: Hello) -> Iterator[Difference]:
@@ -162,10 +162,10 @@ def _of_mathematics(here: Hello, there: Hello) -> Iterator[Difference]:
     used = differing & _used(here, there)
     names = ", ".join(f"{name}()" for name in sorted(used or differing)[:_SHOWN])
     more = " and others" if len(used or differing) > _SHOWN else ""
-    what = f"{names}{more}, with other last digits on {there.source:.80} than on {here.source:.80}"
+    what = f"{names}{more}, with different last digits on {there.source:.80} than on {here.source:.80}"
     same = "the same base image, on processors of one kind"
     if used:
-        yield Difference(f"run both on {same}: the group uses {what}", fatal=True)
+        yield Difference(f"run both on {same}: the cluster uses {what}", fatal=True)
     else:
         yield Difference(f"run both on {same}, before a write uses {what}")
 
@@ -178,7 +178,7 @@ def _of_local_time(here: Hello, there: Hello) -> Iterator[Difference]:
     what = f"'localtime', which is {_on(there, zones[0])}, {_on(here, zones[1])}"
     same = "install the same time zone data" if zones[0] == zones[1] else "set the same TIME_ZONE, or TZ,"
     if LOCAL_TIME in _used(here, there):
-        yield Difference(f"{same} on both: the group uses {what}", fatal=True)
+        yield Difference(f"{same} on both: the cluster uses {what}", fatal=True)
     else:
         yield Difference(f"{same} on both, before a write uses {what}")
 

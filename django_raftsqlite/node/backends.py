@@ -307,7 +307,7 @@ class Backends:
             files.make_folder(folder, mode)
             return FolderLock(folder, mode)
         except OSError as error:
-            raise OperationalError(f"the node's folder {folder} cannot be made: {error}") from error
+            raise OperationalError(f"the node's directory {folder} cannot be created: {error}") from error
 
 
 def left(deadline: float) -> float:

@@ -94,7 +94,7 @@ class Calls:
     def open_origin(self, origin: bytes, *, timeout: float) -> None:
         """See Backend."""
         item = PendingItem(origin, self._patience.now() + timeout)
-        self._order(item, self._open, "this process could not be made known to the group")
+        self._order(item, self._open, "this process could not register with the cluster for its first write")
 
     def close_origin(self, origin: bytes) -> None:
         """See Backend."""
@@ -177,8 +177,8 @@ class Calls:
             return
         if verbs_in(Item(*request.item)).isdisjoint({"DELETE", "DROP"}):
             raise Unavailable(
-                f"database or disk is full: there is no room for {self._reserve.path}, so this node sends only "
-                "writes that delete something. Make room on that disk",
+                f"database or disk is full: there is no room for {self._reserve.path}, so this node only accepts "
+                "writes that delete something. Free some space on that disk",
                 "stuck",
             )
 
@@ -245,8 +245,8 @@ class Calls:
         if self._shown.complete and stands_still():
             return
         raise self._unavailable(
-            "nobody may read here yet: this machine lost its power, or its disk is a copy, and the end of what was "
-            f"read of its database before is yet to be applied again (it is at log index {self._applied.index})"
+            "this node cannot serve reads yet: the machine lost power, or its disk is a copy, so the node must first "
+            f"reapply writes that it had already served (it is at log index {self._applied.index})"
         )
 
     def read_barrier(self, *, timeout: float) -> None:
@@ -307,7 +307,7 @@ class Calls:
             if reached():
                 return True
             raise Unavailable(
-                f"this node does not have what was seen elsewhere (version {version}; it is at "
+                f"this node has not caught up with the session token (version {version}; it is at "
                 f"{self._applier.state.base.version}): {error}",
                 error.reason,
             ) from error
@@ -325,15 +325,15 @@ class Calls:
         self._need(VERIFY, "a verification", timeout=timeout)
         verification = os.urandom(16)
         item = PendingItem(verification, deadline, ItemKind.VERIFY)
-        self._order(item, self._core.open_origin, "the verification was not ordered")
+        self._order(item, self._core.open_origin, "the verification was not started")
         return verification.hex()
 
     def claim_backup(self, name: bytes, *, timeout: float) -> None:
         """See Backend."""
         deadline = self._patience.now() + timeout
-        self._need(CLAIM_BACKUP, "a backup that this database knows for its own", timeout=timeout)
+        self._need(CLAIM_BACKUP, "marking a backup as this database's", timeout=timeout)
         item = PendingItem(name, deadline, ItemKind.CLAIM_BACKUP)
-        self._order(item, self._open, "the database was not told of its backup")
+        self._order(item, self._open, "the backup was not recorded in the database")
 
     def snapshot(self, *, timeout: float) -> str:
         """See Backend."""
@@ -350,8 +350,8 @@ class Calls:
             raise Unavailable(f"no snapshot was taken: {found}", "failed")
         if found is None:
             raise Unavailable(
-                f"the database was not on the disk within {timeout:g} s (the disk is slow, or this node makes or "
-                "takes a copy of the database at the moment); the log is cut as soon as it is",
+                f"the database was not synced to disk within {timeout:g} s (the disk is slow, or this node is making "
+                "or receiving a copy of the database); the log will be truncated after the sync",
                 "too slow",
             )
         return f"{self.config.address}: {found}"
@@ -360,7 +360,7 @@ class Calls:
         """See Backend."""
         before = self._applier.stuck
         if before is None:
-            return f"{self.config.address} is not stuck: there is nothing to be tried again"
+            return f"{self.config.address} is not stuck: there is nothing to retry"
         self._applier.try_again()
         left = self._patience.until(self._patience.now() + timeout)
 
@@ -384,11 +384,11 @@ class Calls:
                 if self._ask(lambda: self._aborts.is_aborted(index, position)):
                     return f"the request in log entry {index} is aborted"
                 if applied:
-                    raise OperationalError(f"nothing was aborted: log entry {index} has been applied meanwhile")
+                    raise OperationalError(f"nothing was aborted: log entry {index} was applied in the meantime")
                 if time.monotonic() > deadline:
                     raise Unavailable(
                         f"the request was not aborted within {timeout:g} s. That needs a leader, and a majority of "
-                        "the voters that are sound and have not applied it: see `manage.py raft status`",
+                        "the voters that are healthy and have not applied it: see `manage.py raft status`",
                         "too slow",
                     )
                 time.sleep(ASK_AGAIN)
@@ -402,7 +402,7 @@ class Calls:
         answer = wish.wait(self._patience.until(self._patience.now() + timeout))
         if answer is None:
             self._driver.call(self._endings.give_up, wish)
-            raise self._unavailable(f"nobody said what became of the transaction {name}")
+            raise self._unavailable(f"no member reported what happened to the transaction {name}")
         if not answer.done:
             raise OperationalError(answer.text)
         return answer.text
@@ -427,7 +427,7 @@ class Calls:
         status = self._ask(self._report.status)
         if status is None:
             raise OperationalError(
-                f"the node {self.config.address} did not tell its status in {self.config.timeout:g} s"
+                f"the node {self.config.address} did not report its status within {self.config.timeout:g} s"
             )
         return {**status, "log_time": self._log_time.now()}
 
@@ -448,9 +448,9 @@ class Calls:
         while self._protocol.used < protocol:
             lacking = self._ask(lambda: self._protocol.lacking(protocol)) or {}
             if left() <= 0 or any(newest is not None for newest in lacking.values()):
-                why = ", ".join(in_words(lacking)) or "the leader has not said so yet"
+                why = ", ".join(in_words(lacking)) or "the leader has not announced it yet"
                 raise NotSupportedError(
-                    f"{what} needs protocol {protocol}; the group uses {self._protocol.used} until all its members "
+                    f"{what} needs protocol {protocol}; the cluster uses {self._protocol.used} until all its members "
                     f"speak {protocol}: {why}"
                 )
             self._applied.wait_for(lambda: self._protocol.used >= protocol, lambda: min(left(), ASK_AGAIN))

@@ -36,8 +36,8 @@ def raise_unless_done(outcome: Outcome) -> None:
             raise LeaseLost("another transaction was committed first")
         case Status.REPLAY_DIFFERS:
             raise OperationalError(
-                "the transaction was rolled back on all nodes: its replay gave other results than its author saw"
-                f" ({outcome.message or 'no details'})"
+                "the transaction was rolled back on all nodes: its replay gave different results from its first run "
+                f"({outcome.message or 'no details'})"
             )
         case Status.FENCED:
             raise LockLost(f"the transaction was rolled back: {outcome.message}")
@@ -45,14 +45,14 @@ def raise_unless_done(outcome: Outcome) -> None:
             raise WriteAborted(outcome.message)
         case Status.INCOMPLETE:
             raise Unavailable(
-                "nothing of the transaction was committed, since the parts in which it was sent were not all there "
-                f"when its turn came ({outcome.message}): this process stood still for minutes. It can be retried",
+                "the transaction was not committed, because some of its parts were missing when its turn came "
+                f"({outcome.message}): this process was stalled for minutes. It can be retried",
                 "too slow",
             )
         case Status.REFUSED:
             raise CommitOutcomeUnknown(
-                "the group no longer knows this process's requests (it was idle or stopped for too long): "
-                "the write may or may not have been committed"
+                "the cluster no longer knows this process's requests (it was idle or stopped for too long): the "
+                "write may or may not have been committed"
             )
 
 
@@ -73,7 +73,7 @@ def of_refusal(
 
 def stuck(why: object) -> Unavailable:
     """Return the error for a request that needs the next entry, which cannot be applied."""
-    return Unavailable(f"this node is stuck, and keeps trying: {why}", "stuck")
+    return Unavailable(f"this node is stuck, and keeps retrying: {why}", "stuck")
 
 
 def _failed(why: str) -> Unavailable:
@@ -105,13 +105,14 @@ def unavailable(
     if view.role == "failed":
         return Unavailable(f"{what}: this node stopped itself: {view.reason}", "failed")
     if view.waiting:
-        why = view.problem or "it asks for that"
-        return Unavailable(f"{what}: the group has not admitted this node yet ({why})", "no quorum")
+        why = view.problem or "it is asking to join"
+        return Unavailable(f"{what}: the cluster has not admitted this node yet ({why})", "no quorum")
     voters = view.members.voters
     reachable = voters & {*view.connected, address}
     if voters and not view.members.quorum(reachable):
         why = (
-            f"{len(reachable)} of {len(voters)} voters are in reach{'; ' if view.problem else ''}{view.problem or ''}"
+            f"{len(reachable)} of {len(voters)} voters are "
+            f"reachable{'; ' if view.problem else ''}{view.problem or ''}"
         )
         return Unavailable(f"{what}: no quorum ({why})", "no quorum")
     if view.leader is None:

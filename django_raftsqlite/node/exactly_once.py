@@ -165,7 +165,7 @@ class RequestSender:
                 return encode_pieces(transaction, limit=limit)
             except TransactionTooLarge as error:
                 raise DataError(
-                    f"a transaction of {error.size} bytes is beyond the limit of {limit} bytes "
+                    f"a transaction of {error.size} bytes exceeds the limit of {limit} bytes "
                     '(OPTIONS["max_transaction_bytes"]): write it in smaller transactions, or raise the limit'
                 ) from error
 
@@ -181,8 +181,8 @@ class RequestSender:
             readers.release(reader)
         if protocol < LOCKS_SINCE:
             raise NotSupportedError(
-                f"the environment variable {VARIABLE} names a lock, and the group has none before it uses protocol "
-                f"{LOCKS_SINCE} (it uses {protocol}): unset it, or upgrade all members"
+                f"the environment variable {VARIABLE} names a lock, but the cluster has no locks until it uses "
+                f"protocol {LOCKS_SINCE} (it uses {protocol}): unset it, or upgrade all members"
             )
 
     def settle(
@@ -250,7 +250,7 @@ class RequestSender:
                 outcome = self._execute(part, time.monotonic() + patience, None)
             except CommitOutcomeUnknown as error:
                 raise Unavailable(
-                    f"nothing of the transaction was executed, since a part of it was not replicated: {error}",
+                    f"the transaction was not executed, because a part of it was not replicated: {error}",
                     "too slow",
                 ) from error
             finally:
@@ -314,7 +314,7 @@ class RequestSender:
                 raise held from error  # what little time was left did not do for an answer: this is still why
             except HostLost as error:
                 raise Unavailable(
-                    f"this process could not be made known to the group: {error}", "too slow"
+                    f"this process could not register with the cluster for its first write: {error}", "too slow"
                 ) from error
             else:
                 self.origin.mark_opened(origin)

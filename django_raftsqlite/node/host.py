@@ -472,10 +472,10 @@ class HostedNode(Calls):
         address = self.config.address
         if stuck is None:
             told = {"raft_event": "node_goes_on", "raft_node": address}
-            logger.warning("node %s is not stuck any more", address, extra=told)
+            logger.warning("node %s is no longer stuck", address, extra=told)
         elif stuck.tries == 1:
             told = {"raft_event": "node_stuck", "raft_node": address}
-            logger.error("node %s is stuck, and keeps trying: %s", address, stuck, extra=told)
+            logger.error("node %s is stuck, and keeps retrying: %s", address, stuck, extra=told)
         reason, index = (None, 0) if stuck is None else (str(stuck), stuck.index)
         self._driver.call(self._core.hinder, reason, index)
         if stuck is not None and stuck.tries == 1:
@@ -493,7 +493,7 @@ class HostedNode(Calls):
         reason = str(error)
         if isinstance(error, ForeignWrite) and error.replaced and self.alone():
             self._note.replaced()
-            reason += ". Start this process again, and it continues with the file that is there then"
+            reason += ". Restart this process to continue with the file that is there at that time"
         self.distrust(reason)
 
     def on_adopted(self, reason: str, index: int) -> None:

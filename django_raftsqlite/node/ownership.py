@@ -38,7 +38,10 @@ def find_closed_way(name: Path) -> tuple[str, str] | None:
         if not os.access(above, os.F_OK):
             return None
         if not os.access(above, ENTER):
-            advice = f"Keep the file in another folder, or open this one: chmod a+x {shlex.quote(str(above))}"
+            advice = (
+                "Keep the file in another directory, or make this one accessible: chmod a+x "
+                f"{shlex.quote(str(above))}"
+            )
             return _told(above, "enter"), advice
     return None
 
@@ -60,7 +63,7 @@ def find_closed(name: Path) -> tuple[str, str] | None:
     if not closed:
         return None
     if os.statvfs(closed[0]).f_flag & os.ST_RDONLY:
-        return f"{closed[0]} is on a file system that is mounted read-only.", "Mount it so that it can be written."
+        return f"{closed[0]} is on a file system that is mounted read-only.", "Mount it read-write."
     owner, user = _name(closed[0].stat().st_uid), _name(os.geteuid())
     login = user.removeprefix("uid ")
     commands = [shlex.join(("chown", login, str(parent)))] if parent in closed else []

@@ -98,7 +98,7 @@ class Protocol:
 def in_words(lacking: Mapping[str, int | None]) -> list[str]:
     """Return them in words."""
     return [
-        f"{member} was not heard of" if newest is None else f"{member} speaks {newest} at most"
+        f"{member} has not been heard from" if newest is None else f"{member} speaks {newest} at most"
         for member, newest in lacking.items()
     ]
 

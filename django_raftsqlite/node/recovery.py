@@ -96,7 +96,8 @@ def plan_recovery(config: NodeConfig, members: Sequence[str], *, fail_request: b
     """
     if config.address not in members:
         raise OperationalError(
-            f"{config.address} is not among the members of the new group: recover on the node whose content is kept"
+            f"{config.address} is not among the members of the new cluster: recover on the node whose content you "
+            "want to keep"
         )
     if len(set(members)) != len(members):
         raise OperationalError("a member is named twice")
@@ -104,15 +105,15 @@ def plan_recovery(config: NodeConfig, members: Sequence[str], *, fail_request: b
     try:
         suspect = SuspectMarker(config.folder).suspect
         if suspect is not None:
-            raise OperationalError(f"the content of this node is suspect ({suspect}): recover on another one")
+            raise OperationalError(f"the content of this node is suspect ({suspect}): recover on another node")
         state = _state(config.name)
         log = _open_log(config)
         try:
             mismatch = find_mismatch(log, state.applied_index, state.applied_term)
             if mismatch is not None:
                 raise OperationalError(
-                    f"{mismatch}. If this node was stopped while it took a copy of the database, start it once and "
-                    "stop it again; otherwise recover on another one"
+                    f"{mismatch}. If this node was stopped while it received a copy of the database, start it once "
+                    "and stop it again; otherwise recover on another node"
                 )
             known, last = log.members, log.last_index
             standing = _standing(config.folder, log, state.applied_index)
@@ -120,46 +121,46 @@ def plan_recovery(config: NodeConfig, members: Sequence[str], *, fail_request: b
         finally:
             log.close()
         if not known.index:
-            raise OperationalError("this node was never admitted to a group, so there is nothing to keep")
+            raise OperationalError("this node was never admitted to a cluster, so there is nothing to keep")
     finally:
         lock.release()
     running = who_answers(raft_config(config, config.protocols[0], unlogged=0), known.voters - {config.address})
     if known.quorum(running.keys()):
         raise HasQuorum(
-            f"{_listed(running)} run, and they are more than half of the voters: this node belongs to their group. "
-            "Start it again. If what they have is to go, stop them first"
+            f"{_listed(running)} are running, and form a majority of the voters: this node belongs to their cluster, "
+            "so start it again. To discard their data instead, stop them first"
         )
     others = tuple(member for member in members if member != config.address)
     waiting = max(last - state.applied_index, 0)
     text = f"""\
-{config.address} is about to leave its group of {", ".join(member.address for member in known)}
-and to begin a new one of {", ".join(members)}, with what it has itself.
+{config.address} is about to leave its cluster of {", ".join(member.address for member in known)}
+and to start a new one of {", ".join(members)}, with its own data.
 
-What may be LOST: everything that was committed and has not reached this node. Do this only where more than half of
-the voters ({", ".join(sorted(known.voters))}) are lost for good, or where none of them can apply what is committed;
-and on the one that has most of those that are left: this one has log entries up to {last}, of which
-{waiting} are not applied yet, and version {state.version} of the database. Entries of which nobody knows whether they
-were committed count as committed.
+What may be LOST: everything that was committed and has not reached this node. Do this only if more than half of
+the voters ({", ".join(sorted(known.voters))}) are lost for good, or if none of them can apply what is committed.
+Do it on the most up-to-date surviving node. This one has log entries up to {last}, of which
+{waiting} are not applied yet, and version {state.version} of the database. Entries that may or may not have been
+committed count as committed.
 
 {_about(running)}\
-The former members must not run on as they are: stop them, delete their database files and folders, and start them
-with OPTIONS["join"] = ["{config.address}"]. Those that are named here become voters by themselves.
+The former members must not keep running: stop them, delete their database files and directories, and start them
+with OPTIONS["join"] = ["{config.address}"]. Those that are named here become voters automatically.
 """
     if fail_request and done:
-        return Plan(config, others, f"{text}\nIt is decided already how log entry {done} ends.\n")
+        return Plan(config, others, f"{text}\nThe outcome of log entry {done} has already been decided.\n")
     if standing is None:
         if fail_request:
             raise OperationalError(
-                "this node stands at no request: start it, wait until `raft status` shows it as stuck or applying, "
-                "and stop it again"
+                "this node is not stopped at a request: start it, wait until `raft status` shows it as stuck or "
+                "applying, and stop it again"
             )
         return Plan(config, others, text)
-    text += f"\nThis node stands at a request in log entry {standing.index}:\n\n    {standing.text}\n\n"
+    text += f"\nThis node is stopped at a request in log entry {standing.index}:\n\n    {standing.text}\n\n"
     if not fail_request:
-        return Plan(config, others, f"{text}It will be tried again, unless you write --fail-request.\n")
+        return Plan(config, others, f"{text}It will be tried again, unless you add --fail-request.\n")
     text += """\
-This request will count as FAILED: it has no effect, and its author gets that error, if it still waits. Another
-member may have executed it, and have reported success to its author.
+This request will count as FAILED: it has no effect, and its caller gets that error if it is still waiting. Another
+member may have executed it, and reported success to the caller.
 """
     return Plan(config, others, text, standing)
 
@@ -170,7 +171,9 @@ def readdress(config: NodeConfig, addresses: Mapping[str, str]) -> str:
     try:
         running = who_answers(raft_config(config, config.protocols[0], unlogged=0), addresses.keys())
         if running:
-            raise OperationalError(f"{_listed(running)} run: stop all members first, then do this on each of them")
+            raise OperationalError(
+                f"still running: {_listed(running)}. Stop all members first, then run this on each of them"
+            )
         log = _open_log(config)
         try:
             members = known_at(log, addresses, config.address)
@@ -217,7 +220,7 @@ def _decide(config: NodeConfig, log: RaftLog, fails: StuckRequest) -> None:
         machine, suspect = open_machine(config, note, None)
         try:
             if suspect is not None:
-                raise OperationalError(f"the content of this node is suspect ({suspect}): recover on another one")
+                raise OperationalError(f"the content of this node is suspect ({suspect}): recover on another node")
             note_decision(log, fails.index)
             verdict = verdicts(log.motions, log.last_index).get(fails.index)
             aborts = aborts_in((each.index, each.payload) for each in (verdict.carried if verdict else ()))

@@ -18,8 +18,8 @@ from .integrity.note import FileNote
 from .members_file import is_alone
 
 NOT_BY_COPY = (
-    "To restore a backup in a group, keep it elsewhere and type `manage.py raft load FILE`. Where the files of all "
-    'members were replaced, see "No member is sound" in docs/runbook.md'
+    "To restore a backup in a cluster, keep it elsewhere and run `manage.py raft load FILE`. Where the files of all "
+    'members were replaced, see "A node is suspect" in docs/runbook.md'
 )
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -43,14 +43,15 @@ def open_machine(config: NodeConfig, note: FileNote, suspect: str | None) -> tup
     if machine.protocol > config.protocols[1]:
         machine.close()
         raise OperationalError(
-            f"the group of {config.name} uses protocol {machine.protocol}, and this version of django-raftsqlite "
-            f"speaks {config.protocols[1]} at most: it cannot be downgraded any more"
+            f"the cluster of {config.name} uses protocol {machine.protocol}, and this version of django-raftsqlite "
+            f"speaks {config.protocols[1]} at most: it can no longer be downgraded. Install the newer version again"
         )
     if machine.applied_index == 0 and machine.holds_tables() and not suspect and not adoption.is_alone(config):
         machine.close()
         raise OperationalError(
-            f"{config.name} holds tables that did not come through the log of this group, so the other nodes "
-            "would not have them. Move the file away, begin the group without it, and then: manage.py raft load FILE"
+            f"{config.name} holds tables that did not come through the log of this cluster, so the other nodes would "
+            "not have them. Move the file aside, start the cluster without it, and then run: manage.py raft load "
+            "FILE"
         )
     if adopts:
         adoption.adopt(config, note, machine)
@@ -65,7 +66,8 @@ def _warn_of_room(config: NodeConfig) -> None:
         problem = room.lacking(config.name)
         if problem is not None:
             logger.warning(
-                "node %s: %s. Make room there, or name another folder in the environment variable SQLITE_TMPDIR",
+                "node %s: %s. Free some space there, or name another directory in the environment variable "
+                "SQLITE_TMPDIR",
                 config.address,
                 problem,
             )
@@ -83,7 +85,7 @@ def _open(config: NodeConfig, suspect: str | None) -> tuple[StateMachine, str | 
         if is_alone(config):
             raise
         aside = _set_aside(config.name)
-        return make(), f"SQLite could not use its database file, which lies at {aside} now: {error}"
+        return make(), f"SQLite could not use its database file, which has been moved to {aside}: {error}"
 
 
 def _set_aside(database: Path) -> Path:

@@ -91,7 +91,7 @@ class Admission:
         if not self.waiting or self.removed is not None:
             return None
         if self.estranged and not self._config.readmit:
-            self._tell('this node\'s disk is not the one that the group knows, and OPTIONS["readmit"] is off')
+            self._tell('this node\'s disk is not the one that the cluster knows, and OPTIONS["readmit"] is off')
             return None
         # A node that found the group through DNS may never have been a member, so it must not claim to return.
         again = self.estranged and not self._config.seeks
@@ -118,14 +118,14 @@ class Admission:
         if not message["index"]:
             self.told_leader = message["leader"] or self.told_leader
             if message["refused"]:
-                self._tell(f"the group does not admit this node: {message['refused']}")
+                self._tell(f"the cluster does not admit this node: {message['refused']}")
             return False
         log = self._log
         log.set_meta(CLUSTER, message["cluster"])
         log.set_meta(_CONTACTS, msgpack.packb(message["members"]))
         log.set_meta(_ADMITTED, b"%d" % message["index"])
         self.admitted_at, self.problem = message["index"], None
-        logger.info("The group has admitted this node as a learner")
+        logger.info("The cluster has admitted this node as a learner")
         return True
 
     def on_not_member(self, peer: str, message: dict[str, Any]) -> None:
@@ -143,22 +143,28 @@ class Admission:
         if self.removed is not None or index <= newest or (self.waiting and (other or not estranged)):
             return
         if self.begins and (other or self._config.seeks):
-            how = "with another disk" if other else "not yet, and its group is there already"
-            logger.warning("%s knows this node %s: it is to be admitted", peer, how)
+            how = (
+                "knows this node with another disk"
+                if other
+                else "does not know this node yet, and its cluster already exists"
+            )
+            logger.warning("%s %s: this node asks to be admitted", peer, how)
             self._log.set_meta(_ESTRANGED, b"%d" % index)
             return
         if self.begins:
             reason = (
-                f"{self._config.address} is not a member any more (log entry {index}). To make it one, "
-                'write OPTIONS["join"] = [the address of a member] instead of "peers", and delete its folder '
-                f"{self._log.path.parent}"
+                f'{self._config.address} is no longer a member (log entry {index}). To rejoin, write OPTIONS["join"] '
+                f'= [the address of a member] instead of "peers", and delete its directory {self._log.path.parent}'
             )
         else:
-            how = "another folder was admitted for this address" if other else "it was removed from the group"
+            how = (
+                "a node with another data directory was admitted at this address"
+                if other
+                else "it was removed from the cluster"
+            )
             reason = (
-                f"{self._config.address} is not a member any more: {how} (log entry {index}). To make it one "
-                f"again, delete its folder {self._log.path.parent} and write "
-                'OPTIONS["join"] = [the address of a member]'
+                f"{self._config.address} is no longer a member: {how} (log entry {index}). To rejoin, delete its "
+                f'directory {self._log.path.parent} and write OPTIONS["join"] = [the address of a member]'
             )
         self.leave(reason)
 
@@ -169,7 +175,7 @@ class Admission:
         """
         if not self._config.seeks or not self.begins or self.waiting or self._log.last_index > 1:
             return False
-        logger.info("The group exists already: this node asks to be admitted")
+        logger.info("The cluster already exists: this node asks to be admitted")
         self._log.set_meta(_ESTRANGED, b"1")
         return True
 

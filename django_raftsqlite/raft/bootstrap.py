@@ -27,9 +27,9 @@ def check_members(config: RaftConfig, log: RaftLog) -> None:
         log.set_meta(RENAMED, b"1")
     elif address != config.address:
         raise ValueError(
-            f"The log {config.log} is that of the member {address}, not of {config.address}. Restore the old "
-            "address; or have it removed from the group, move the folder away, and join with the new one. Where all "
-            "members have new addresses: `manage.py raft readdress`."
+            f"The log {config.log} belongs to the member {address}, not to {config.address}. Restore the old "
+            "address, or remove that member from the cluster, move the directory aside, and join with the new "
+            "address. If all members have new addresses, run `manage.py raft readdress`."
         )
     log.set_meta(ADDRESS, config.address.encode())
     log.sync()
@@ -37,8 +37,8 @@ def check_members(config: RaftConfig, log: RaftLog) -> None:
     if begins and not config.seeks and stored.voters != set(config.peers):
         before, now = (", ".join(sorted(addresses)) for addresses in (stored.voters, config.peers))
         raise ValueError(
-            f"The log {config.log} was made for a new group of {before}, which it did not hear of since, and the "
-            f"settings say {now}. Restore the old peers setting, or move the folder away to start over."
+            f"The log {config.log} was created for a new cluster of {before}, which it has not heard from since, but "
+            f"the settings say {now}. Restore the old peers setting, or move the directory aside to start over."
         )
     if log.get_meta(CLUSTER) is None and config.peers:
         alone = config.peers == (config.address,)
@@ -99,11 +99,11 @@ def readdress(log: RaftLog, addresses: Mapping[str, str], address: str) -> Membe
         if member is None:
             raise ChangeRefused(f"{old} is not a member; the members are {', '.join(m.address for m in members)}")
         if not member.id:
-            raise ChangeRefused(f"{old} was never heard of: have all members run together once, at the old addresses")
+            raise ChangeRefused(f"{old} has never been seen: run all members together once, at the old addresses")
         check_address(new)
     moved = members.at({members.by_address[old].id: new for old, new in addresses.items()})
     if len(moved.by_address) < len(moved.all):
-        raise ChangeRefused("two members would have one address")
+        raise ChangeRefused("two members would have the same address")
     own = moved.get(address)
     if own is None or own.id != log.member_id:
         raise ChangeRefused(f'OPTIONS["node"] of this member is {address}, which is not its new address')

@@ -139,7 +139,7 @@ def tls_context(config: RaftConfig, *, server: bool) -> ssl.SSLContext | None:
             context.load_cert_chain(certificate, key, password="")
     except OSError as error:
         authorities = " and ".join(map(str, config.authority))
-        files = f"certificate {config.certificate}, key {config.key}, authority {authorities}"
+        files = f"certificate {config.certificate}, key {config.key}, CA {authorities}"
         raise OSError(error.errno, f"the TLS files cannot be used ({files}): {error}") from error
     return context
 

@@ -466,7 +466,8 @@ class Consensus(SyncObj):  # type: ignore[misc]
         if held != term:
             if index <= self.commit_index and held is not None:
                 raise LogFault(
-                    f"entry {index} is committed here with term {held}, a snapshot says {term}: the group has forked"
+                    f"entry {index} is committed here with term {held}, a snapshot says {term}: the cluster has "
+                    "forked"
                 )
             at, _, data = (log.get_meta(_INSTALLING_MEMBERS) or b"").partition(b" ")
             log.restart(index, term, Members.decode(int(at), data))

@@ -338,7 +338,7 @@ class RaftDriver:
         It is done when that index is committed with this term. Raises ChangeRefused.
         """
         if self._replica is None or self._failed is not None or self._stopping:
-            raise ChangeRefused("this node does not lead the group", passing=True)
+            raise ChangeRefused("this node does not lead the cluster", passing=True)
         self._replica.eventful = True
         try:
             index = self._replica.membership.change(make)
@@ -493,8 +493,8 @@ class RaftDriver:
             parted = replica.told_commit(there.source, *newest)
         if parted is not None:
             yield Difference(
-                f"the logs of {here.source:.60} and {there.source:.60} part behind entry {parted[0]}, before "
-                f"{parted[1] + 1}: they are two histories, and neither takes anything over. "
+                f"the logs of {here.source:.60} and {there.source:.60} diverge after entry {parted[0]}, before "
+                f"{parted[1] + 1}: they are two histories, and neither node accepts the other's entries. "
                 "docs/runbook.md#two-histories says how to choose",
                 fatal=True,
             )
@@ -748,7 +748,7 @@ class RaftDriver:
             established=False,
             reason=reason,
         )
-        logger.error("This node stops taking part in the group: %s", reason)
+        logger.error("This node has stopped taking part in the cluster: %s", reason)
         if self._timer is not None:
             self._timer.cancel()
         if self._transport is not None:

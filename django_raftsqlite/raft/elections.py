@@ -127,9 +127,9 @@ class Elections:
         if last >= self._committed:
             return None
         return (
-            f"{self._committed_there} has committed log entries up to {self._committed}, this node has them up to "
-            f"{last}, and nobody who has less may lead. Start {self._committed_there}; if its disk is lost, run "
-            "`manage.py raft recover` on the node that has most"
+            f"{self._committed_there} has committed log entries up to {self._committed}, this node only has them up "
+            f"to {last}, and a node with fewer entries cannot lead. Start {self._committed_there}; if its disk is "
+            "lost, run `manage.py raft recover` on the most up-to-date node"
         )
 
     def led(self) -> None:

@@ -183,7 +183,7 @@ class Identity:
 
     def __post_init__(self) -> None:
         if not self.secret and not self.tls:
-            raise ValueError("a group of more than one member needs a secret or TLS")
+            raise ValueError("a cluster of more than one member needs a secret or TLS")
         if self.second_secret is not None and not (self.secret and self.second_secret):
             raise ValueError("a second secret stands beside a first one, and neither is empty")
         size = len(msgpack.packb(self.hello("x" * LONGEST_FACT).wire()))
@@ -359,7 +359,7 @@ class Handshake:
             return self._mine.wire()
         key = self._key_of(message)
         if key is None:
-            raise HandshakeError("its secret is not this group's secret", tell=True)
+            raise HandshakeError("its secret is not this cluster's secret", tell=True)
         self._compare_facts(self._theirs)
         self.peer = self._theirs.source
         return None if self._dial is not None else {"proof": self._proof("acceptor", key)}
@@ -380,8 +380,10 @@ class Handshake:
         identity = self._identity
         if hello.cluster != identity.cluster and hello.fresh == identity.fresh:
             if not hello.cluster or not identity.cluster:
-                raise HandshakeError("one of the two knows of no group yet, and the other's has not begun", tell=True)
-            raise HandshakeError("it belongs to another group (its peers setting differs)", tell=True)
+                raise HandshakeError(
+                    "one of the two nodes knows of no cluster yet, and the other's cluster has not started", tell=True
+                )
+            raise HandshakeError("it belongs to another cluster (its peers setting differs)", tell=True)
         known = hello.source in identity.others
         if not known and not identity.secret:
             # A certificate of this authority does not make a member; anyone with the secret may ask to join.
@@ -411,11 +413,11 @@ class Handshake:
             if self._certificate is not None and self._certificate.covers(host):
                 return NotYetKnown(
                     f"{_short(hello.source)} has a valid certificate, but is not a member as far as "
-                    f"{self._identity.address} knows. That passes while one of them is joining; a new node needs "
+                    f"{self._identity.address} knows. That is temporary if one of them is joining; a new node needs "
                     "`manage.py raft add HOST:PORT`",
                     tell=True,
                 )
-        return HandshakeError(f"{_short(hello.source)} is not a member of this group", tell=True)
+        return HandshakeError(f"{_short(hello.source)} is not a member of this cluster", tell=True)
 
     def _compare_facts(self, theirs: Hello) -> None:
         # Only after the proof: a stranger's claims are neither believed nor answered in detail.

@@ -265,9 +265,9 @@ class RaftLog(Journal):  # type: ignore[misc]
         except (FileNotFoundError, ValueError) as error:
             problem = error if isinstance(error, ValueError) else "it is missing"
             raise self._fail(
-                f"the newest entries of the Raft log are in {self._flat_path}, but {problem}. If the folder was "
-                "copied, copy all of it again while its node is stopped. Otherwise move it and the database's "
-                "files aside: a member then catches up, and a single node needs `manage.py raft load MOVED_DATABASE`"
+                f"the newest entries of the Raft log are in {self._flat_path}, but {problem}. If the directory was "
+                "copied, copy all of it again while its node is stopped. Otherwise move it and the database's files "
+                "aside: a member then catches up, and a standalone node needs `manage.py raft load MOVED_DATABASE`"
             ) from error
         self._check().executemany(_INSERT, rows)
         self._execute(f"PRAGMA user_version={_FORMAT}")
@@ -364,12 +364,12 @@ class RaftLog(Journal):  # type: ignore[misc]
             if held[2] == term:
                 # Of the first entry a snapshot keeps place and term alone.
                 if held[0] != command and idx > self.first_index:
-                    raise self._fail(f"two different entries {idx} of term {term}: the group has forked")
+                    raise self._fail(f"two different entries {idx} of term {term}: the cluster has forked")
                 return
             if idx <= self._commit:
                 raise self._fail(
                     f"a leader wants to replace entry {idx} of term {held[2]} by one of term {term}, but all up to "
-                    f"{self._commit} are committed: the group has forked"
+                    f"{self._commit} are committed: the cluster has forked"
                 )
             self._truncate(idx)
         elif idx != self.last_index + 1:
@@ -394,7 +394,7 @@ class RaftLog(Journal):  # type: ignore[misc]
             try:
                 self._put_members(Members.decode(idx, command[1:]))
             except ValueError as error:
-                raise self._fail(f"a leader sent what cannot be: {error}") from error
+                raise self._fail(f"a leader sent invalid entries: {error}") from error
         elif command[:1] in STEPS:
             self.motions.append(decode_motion(idx, command))
             self._write(f"PRAGMA application_id={_APPLICATION_ID_MOTIONS}", ())
@@ -534,7 +534,9 @@ class RaftLog(Journal):  # type: ignore[misc]
         if index <= self.first_index:
             return
         if index > self._commit:
-            raise self._fail(f"the log was to be cut at {index}, but only {self._commit} is known to be committed")
+            raise self._fail(
+                f"the log was to be truncated at {index}, but only {self._commit} is known to be committed"
+            )
         rows = self._query(
             "SELECT idx, length(command) FROM entry WHERE idx < ? ORDER BY idx LIMIT ?", (index, _CUT_ENTRIES)
         )

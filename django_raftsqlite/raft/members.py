@@ -132,7 +132,7 @@ class Members:
         if member is not None:
             return self._with(replace(m, role=role) if m is member else m for m in self.all)
         if len(self.all) >= MOST:
-            raise ChangeRefused(f"a group has {MOST} members at most")
+            raise ChangeRefused(f"a cluster has {MOST} members at most")
         return self._with([*self.all, Member(address, role, member_id)])
 
     def readmit(self, address: str, member_id: bytes) -> Members:
@@ -153,7 +153,7 @@ class Members:
             known = ", ".join(member.address for member in self.all)
             raise ChangeRefused(f"{address} is not a member; the members are {known}")
         if self.voters == {address}:
-            raise ChangeRefused(f"{address} is the only voter: a group cannot be without one")
+            raise ChangeRefused(f"{address} is the only voter: a cluster needs at least one")
         return self._with(m for m in self.all if m.address != address)
 
     def at(self, addresses: Mapping[bytes, str]) -> Members:

@@ -69,8 +69,8 @@ def check(members: Members, changed: Members, *, commit_index: int, established:
     missing = sorted(member.address for member in members if not member.id and member.address not in heard)
     if members.founding and missing and changed.by_address.keys() - members.by_address.keys():
         raise ChangeRefused(
-            f"the first members of the group have not all been up at once yet: start {', '.join(missing)}, or remove "
-            "what is not to come",
+            f"the cluster's founders have not all been up at the same time yet: start {', '.join(missing)}, or "
+            "remove those that will never start",
             passing=True,
         )
     if members.index > commit_index:
@@ -78,8 +78,8 @@ def check(members: Members, changed: Members, *, commit_index: int, established:
     if not changed.quorum(heard):
         there = len(changed.voters & heard)
         raise ChangeRefused(
-            f"of the {len(changed.voters)} voters that there would be only {there} are in reach, so that nothing "
-            "could be committed any more. Start the others first"
+            f"the cluster would have {len(changed.voters)} voters, of which only {there} are reachable, so nothing "
+            "could be committed. Start the others first"
         )
 
 
@@ -100,7 +100,7 @@ def admitted(members: Members, address: str, member_id: bytes, *, learner: bool,
     member: Member | None = members.get(address)
     if member is None:
         if again:
-            raise ChangeRefused(f'{address} is not a member any more; it may ask with OPTIONS["join"]')
+            raise ChangeRefused(f'{address} is no longer a member; it can rejoin with OPTIONS["join"]')
         return members.add(address, learner=learner, member_id=member_id)
     if member.id == member_id:
         return None
@@ -154,13 +154,13 @@ class Membership:
         """
         raft = self._raft
         if not raft.is_leader:
-            raise ChangeRefused("this node does not lead the group", passing=True)
+            raise ChangeRefused("this node does not lead the cluster", passing=True)
         members = self._log.members
         changed = make(members)
         for address in changed.by_address.keys() - members.by_address.keys():
             check_address(address)
         if len(changed.all) > len(members.all) and self.must_cut:
-            raise ChangeRefused("the log does not have all of the database yet, and is being cut", passing=True)
+            raise ChangeRefused("the log does not have all of the database yet, and is being truncated", passing=True)
         heard = raft.heard_since(clock.now() - 2 * raft.least_timeout)
         # Of whom the answers will count, so that the change can be committed.
         ids = self._peers.bindable
@@ -250,7 +250,7 @@ class Membership:
         if known.waiting or known.removed is not None or members.index <= known.admitted_at or self._raft.is_leader:
             return
         if members.index <= self._raft.commit_index and self._address not in members:
-            known.leave(f"{self._address} was removed from the group (log entry {members.index})")
+            known.leave(f"{self._address} was removed from the cluster (log entry {members.index})")
             self._log.sync()
 
     def meet(self, named: frozenset[str], *, found: bool, search: str | None) -> None:
@@ -265,8 +265,8 @@ class Membership:
         if found and self._installation.halted:
             found = False
             search = (
-                f"the database of {self._address} has content that its log {log.path} does not know, so "
-                "it founds no group. Restore that log, or move the database file away, too"
+                f"the database of {self._address} has content that its log {log.path} does not know, so it does not "
+                "found a cluster. Restore that log, or move the database file aside, too"
             )
         admission.meet(named - {self._address}, search)
         if found and not admission.estranged and not log.members.index and not log.get_meta(CLUSTER):
@@ -275,7 +275,7 @@ class Membership:
             log.set_meta(CLUSTER, cluster_id(founders))
             self._raft.found(Members.founders(founders))
             log.sync()
-            logger.info("This node is a founder of the group of %s", ", ".join(sorted(founders)))
+            logger.info("This node is a founder of the cluster of %s", ", ".join(sorted(founders)))
             # Begun by a node of no group, they let nothing pass.
             self.sessions_stale = True
         self._replica.review()

@@ -545,14 +545,14 @@ class Standing:
             return self._admission.problem or self._admission.search or unheard
         if callers := self._founding.callers():
             return (
-                f"this node is empty, but {min(callers)} knows its address as a member's, so it begins no new group. "
-                f'To rejoin, write OPTIONS["join"] = ["{min(callers)}"] instead of "peers" and delete the folder '
-                f"{self._raft.log.path.parent}. To start over, stop the old members first"
+                f"this node is empty, but {min(callers)} knows its address as a member's, so it does not start a new "
+                f'cluster. To rejoin, write OPTIONS["join"] = ["{min(callers)}"] instead of "peers" and delete the '
+                f"directory {self._raft.log.path.parent}. To start over, stop the old members first"
             )
         if missing := self._founding.missing():
             lacking = ", ".join(sorted(missing))
             why = self._refusals(missing)
-            text = f"the group begins when all its founders are there at once, and lacks {lacking}"
+            text = f"the cluster starts when all its founders are up at the same time, and is waiting for {lacking}"
             return f"{text} ({why})" if why else text
         lacks = self._elections.missing_entries() if self._raft.leader is None else None
         return self._admission.problem or self._lost_disks() or self._refusals(self._raft.log.members) or lacks
@@ -577,8 +577,8 @@ class Standing:
                 f"for {' or '.join(sorted(away))} (docs/runbook.md#no-quorum)"
             )
         return (
-            f"{who} came back without the data that this group knows them with: no majority is left that has it. If "
-            "their disks are lost for good, run `manage.py raft recover` on the node that has most"
+            f"{who} came back without their data, and the voters that still have it are not a majority. If their "
+            "disks are lost for good, run `manage.py raft recover` on the most up-to-date node"
         )
 
     @property

@@ -307,7 +307,7 @@ class Session(asyncio.Protocol):
         return "" if self._dial or handshake.claimed is None else f"as {handshake.claimed!r:.80}: "
 
     def _too_slow(self) -> None:
-        self.close(f"it did not prove itself within {HANDSHAKE_SECONDS:g} seconds")
+        self.close(f"it did not authenticate within {HANDSHAKE_SECONDS:g} seconds")
 
     def _report(self, reason: str, level: int | None, error: BaseException | None) -> None:
         if self.peer is not None:

@@ -111,7 +111,7 @@ class Transport:
         self.identity = replace(self.identity, protocols=(protocol, self.identity.protocols[1]))
         for session in list(self._all):
             if session.peer is None:
-                session.close("the group speaks another protocol by now")  # it has said what it speaks before
+                session.close("the cluster speaks another protocol by now")  # it has said what it speaks before
             elif session.newest < protocol:
                 session.close(f"it speaks protocol {session.newest} at most", level=logging.WARNING)
 
@@ -211,7 +211,7 @@ class Transport:
         strangers = [other for other in self._all if other.peer is None]
         self._all[session] = None
         if len(strangers) >= MAX_STRANGERS:
-            strangers[0].close(f"{MAX_STRANGERS} others came before it proved itself")
+            strangers[0].close(f"{MAX_STRANGERS} others came before it authenticated")
         return "this node stops" if self._closing else None
 
     def opened(self, session: Session) -> None:

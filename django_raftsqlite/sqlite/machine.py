@@ -570,8 +570,8 @@ class StateMachine:
         since = max(1, CLOCK_SINCE if entry.clock else 1, *map(_since, entry.items))
         if since > self._speaks:
             raise NodeFault(
-                f"the group uses protocol {since} from here on, and this node speaks {self._speaks} at most: upgrade "
-                "django-raftsqlite on it"
+                f"the cluster uses protocol {since} from here on, and this node speaks {self._speaks} at most: "
+                "upgrade django-raftsqlite on it"
             )
         return [(item, seen, _wanted(item)) for item, seen in map(without_seen, entry.items)]
 

@@ -27,7 +27,7 @@ def find_unlike(path: Path) -> str | None:
     if head.startswith(SQLITE):
         page_size = int.from_bytes(head[16:18], "big")
         if size % (65536 if page_size == 1 else page_size or 1):
-            return f"{path} is not whole, it ends in the midst of a page: copy it again"
+            return f"{path} is truncated in the middle of a page: copy it again"
         return None
     return f"{path} is {_kind(head, path)}"
 
@@ -42,10 +42,10 @@ def _kind(head: bytes, path: Path) -> str:
         return "an archive: unpack it first (tar -xf)"
     text = head.decode("utf-8-sig", "ignore").lstrip()
     if text.upper().startswith(_DUMPS):
-        return f"a dump: make a database of it first (sqlite3 NEW < {path}), and load that"
+        return f"a dump: create a database from it first (sqlite3 NEW < {path}), and load that"
     if text.startswith("["):
-        return "a fixture of Django's: manage.py loaddata takes it"
-    return "no SQLite database, but another program's file, or encrypted"
+        return "a Django fixture: use manage.py loaddata"
+    return "not a SQLite database: it is another program's file, or encrypted"
 
 
 def uri_of(path: Path) -> str:

@@ -154,7 +154,7 @@ def prepare(source: Path, target: Path, layout: Layout, registrars: Iterable[Reg
                 with writer.backup("main", reader, "main") as backup:
                     backup.step(-1)
             except (apsw.NotADBError, apsw.CorruptError) as error:
-                raise UnfitFile(f"{source} is not a sound SQLite database: {error}") from error
+                raise UnfitFile(f"{source} is not a valid SQLite database: {error}") from error
         with _opened(target) as writer:
             register(writer, tuple(registrars))
             writer.pragma("journal_mode", "delete")
@@ -165,7 +165,7 @@ def prepare(source: Path, target: Path, layout: Layout, registrars: Iterable[Reg
                 _strip(writer)
                 _end_keys(writer)
                 if not writer.execute("SELECT 1 FROM sqlite_schema LIMIT 1").fetchall():
-                    raise UnfitFile(f"{source} holds no tables: all that there is would be replaced by nothing")
+                    raise UnfitFile(f"{source} has no tables: loading it would delete everything")
                 found = layout_of(writer)
                 if found.encoding != layout.encoding:
                     raise UnfitFile(
@@ -179,7 +179,7 @@ def prepare(source: Path, target: Path, layout: Layout, registrars: Iterable[Reg
                     writer.execute(f"CREATE TABLE {_TOKENS}(last INTEGER)")
                     writer.execute(f"INSERT INTO {_TOKENS} VALUES (?)", (tokens,))
             except (apsw.NotADBError, apsw.CorruptError) as error:
-                raise UnfitFile(f"{source} is not a sound SQLite database: {error}") from error
+                raise UnfitFile(f"{source} is not a valid SQLite database: {error}") from error
         files.sync(target)
     except BaseException:
         target.unlink(missing_ok=True)

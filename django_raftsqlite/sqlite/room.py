@@ -25,7 +25,7 @@ logger = logging.getLogger("django_raftsqlite.sqlite")
 LEAST = 64 * 1024 * 1024
 """Bytes that temporary files are given in any case; and as many as the database has."""
 
-NO_FOLDER = "SQLite finds no folder for its temporary files that it may write to: SQLITE_TMPDIR names one"
+NO_FOLDER = "SQLite has no writable directory for its temporary files: set SQLITE_TMPDIR to one"
 
 _OF_DISKS = (apsw.FullError, apsw.IOError, apsw.CantOpenError, apsw.ReadOnlyError, OSError)
 _OF_MEMORY = (apsw.NoMemError, MemoryError)
@@ -87,12 +87,12 @@ def make_use_of(database: Path) -> bool:
             quoted = str(place.folder.absolute()).replace("'", "''")
             connection.execute(f"PRAGMA temp_store_directory = '{quoted}'")
     except (OSError, apsw.Error) as error:
-        logger.warning("SQLite's temporary files go where they went: %s", error)
+        logger.warning("SQLite's temporary files stay in the same directory: %s", error)
         return False
     logger.info(
         "SQLite's temporary files go to %s: %s",
         place.folder,
-        "there is no other folder that it may write to" if before is None else f"there is more room than in {before}",
+        "there is no other writable directory" if before is None else f"there is more room than in {before}",
     )
     return True
 
@@ -122,4 +122,4 @@ def _free(folder: Path) -> str:
     try:
         return f"{shutil.disk_usage(folder).free >> 20} MiB are free"
     except OSError as error:
-        return f"nobody knows how much is free ({error.strerror})"
+        return f"the free space is unknown ({error.strerror})"

@@ -236,7 +236,7 @@ class WriteAheadLog:
                     "processes that use it have ended, a new one continues with what the Raft log has"
                 )
             self._write_again(frames)
-            logger.warning("all of %s is on the disk now, after an fsync that failed: %s", self._path, self.lost)
+            logger.warning("all of %s is synced to disk now, after an fsync that failed: %s", self._path, self.lost)
             self.lost = None
 
     def _write_again(self, frames: int) -> None:

@@ -120,7 +120,7 @@ def _is_open(node: ProcessNode) -> bool:
         node.backend()
     except OperationalError as error:
         if not node.closed:
-            logger.warning("node %s takes no part in its group yet: %s", node.config.address, error)
+            logger.warning("node %s is not taking part in its cluster yet: %s", node.config.address, error)
         return node.closed
     return True
 

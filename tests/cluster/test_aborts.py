@@ -201,7 +201,7 @@ def test_an_operator_aborts_while_the_nodes_run_and_the_member_that_was_away_fol
         (other,) = {0, 1, 2} - {away, leader}
         nodes.nodes[away].close()
         left_stuck(nodes, leader, (leader, other))
-        with pytest.raises(CommandError, match="write --yes"):
+        with pytest.raises(CommandError, match="add --yes"):
             raft_abort(nodes.nodes[other], yes=False)
         assert not nodes.host(leader)._driver.motions
         printed = raft_abort(nodes.nodes[other])
@@ -226,7 +226,7 @@ def test_a_member_that_returns_having_applied_what_an_operator_aborted_is_suspec
         raft_abort(nodes.nodes[stuck[0]])
         nodes.restart(able)
         eventually(lambda: "that was aborted" in caplog.text, "it finds that out by itself")
-        eventually(lambda: "has the content of a sound member" in caplog.text, "it takes a copy")
+        eventually(lambda: "has copied the database from a healthy member" in caplog.text, "it takes a copy")
         all_write(nodes)
 
 
@@ -313,7 +313,7 @@ def test_without_room_for_its_reserve_a_node_sends_only_deletions(tmp_path, pois
             with pytest.raises(WriteAborted, match="no room"):
                 write(node, POISON)
             assert not path.exists()
-            with pytest.raises(Unavailable, match="only writes that delete"):
+            with pytest.raises(Unavailable, match="only accepts writes that delete"):
                 write(node, "INSERT INTO t VALUES (1)")
             write(node, "DELETE FROM t")
         eventually(lambda: not one.host(0)._reserve.lacking, "the reserve is made again")

@@ -98,7 +98,7 @@ def test_a_new_base_image_goes_through_the_nodes_while_all_of_them_serve(machine
         machines.meet({0, 1, 2}, {0, 1, 2}, {0, 1, 2})
         for node in machines.group.nodes:
             write(node, "INSERT INTO t VALUES (1)")
-    machines.said(machines.group.peers[0], "before a write uses exp(), sin(), with other last digits")
+    machines.said(machines.group.peers[0], "before a write uses exp(), sin(), with different last digits")
     machines.said(machines.group.peers[0], "before a write uses 'localtime', which is 'Mars' on")
     machines.group.settle()
 
@@ -141,7 +141,7 @@ def test_a_write_that_another_member_would_compute_otherwise_is_refused_at_its_a
             connection.execute("INSERT INTO t VALUES (exp(?))", (number,))
             for sql, parameters in refused:
                 with pytest.raises(
-                    NotSupportedError, match=r"^(sin\(\)|'localtime') gives something else on the node "
+                    NotSupportedError, match=r"^(sin\(\)|'localtime') gives a different result on the node "
                 ):
                     connection.execute(sql, parameters)
             rows = connection.execute("SELECT a, sin(a), datetime(a, 'localtime') FROM t").fetchall()
@@ -155,8 +155,8 @@ def test_a_write_that_another_member_would_compute_otherwise_is_refused_at_its_a
     group.settle()
 
 
-SINES = "kind: the group uses sin(), with other last digits"
-LOCAL_TIME = "both: the group uses 'localtime', which is"
+SINES = "kind: the cluster uses sin(), with different last digits"
+LOCAL_TIME = "both: the cluster uses 'localtime', which is"
 
 
 @pytest.mark.parametrize(
@@ -215,7 +215,7 @@ def test_the_first_use_of_local_time_waits_for_members_that_are_still_connecting
             created = pool.submit(connection.execute, VISIT)
             for number in (1, 2):
                 machines.move(number, local_time=str(number))
-            assert "'localtime' gives something else" in str(created.exception(DEADLINE))
+            assert "'localtime' gives a different result" in str(created.exception(DEADLINE))
 
 
 def test_a_write_is_refused_if_its_table_asks_for_what_a_connected_member_computes_otherwise(

@@ -99,11 +99,11 @@ def test_a_rolled_back_or_refused_commit_frees_the_lease(trio: Group) -> None:
 
 def test_a_transaction_beyond_the_limit_is_refused_by_its_author(trio: Group) -> None:
     """With a DataError that names the limit, the size and the option; nothing is sent, and the node goes on."""
-    with pytest.raises(DataError, match=r"26\d{6} bytes is beyond the limit of 25165824 .*max_transaction_bytes"):
+    with pytest.raises(DataError, match=r"26\d{6} bytes exceeds the limit of 25165824 .*max_transaction_bytes"):
         write(trio.nodes[0], "INSERT INTO t (x) VALUES (?)", b"x" * 26_000_000)
     session = trio.nodes[0].begin({}, reason="test", timeout=10)
     sent = [run(session, "INSERT INTO t (x) VALUES (?)", b"x" * 9 * MIB) for _ in range(3)]
-    with pytest.raises(DataError, match="beyond the limit"):
+    with pytest.raises(DataError, match="exceeds the limit"):
         session.commit(sent, timeout=10)
     assert no_parts_left(trio)
     write(trio.nodes[1], "INSERT INTO t (x) VALUES (1)")
@@ -126,7 +126,7 @@ def test_parts_that_were_given_up_go_with_the_next_write_of_their_author(trio: G
         return part(whole, number)
 
     node.origin.part = two_parts_then_nobody  # type: ignore[method-assign]
-    with pytest.raises(Unavailable, match="nothing of the transaction was executed"):
+    with pytest.raises(Unavailable, match="the transaction was not executed"):
         write(node, "INSERT INTO t (x) VALUES (?)", b"x" * 5 * MIB, timeout=2)
     assert sent == [0, 1, 2]
     node.origin.part = part  # type: ignore[method-assign]

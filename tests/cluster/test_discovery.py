@@ -73,16 +73,16 @@ def test_three_nodes_found_a_group_when_all_three_are_there(sought: Sought, serv
     first = sought.begin(0)
     problem(first, "was not found")
     server.tell(sought.peers[:1])
-    problem(first, "there is nobody to be asked")
+    problem(first, "there is no other node to ask")
     server.tell(sought.peers[:2])
-    problem(first, "names 2 of the 3 nodes that found a group together")
+    problem(first, "names 2 of the 3 nodes that found a cluster together")
     second = sought.begin(1)
     problem(second, "names 2 of the 3")
     with pytest.raises(Unavailable, match="names 2 of the 3"):
         write(first, "CREATE TABLE t (x)", timeout=0.1)
     server.tell(sought.peers[:3])
-    problem(first, f"and lacks {sought.peers[2]}")
-    with pytest.raises(Unavailable, match=f"lacks {sought.peers[2]}"):
+    problem(first, f"and is waiting for {sought.peers[2]}")
+    with pytest.raises(Unavailable, match=f"waiting for {sought.peers[2]}"):
         write(first, "CREATE TABLE t (x)", timeout=0.1)
     sought.begin(2)
     leader = sought.leader()
@@ -114,7 +114,7 @@ def test_nodes_that_are_known_by_their_ip_addresses_found_a_group(
             made.begin(number)
         problem(made.nodes[0], "raft.example.org was not found")
         known += hosts[:2]
-        problem(made.nodes[2], "names 2 of the 3 nodes that found a group together")
+        problem(made.nodes[2], "names 2 of the 3 nodes that found a cluster together")
         known += hosts[2:]
         write(made.nodes[made.leader()], "CREATE TABLE t (x)")
         assert set(made.roles()) == set(made.peers)

@@ -236,8 +236,8 @@ def test_a_log_that_fails_stops_its_member_only(
         for member in others:
             wait_until(lambda m=member: b"after" in m.payloads, "the others go on")
         assert broken.applied == applied, "nothing is applied after the fault"
-        assert [line for line in lines(caplog) if "stops taking part" in line] == [
-            "This node stops taking part in the group: database or disk is full"
+        assert [line for line in lines(caplog) if "stopped taking part" in line] == [
+            "This node has stopped taking part in the cluster: database or disk is full"
         ]
         # The loop is alive for whatever else runs on it, until it is stopped and started on a disk with space.
         assert broken.on_loop(lambda driver: driver.loop.is_running())
@@ -523,7 +523,7 @@ def test_the_log_knows_the_members_and_not_the_settings(tmp_path: Path) -> None:
         assert {known.address for known in fewer.view.members} == {each.address for each in group.members}
         fewer.stop()
         elsewhere = other_settings(member, address="127.0.0.1:1", peers=("127.0.0.1:1", *member.config.peers[1:]))
-        with pytest.raises(ValueError, match=f"is that of the member {member.address}"):
+        with pytest.raises(ValueError, match=f"belongs to the member {member.address}"):
             elsewhere.start()
         same = other_settings(member, peers=tuple(reversed(member.config.peers)))
         group.members[0] = same

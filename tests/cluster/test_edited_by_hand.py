@@ -81,7 +81,7 @@ def test_a_row_that_is_edited_while_the_node_runs_is_taken_over(
         write(node, f"INSERT INTO t VALUES ('ours {number}')")
     seen = [("ours",), *((f"{who} {number}",) for number in range(3) for who in ("by hand", "ours"))]
     assert read(node, ALL) == seen
-    assert "this one continues with it" in caplog.text and node.status()["role"] == "leader"
+    assert "this node continues with this file" in caplog.text and node.status()["role"] == "leader"
     node.close()
     assert read(start(), ALL) == seen
 
@@ -170,7 +170,7 @@ def test_a_file_that_is_replaced_while_the_node_runs_is_refused_until_the_next_s
         shutil.copyfile(copy, config.name)
     else:
         copy.replace(config.name)
-    with pytest.raises(OperationalError, match="Start this process again, and it continues with the file"):
+    with pytest.raises(OperationalError, match="Restart this process to continue with the file"):
         write(node, "INSERT INTO t VALUES ('lost')")
     node.close()
     stays(start(), [("monday",)])

@@ -162,7 +162,7 @@ def test_what_is_over_or_unknown_cannot_be_ended_and_says_so(
     trio: Group, connect: Callable[..., dbapi.Connection]
 ) -> None:
     connection, backend = connect(0), trio.nodes[1].backend()
-    for end, says in (("COMMIT", "is committed"), ("ROLLBACK", "was rolled back already")):
+    for end, says in (("COMMIT", "is committed"), ("ROLLBACK", "has already been rolled back")):
         nothing_is_listed(trio)
         connection.execute("BEGIN")
         connection.execute("INSERT INTO t VALUES (6)")
@@ -183,7 +183,7 @@ def test_a_member_of_an_older_release_is_not_asked_and_named(trio: Group, monkey
     monkeypatch.setattr(old, "on_message", lambda peer, message: heard.append(message["type"]))
     address = trio.peers[2]
     eventually(lambda: new.status()["transactions_unknown"] == [address], "it tells nothing of transactions")
-    with pytest.raises(dbapi.OperationalError, match=f"no transaction 12345678; not known of {address}"):
+    with pytest.raises(dbapi.OperationalError, match=f"no transaction 12345678; no answer from {address}"):
         new.end_transaction("12345678", "somebody", timeout=5)
     eventually(lambda: "node.progress" in heard, "messages come")
     assert not [kind for kind in heard if str(kind).startswith("node.transactions_")]

@@ -108,6 +108,6 @@ def test_a_node_that_stands_at_nothing_has_nothing_to_decide(tmp_path: Path) -> 
     with group(tmp_path, 1) as one:
         write(one.nodes[0], "CREATE TABLE t (x)")
         one.nodes[0].close()
-        with pytest.raises(OperationalError, match="stands at no request"):
+        with pytest.raises(OperationalError, match="is not stopped at a request"):
             plan_recovery(one.configs[0], one.peers, fail_request=True)
         assert "--fail-request" not in plan_recovery(one.configs[0], one.peers).text

@@ -101,7 +101,7 @@ def test_with_certificates_alone_it_waits_and_says_how_to_rejoin(tmp_path):
         founder = trio.restart(0)
         advice = f'write OPTIONS["join"] = ["{trio.peers[1]}"]'
         eventually(lambda: advice in str(trio.host(0).view.problem), "it says what to do")
-        with pytest.raises(Unavailable, match="begins no new group"):
+        with pytest.raises(Unavailable, match="does not start a new cluster"):
             write(founder, "CREATE TABLE other (n)", timeout=0.2)
         founder.close()
         shutil.rmtree(trio.configs[0].folder)

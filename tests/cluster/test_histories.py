@@ -67,7 +67,8 @@ def test_a_disk_that_is_put_back_takes_nothing_from_who_has_the_rest(trio: Group
     keeper = trio.restart(0)
     eventually(lambda: "two histories" in str(keeper.status()["problem"]), "it says why it is alone")
     eventually(
-        lambda: any("part behind entry" in str(trio.nodes[n].status()["problem"]) for n in (1, 2)), "so do the others"
+        lambda: any("diverge after entry" in str(trio.nodes[n].status()["problem"]) for n in (1, 2)),
+        "so do the others",
     )
     with pytest.raises(Unavailable, match="two histories"):
         write(keeper, "INSERT INTO t VALUES ('alone')", timeout=1.0)

@@ -181,7 +181,7 @@ def test_locks_wait_for_no_write_lease_that_is_kept_for_nothing(three: Group) ->
 def test_there_are_no_locks_before_all_members_know_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with group(tmp_path, 1, durable=False, protocols=(1, 2)) as older:
         (node,) = older.nodes
-        with pytest.raises(NotSupportedError, match="a lock needs protocol 3; the group uses"):
+        with pytest.raises(NotSupportedError, match="a lock needs protocol 3; the cluster uses"):
             take(node, "a", lease=LEASE, wait=0)
         for name, text in environment(node.config.name, Fence("a", 17)).items():
             monkeypatch.setenv(name, text)

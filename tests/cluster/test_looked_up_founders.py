@@ -45,7 +45,7 @@ def test_founders_elect_a_leader_when_all_of_them_were_told_the_same(tmp_path: P
         simulation.run(10)
         assert not simulation.leaders, "two of three are no group yet"
         assert simulation[A].view.problem == (
-            "the group begins when all its founders are there at once, and lacks c:1"
+            "the cluster starts when all its founders are up at the same time, and is waiting for c:1"
         )
         tell(simulation, C, (A, B, C))
         leader = simulation.elect()

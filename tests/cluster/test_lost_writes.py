@@ -45,7 +45,7 @@ def test_a_node_whose_disk_lost_a_write_cuts_nothing_and_goes_on_when_it_has_wri
             node.status()  # so its loop knows, too
             with pytest.raises(Unavailable, match=r"\.sqlite3, since an fsync of it or of its -wal failed: .*output"):
                 write(node, "INSERT INTO t(a) VALUES (3)")
-            assert "the database is on the disk" not in snapshot(host)
+            assert "the database is synced to disk" not in snapshot(host)
             assert node.status()["log"]["first_index"] == first
             assert read(node, "SELECT count(*) FROM t") == [(1,)]
             assert len(codes) == 1, "something was written back meanwhile"
@@ -54,7 +54,7 @@ def test_a_node_whose_disk_lost_a_write_cuts_nothing_and_goes_on_when_it_has_wri
         write(node, "INSERT INTO t(a) VALUES (3)")
         nodes.settle()
         assert read(node, "SELECT length(a) FROM t") == [(17000000,), (1,), (1,)]
-        assert "the database is on the disk" in snapshot(host)
+        assert "the database is synced to disk" in snapshot(host)
 
 
 def snapshot(host: object) -> str:

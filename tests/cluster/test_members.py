@@ -206,7 +206,7 @@ def test_a_change_after_which_nothing_could_be_committed_is_refused(tmp_path: Pa
         one, other = sorted(set("abc") - {leader})
         simulation.crash(one)
         simulation.run(2)
-        with pytest.raises(ChangeRefused, match="only 1 are in reach"):
+        with pytest.raises(ChangeRefused, match="only 1 are reachable"):
             simulation[leader].membership.change(lambda members: members.remove(other))
         with pytest.raises(ChangeRefused, match="is not a member; the members are a, b, c"):
             simulation[leader].membership.change(lambda members: members.remove("z"))
@@ -396,7 +396,7 @@ def test_who_is_admitted_is_not_sent_away_in_a_session_that_began_before(tmp_pat
         shell.receive("c", {**not_member, "index": 39, "id": shell.log.member_id})
         assert shell.replica.admission.removed is None
         shell.receive("c", {**not_member, "index": 40, "id": member_id("y")})
-        assert "another folder was admitted" in (shell.replica.admission.removed or "")
+        assert "another data directory was admitted" in (shell.replica.admission.removed or "")
 
 
 @pytest.mark.parametrize(
@@ -422,7 +422,7 @@ def test_who_has_the_entry_that_removes_it_goes_when_it_hears_that_it_is_committ
         shell.receive("c", {"type": "not_member", "index": 2, "id": b""})
         assert shell.replica.admission.removed is None
         shell.receive("c", {"type": "not_member", "index": 3, "id": b""})
-        assert "not a member any more" in (shell.replica.admission.removed or "")
+        assert "no longer a member" in (shell.replica.admission.removed or "")
 
 
 def lead(shell: Shell, clock: Clock) -> None:
@@ -465,7 +465,7 @@ def test_no_change_counts_on_the_vote_of_a_member_with_another_disk(tmp_path: Pa
         lead(shell, clock)
         shell.receive("c", acknowledge(3))
         shell.replica.connected("c", member_id("x"))
-        with pytest.raises(ChangeRefused, match="of the 2 voters that there would be only 1 are in reach"):
+        with pytest.raises(ChangeRefused, match="would have 2 voters, of which only 1 are reachable"):
             shell.replica.membership.change(lambda members: members.remove("b"))
         shell.replica.connected("c", member_id("c"))
         assert shell.replica.membership.change(lambda members: members.remove("b")) == 4
@@ -552,11 +552,14 @@ def test_nodes_with_new_disks_found_no_group_beside_the_one_that_has_the_data(tm
         for address in "bc":
             simulation.wipe(address)
         simulation.run(20)
-        assert simulation["b"].view.problem == "the group begins when all its founders are there at once, and lacks a"
+        assert (
+            simulation["b"].view.problem
+            == "the cluster starts when all its founders are up at the same time, and is waiting for a"
+        )
         simulation.restart("a")
         simulation.run(20)
         assert simulation.leaders == before
-        assert "b and c came back without the data" in str(simulation["a"].view.problem)
+        assert "b and c came back without their data" in str(simulation["a"].view.problem)
         assert "raft recover" in str(simulation["a"].view.problem)
 
 

@@ -253,7 +253,7 @@ def test_the_end_of_the_archive_is_told(trio: Group, place: Folder, tmp_path: Pa
 
 def test_what_the_archive_lacks_is_told(trio: Group, place: Folder, tmp_path: Path) -> None:
     """A segment that is gone or damaged; a backup that is not of this log; a moment before all backups."""
-    with pytest.raises(NoMoment, match="no backup of this database that was taken since"):
+    with pytest.raises(NoMoment, match="no backup of this database has been taken since"):
         state_at(trio, place, Target(5), tmp_path / "then")
     manifest = back_up(trio, 0, place)
     for number in range(3):
@@ -269,7 +269,7 @@ def test_what_the_archive_lacks_is_told(trio: Group, place: Folder, tmp_path: Pa
     path = tmp_path / "kept" / needed[0].path(bytes.fromhex(manifest.archive))
     data = path.read_bytes()
     path.write_bytes(data[:-1])
-    with pytest.raises(NoMoment, match=r"lacks the log entries .* not written to its end"):
+    with pytest.raises(NoMoment, match=r"lacks the log entries .* incomplete or damaged"):
         state_at(trio, place, Target(index), tmp_path / "then")
     path.unlink()
     with pytest.raises(NoMoment, match="lacks the log entries"):
@@ -297,7 +297,7 @@ def test_a_backup_that_the_entries_do_not_lead_to_is_found(trio: Group, place: F
     from django_raftsqlite.backups.keeping import fetch
 
     fetch(place, first, path)
-    with pytest.raises(NoMoment, match="another digest"):
+    with pytest.raises(NoMoment, match="digest of a backup differs"):
         moments._apply(trio.configs[0], log, first, index, path)
 
 

@@ -866,7 +866,7 @@ def test_a_group_of_one_may_be_given_another_address_and_a_larger_one_not(tmp_pa
         trio.settle()
         trio.nodes[0].close()
         moved = ProcessNode(replace(trio.configs[0], address="127.0.0.1:1"))
-        with pytest.raises(OperationalError, match=f"is that of the member {trio.peers[0]}"):
+        with pytest.raises(OperationalError, match=f"belongs to the member {trio.peers[0]}"):
             moved.backend()
         moved.close()
 

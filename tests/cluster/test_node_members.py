@@ -76,7 +76,7 @@ def refuses_reads(node: ProcessNode) -> None:
         try:
             read(guest, "SELECT count(*) FROM t")
         except Unavailable as error:
-            return "it is in no group" in str(error) and error.reason == "failed"
+            return "it is not a member of a cluster" in str(error) and error.reason == "failed"
         return False
 
     with closing(ProcessNode(replace(node.config, host=False))) as guest:
@@ -97,9 +97,9 @@ def test_a_node_joins_becomes_a_voter_and_is_removed(trio: Group) -> None:
 
     eventually(noted, "the members are noted for who may not open the log")
     said = trio.nodes[0].backend().change_members("remove", trio.peers[joined], learner=False, timeout=10)
-    assert said == f"{trio.peers[joined]} is not a member any more"
+    assert said == f"{trio.peers[joined]} is no longer a member"
     gone = eventually(lambda: trio.nodes[joined].status()["reason"], "the removed node says why it stopped")
-    assert "was removed from the group" in gone or "not a member any more" in gone
+    assert "was removed from the cluster" in gone or "no longer a member" in gone
     with pytest.raises(Unavailable, match="stopped itself"):
         write(trio, joined, 21)
     refuses_reads(trio.nodes[joined])
@@ -157,7 +157,7 @@ def test_leadership_goes_where_it_is_sent_also_under_writes(trio: Group) -> None
         to = trio.follower()
         write(trio, to, value)
         said = trio.nodes[0].backend().change_members("transfer", trio.peers[to], learner=False, timeout=10)
-        assert said == f"{trio.peers[to]} leads the group"
+        assert said == f"{trio.peers[to]} leads the cluster"
         assert trio.leader() == to
     before = trio.leader()
     trio.nodes[before].backend().change_members("transfer", "", learner=False, timeout=10)
@@ -224,7 +224,7 @@ def test_a_log_that_is_not_the_databases_begins_no_new_group(trio: Group) -> Non
     name = trio.configs[1].name
     name.with_name(f"{name.name}-wal").unlink(missing_ok=True)
     name.write_bytes(trio.configs[0].name.read_bytes())
-    with pytest.raises(OperationalError, match=r"do not belong together.*recover on another one"):
+    with pytest.raises(OperationalError, match=r"do not belong together.*recover on another node"):
         plan_recovery(trio.configs[1], [trio.peers[1]])
 
 
@@ -238,7 +238,7 @@ def test_one_node_that_is_left_begins_a_new_group_with_what_it_has(trio: Group) 
     with pytest.raises(OperationalError, match="stop it first"):
         plan_recovery(config, trio.peers)
     stop(trio, 0)
-    with pytest.raises(OperationalError, match="more than half of the voters") as alive:
+    with pytest.raises(OperationalError, match="a majority of the voters") as alive:
         plan_recovery(config, trio.peers)
     assert all(f"{peer} (log entries up to" in str(alive.value) for peer in trio.peers[1:])
     stop(trio, 1)
@@ -282,7 +282,7 @@ def test_all_members_may_have_new_addresses_at_once(trio: Group) -> None:
     for verb in ("add", "remove"):
         backend.change_members(verb, "127.0.0.1:1", learner=True, timeout=5)
     write(trio, there[0], 1)
-    with pytest.raises(OperationalError, match="stop all members first"):
+    with pytest.raises(OperationalError, match="Stop all members first"):
         readdress(replace(trio.configs[away], address=trio.peers[away]), dict.fromkeys(trio.peers, "127.0.0.1:1"))
     for number in there:
         stop(trio, number)

@@ -31,6 +31,6 @@ def test_nobody_leads_who_lacks_what_another_member_has_committed(clock: Clock, 
     assert not shell.sent_of("pre_vote")
     problem = shell.replica.view.problem
     assert problem is not None
-    assert problem.startswith("b has committed log entries up to 9, this node has them up to 1")
+    assert problem.startswith("b has committed log entries up to 9, this node only has them up to 1")
     shell.receive("b", {**question, "last_log_index": 9})
     assert shell.sent_of("pre_vote_reply")

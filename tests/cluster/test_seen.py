@@ -59,7 +59,7 @@ def test_another_value_than_the_transaction_saw_is_committed_nowhere(
         connection.execute("COMMIT")
 
     before = read(trio.nodes[0], "SELECT count(*) FROM t")[0][0]
-    with pytest.raises(OperationalError, match="other results than its author saw"):
+    with pytest.raises(OperationalError, match="different results from its first run"):
         run("number()")
     run("5")
     trio.settle()

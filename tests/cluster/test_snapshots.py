@@ -54,7 +54,8 @@ def test_a_snapshot_by_wish_cuts_the_log_of_one_node_and_costs_no_member_in_reac
         assert before["first_index"] == 1
         said = leader.backend().snapshot(timeout=30)
         assert re.fullmatch(
-            rf"{leader.config.address}: the database is on the disk up to log index \d+, and stands for .*", said
+            rf"{leader.config.address}: the database is synced to disk up to log index \d+, and the Raft log is .*",
+            said,
         )
 
         def cut() -> bool:  # what the others were last heard to have is kept, which may be less than they have
@@ -255,7 +256,7 @@ def test_a_node_goes_on_without_its_upkeep(
 
     def told() -> list[str | None]:
         # The node of the Django tests, which lives as long as this process, says the same in a thread of its own.
-        said = [record for record in list(caplog.records) if "not kept short any more" in record.getMessage()]
+        said = [record for record in list(caplog.records) if "no longer being truncated" in record.getMessage()]
         return [record.threadName for record in said if str(tmp_path) in str(record.threadName)]
 
     with group(tmp_path, 3, **SMALL) as nodes:

@@ -103,8 +103,8 @@ def shaking(configs: list[RaftConfig], **changes: Any) -> Attack:
 def test_a_wrong_secret_is_refused(configs: list[RaftConfig], caplog: pytest.LogCaptureFixture) -> None:
     """Without the group's secret there is no session; the caller is told so, for its operator."""
     written, told = attacked(configs, caplog, shaking(configs, secret="wrong"))
-    the_line(written, "its secret is not this group's secret")
-    assert told == [{"refused": "its secret is not this group's secret"}]
+    the_line(written, "its secret is not this cluster's secret")
+    assert told == [{"refused": "its secret is not this cluster's secret"}]
 
 
 def test_plain_text_garbage_is_refused(configs: list[RaftConfig], caplog: pytest.LogCaptureFixture) -> None:
@@ -147,7 +147,7 @@ def test_an_oversized_frame_after_authentication_ends_that_session(
 def test_a_peer_of_another_group_is_refused(configs: list[RaftConfig], caplog: pytest.LogCaptureFixture) -> None:
     """The cluster id is part of the first message."""
     written, told = attacked(configs, caplog, shaking(configs, cluster=b"other group's id"))
-    the_line(written, "another group")
+    the_line(written, "another cluster")
     assert told == []  # the attack itself heard the refusal
 
 
@@ -170,7 +170,7 @@ def test_half_a_handshake_ends_at_the_deadline(
         await caller.hear()
 
     written, _ = attacked(configs, caplog, attack)
-    the_line(written, "did not prove itself within 0.3 seconds")
+    the_line(written, "did not authenticate within 0.3 seconds")
 
 
 def test_silence_ends_at_the_deadline(
@@ -183,7 +183,7 @@ def test_silence_ends_at_the_deadline(
         pass
 
     written, _ = attacked(configs, caplog, attack)
-    the_line(written, "did not prove itself within 0.3 seconds")
+    the_line(written, "did not authenticate within 0.3 seconds")
 
 
 def test_a_caller_that_hangs_up_is_one_line(configs: list[RaftConfig], caplog: pytest.LogCaptureFixture) -> None:
@@ -209,7 +209,7 @@ def test_a_replayed_handshake_is_refused(configs: list[RaftConfig], caplog: pyte
         caller.write(recorded)
 
     written, told = attacked(configs, caplog, attack)
-    the_line(written, "its secret is not this group's secret")
+    the_line(written, "its secret is not this cluster's secret")
     assert "proof" not in str(told)
 
 
@@ -223,7 +223,7 @@ def test_application_frames_before_the_proof_are_not_delivered(
         caller.say({"type": "append_entries", "term": 99})
 
     written, _ = attacked(configs, caplog, attack)
-    the_line(written, "its secret is not this group's secret")
+    the_line(written, "its secret is not this cluster's secret")
 
 
 def test_audit_t2_nothing_of_the_network_is_ever_unpickled(

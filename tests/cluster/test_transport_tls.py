@@ -127,7 +127,10 @@ def test_a_certificate_of_another_authority_is_refused(group: Certificates, capl
 
 @pytest.mark.parametrize(
     ("name", "level", "words"),
-    [("127.0.0.1", "INFO", "one of them is joining"), ("elsewhere.example", "WARNING", "not a member of this group")],
+    [
+        ("127.0.0.1", "INFO", "one of them is joining"),
+        ("elsewhere.example", "WARNING", "not a member of this cluster"),
+    ],
 )
 def test_the_log_tells_a_joining_node_from_a_stranger(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, name: str, level: str, words: str

@@ -167,7 +167,7 @@ def test_a_node_that_was_downgraded_too_late_does_not_start_and_says_why(trio: G
         become(trio, number, NEW)
     eventually(lambda: uses(trio, NEW[1]), "the group uses the new protocol", DEADLINE)
     with pytest.raises(
-        OperationalError, match=r"uses protocol 3, and this version .* speaks 1 at most: it cannot be d"
+        OperationalError, match=r"uses protocol 3, and this version .* speaks 1 at most: it can no longer be d"
     ):
         become(trio, 0, OLD)
     write(trio.nodes[1], "INSERT INTO t(author, number) VALUES (1, 1)")

@@ -171,8 +171,8 @@ def test_the_page_of_a_live_group_while_its_leader_is_killed(cluster: Cluster, v
     page.locator(".raft-plot").first.focus()
     page.evaluate("window.loadedOnce = true; window.heading = document.querySelector('.raft-members caption')")
     os.kill(pids[leader], signal.SIGKILL)
-    visitor.sees(".raft-summary", re.compile(rf"(?!{address})127\.0\.0\.1:\d+ leads, 2 of 3 members are in reach"))
-    visitor.sees(".raft-warnings", f"Not in reach: {address}. One more lost, and nothing can be written.")
+    visitor.sees(".raft-summary", re.compile(rf"(?!{address})127\.0\.0\.1:\d+ leads, 2 of 3 members are reachable"))
+    visitor.sees(".raft-warnings", f"Unreachable: {address}. If one more voter fails, nothing can be written.")
     expect(page.locator("tr.raft-away")).to_have_count(1, timeout=PATIENCE)
     visitor.sees("tr.raft-away", address)
     assert page.evaluate("window.loadedOnce && window.heading.isConnected"), (
@@ -191,7 +191,7 @@ def test_the_page_of_a_live_group_while_its_leader_is_killed(cluster: Cluster, v
 
 def check_what_is_there(visitor: Visitor, leader: str) -> None:
     page = visitor.page
-    visitor.sees(".raft-summary", f"{leader} leads, 3 of 3 members are in reach.")
+    visitor.sees(".raft-summary", f"{leader} leads, 3 of 3 members are reachable.")
     visitor.sees(".raft-facts", re.compile(r"Writes\s*\d+(\.\d)? /s"))
     expect(page.locator(".raft-members tbody tr")).to_have_count(3)
     expect(page.locator(".raft-members tbody")).to_contain_text(re.compile(r"\d ms"), timeout=PATIENCE)
@@ -239,7 +239,7 @@ def verify(visitor: Visitor) -> None:
     """A button, the question, what the page shows then, and the admin's log."""
     page = visitor.page
     page.get_by_role("button", name="Verify").click()
-    visitor.sees("#content-main", "All members compare their whole content")
+    visitor.sees("#content-main", "All members compare their entire content")
     page.get_by_role("button", name="Verify").click()
     visitor.sees(".messagelist", "The members are comparing their content")
     visitor.sees(".raft-facts", "all equal")
@@ -254,12 +254,12 @@ def hand_over(visitor: Visitor, address: str) -> None:
     visitor.page.get_by_role("button", name=f"Make leader: {address}").click()
     visitor.sees("#content-main", address)
     visitor.page.get_by_role("button", name="Make leader").click()
-    visitor.sees(".raft-summary", f"{address} leads, 3 of 3 members are in reach.")
+    visitor.sees(".raft-summary", f"{address} leads, 3 of 3 members are reachable.")
 
 
 def check_it_can_be_read(visitor: Visitor, width: int) -> None:
     page = visitor.page
-    visitor.sees(".raft-summary", "3 of 3 members are in reach")
+    visitor.sees(".raft-summary", "3 of 3 members are reachable")
     assert page.evaluate("document.documentElement.scrollWidth <= window.innerWidth"), "nothing to scroll sideways"
     ratios = page.evaluate(CONTRAST, TEXTS)
     assert ratios.keys() == set(TEXTS)
@@ -294,8 +294,8 @@ def test_pictures_of_the_page(archiving: None, cluster: Cluster, visit: Callable
     )
     verify(desktop)
     time.sleep(HISTORY)
-    act(desktop, "Snapshot", "the database is on the disk", re.compile(r"Last snapshot\s*[\d.]+ m?s ago"))
-    act(desktop, "Back up", "A backup is being taken", re.compile(r"Last backup\s*[\d.]+ m?s ago"))
+    act(desktop, "Snapshot", "the database is synced to disk", re.compile(r"Last snapshot\s*[\d.]+ m?s ago"))
+    act(desktop, "Back up", "The backup has started", re.compile(r"Last backup\s*[\d.]+ m?s ago"))
     desktop.page.reload()  # without the message
     for visitor in (desktop, dark, phone):
         visitor.sees(".raft-summary", "All is well")
@@ -305,6 +305,6 @@ def test_pictures_of_the_page(archiving: None, cluster: Cluster, visit: Callable
     pids = cluster.ready()
     victim = next(node for node in pids if node != 1)
     os.kill(pids[victim], signal.SIGKILL)
-    desktop.sees(".raft-warnings", "Not in reach")
+    desktop.sees(".raft-warnings", "Unreachable")
     until(lambda: cluster.get(1, "/node.json"), lambda: "node 1 answers")
     desktop.page.screenshot(path=IMAGES / "admin-member-away.png", full_page=True)

@@ -81,15 +81,15 @@ def test_a_transaction_that_sees_something_else_on_the_next_host_is_lost(alone: 
     alone.kill()
     other.call("set_balance", name="account 0", balance=7)
     write = "update ledger_account set balance = 1 where name = 'account 0'"
-    with pytest.raises(RemoteError, match="answered differently") as caught:
+    with pytest.raises(RemoteError, match="would now give a different result") as caught:
         guest.call("sql", query=write)
     assert caught.value.kind == "TransactionConflict"
     # What follows in the same atomic() must not become a transaction of its own.
     for statement in (write, "select 1"):
-        with pytest.raises(RemoteError, match="rolled back already") as caught:
+        with pytest.raises(RemoteError, match="already been rolled back") as caught:
             guest.call("sql", query=statement)
         assert caught.value.kind == "TransactionConflict"
-    with pytest.raises(RemoteError, match="rolled back already") as caught:
+    with pytest.raises(RemoteError, match="already been rolled back") as caught:
         guest.call("commit")
     assert caught.value.kind == "TransactionConflict"
     assert guest.call("balances", session="look")["account 0"] == 7, "the transaction is gone as a whole"

@@ -269,7 +269,7 @@ def test_all_processes_of_a_single_node_see_what_was_edited_and_what_took_the_pl
     for process in (node, guest):
         assert process.call("texts") == ["edited", "tuesday"]
     backup.replace(node.name)
-    with pytest.raises(RemoteError, match="Start this process again"):
+    with pytest.raises(RemoteError, match="Restart this process"):
         node.call("create", text="lost")
     node.kill()
     wait_until("the other process hosts the new file", lambda: guest.call("texts") == ["monday"])

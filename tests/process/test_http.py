@@ -143,7 +143,7 @@ def test_it_ends_at_a_signal_and_leaves_a_complete_file(tmp_path: Path) -> None:
         (["--bind", "0.0.0.0:4001"], "without --users FILE, anyone who can reach this port"),
         (["--bind", "4001"], "write HOST:PORT"),
         (["--advertise", "http://eva:secret@db1"], "write a URL without a password"),
-        (["--allow-load", "missing"], "there is no folder"),
+        (["--allow-load", "missing"], "there is no directory"),
         (["--users", "missing.json"], "missing.json cannot be read"),
     ],
 )

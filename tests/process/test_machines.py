@@ -140,9 +140,9 @@ def test_a_machine_is_replaced_recovered_and_moved_in_all_its_groups(site):
     four.stop(signal.SIGKILL)
     three.stop()
     recover = ("recover", "--members", three.address, site.address(4))
-    assert three.raft(*recover, expected=1).count("this one has log entries up to") == 2
+    assert three.raft(*recover, expected=1).count("This one has log entries up to") == 2
     three.raft(*recover, "--alone", "--yes")
-    assert "default: skipped, because it is recovered already" in three.raft(*recover, "--yes")
+    assert "default: skipped, because it has already been recovered" in three.raft(*recover, "--yes")
     three.start()
     three.serves()
     five = site.add(three)
@@ -205,7 +205,7 @@ def test_a_group_with_its_own_peers_becomes_a_follower_while_it_runs(site):
     for machine in machines:
         machine.start()
     machines[0].serves()
-    assert machines[0].raft("status").startswith("Something does not work")  # nobody hosts the cache
+    assert machines[0].raft("status").startswith("Something is not working")  # nobody hosts the cache
     for machine in machines:
         machine.start("--database", "cache")
     machines[0].raft("status", "--database", "cache", "--wait", str(PATIENCE))

@@ -129,9 +129,9 @@ def test_three_members_become_five_and_three_others_under_writes(new_cluster: Ne
         gone = [cluster[2], cluster[1]]
         for node in gone:
             told = raft(stay, "remove", node.address)
-            assert f"{node.address} is not a member any more" in told
+            assert f"{node.address} is no longer a member" in told
             said = wait_until("it says why it stopped", lambda node=node: (node.status() or {}).get("reason"))
-            assert "removed from the group" in said or "not a member any more" in said
+            assert "removed from the cluster" in said or "no longer a member" in said
         before = len(writers.acknowledged)
         wait_until("the three go on", lambda: len(writers.acknowledged) > before + 20)
     left = [stay, *cluster.nodes[3:]]
@@ -164,6 +164,6 @@ def test_a_node_that_is_left_begins_a_new_group_when_it_is_told_twice(new_cluste
         node.stop()
     told = raft(cluster[0], "recover", "--members", cluster[0].address, status=1)
     assert "LOST" in told and "nothing was done" in told
-    assert "begins a new group" in raft(cluster[0], "recover", "--members", cluster[0].address, "--yes")
+    assert "will found a new cluster" in raft(cluster[0], "recover", "--members", cluster[0].address, "--yes")
     cluster[0].start()
     wait_until("it leads alone", lambda: roles(cluster[0]) == {cluster[0].address: "leader"})

@@ -213,7 +213,7 @@ def test_a_group_of_three_is_upgraded_node_by_node_while_it_writes(
             config = NodeConfig(name=folder / "n0" / "db.sqlite3", address=PEERS[0], peers=tuple(PEERS))
             guest = attach_node(config)
             assert guest is not None
-            with closing(guest), pytest.raises(OperationalError, match=f"not known of {PEERS[1]}, {PEERS[2]}"):
+            with closing(guest), pytest.raises(OperationalError, match=f"no answer from {PEERS[1]}, {PEERS[2]}"):
                 guest.end_transaction("12345678", "somebody", timeout=20)
     for each in nodes:
         eventually(lambda each=each: len(each.run(TABLES["book"])) == wanted, "all have all of it")

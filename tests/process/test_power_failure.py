@@ -68,17 +68,17 @@ def test_where_all_lost_their_power_the_first_that_is_back_serves_nothing_before
         failure.strike()
     first.start(wait=False).wait_ready()
     attached = first.attach()
-    with pytest.raises(RemoteError, match="lost its power"):
+    with pytest.raises(RemoteError, match="lost power"):
         first.call("back_up", folder=str(first.folder))
     for process in (first, attached):
         for verb, arguments in (("count", {"text": "sold"}), ("migrate", {})):
-            with pytest.raises(RemoteError, match=r"lost its power.*no quorum \(1 of 3") as raised:
+            with pytest.raises(RemoteError, match=r"lost power.*no quorum \(1 of 3") as raised:
                 process.call(verb, **arguments)
             assert (raised.value.kind, raised.value.reason) == ("Unavailable", "no quorum")
     # Killed again before it knew: it does not know any better for that.
     first.kill()
     first.start(wait=False).wait_ready()
-    with pytest.raises(RemoteError, match="lost its power"):
+    with pytest.raises(RemoteError, match="lost power"):
         count(first)
     for node in others:
         node.start(wait=False)

@@ -112,11 +112,11 @@ def test_a_node_that_cannot_get_what_a_user_has_seen_waits_and_refuses(cluster: 
     token = writer.call("token")
     assert wrote["status"] == 201
 
-    with pytest.raises(RemoteError, match="does not have what was seen elsewhere") as caught:
+    with pytest.raises(RemoteError, match="has not caught up with the session token") as caught:
         reader.call("newest", level="session", token=token)
     assert caught.value.kind == "Unavailable"
     refused = reader.call("visit", path=EVENTS, cookies=wrote["cookies"])
-    assert refused["status"] == 503 and "does not have what was seen elsewhere" in refused["body"]
+    assert refused["status"] == 503 and "has not caught up with the session token" in refused["body"]
     assert "unseen" in events(leader.call("visit", path=EVENTS, cookies=wrote["cookies"]))
     anonymous = reader.call("visit", path=EVENTS)
     assert (anonymous["status"], anonymous["cookies"]) == (200, {})

@@ -168,7 +168,7 @@ class Changes:
 
     def stopped(self, machine: Machine, reason: str) -> bool:
         """Whether a node stopped itself because it is no member any more; then it is not started again."""
-        if machine.address not in self.removed or not ("was removed" in reason or "not a member any more" in reason):
+        if machine.address not in self.removed or not ("was removed" in reason or "no longer a member" in reason):
             return False
         if machine.part:
             machine.world.note(f"{machine.address} is no member any more")

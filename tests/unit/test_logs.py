@@ -66,7 +66,7 @@ def test_lines_beyond_the_limit_are_for_streams_alone_which_are_told_how_many(
     say(*map(str, range(10)))
     assert [record.getMessage() for record in caplog.records] == list(map(str, range(10)))
     slow.may_go_on.set()
-    eventually(lambda: "lines of the log were not given to handlers" in caplog.text, "the rest is counted")
+    eventually(lambda: "log lines were dropped" in caplog.text, "the rest is counted")
     assert slow.lines == list(map(str, range(len(slow.lines))))
     assert f"{10 - len(slow.lines)} lines" in caplog.text
 

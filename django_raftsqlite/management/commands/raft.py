@@ -98,7 +98,7 @@ class Formatter(DjangoHelpFormatter, RawDescriptionHelpFormatter):
 class Command(BaseCommand):
     """Parses the arguments, and runs the verb that they name."""
 
-    help = "Inspects and manages the Raft group of a database, or hosts this machine's node."
+    help = "Inspects and manages the Raft cluster of a database, or hosts this machine's node."
     requires_system_checks: list[str] = []
 
     def get_version(self) -> str:

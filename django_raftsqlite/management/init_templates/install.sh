@@ -6,7 +6,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 cd /srv/{{name}}
 umask 022
 
-# The user id is the same on all machines, since they may share a folder for backups.
+# The user id is the same on all machines, since they may share a directory for backups.
 id {{name}} >/dev/null 2>&1 || useradd --uid 10001 --user-group --home-dir /srv/{{name}} --shell /usr/sbin/nologin {{name}}
 for folder in /var/lib/{{name}}{{folders}}; do
   [ -d "$folder" ] || install --directory --owner={{name}} --group={{name}} --mode=0700 "$folder"

@@ -13,7 +13,8 @@ from ..context import Context
 def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
     parser = verbs.add_parser(
-        "analyze", help="update the query planner's statistics of large tables that are new, or halved or doubled"
+        "analyze",
+        help="update the query planner's statistics for large tables that are new, or have halved or doubled in size",
     )
     add_database(parser)
 

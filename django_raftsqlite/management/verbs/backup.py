@@ -16,9 +16,9 @@ from ..context import Context
 def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
     parser = verbs.add_parser(
-        "backup", help="copy the live database to a folder, a file or a storage, with a manifest; writes continue"
+        "backup", help="copy the live database to a directory, a file or a storage, with a manifest; writes continue"
     )
-    parser.add_argument("dest", nargs="?", metavar="DEST", help="a folder that exists, or a file that does not")
+    parser.add_argument("dest", nargs="?", metavar="DEST", help="an existing directory, or a new file")
     parser.add_argument("--compress", action="store_true", help="with gzip")
     parser.add_argument(
         "--keep",
@@ -30,8 +30,8 @@ def add(verbs: Verbs) -> None:
         "--nightly",
         type=nightly.time_of_day,
         metavar="HH:MM",
-        help="do what raft serve does every night: back up each group that has an archive, unless a machine has done "
-        f"so since that time, and keep {nightly.KEEP} such backups or --keep",
+        help="do what raft serve does every night: back up each cluster that has an archive, unless a machine has "
+        f"done so since that time, and keep {nightly.KEEP} such backups or --keep",
     )
     add_storage(parser)
     add_database(parser)
@@ -60,7 +60,7 @@ def run(context: Context) -> None:
 def _run_nightly(context: Context) -> None:
     options = context.options
     if options["dest"] is not None or options["storage"] is not None:
-        raise CommandError("--nightly uses the storage of each group's archive: leave out DEST and --storage")
+        raise CommandError("--nightly uses the storage of each cluster's archive: leave out DEST and --storage")
     if not nightly.archived_aliases():
         raise CommandError('--nightly has nothing to back up: no database has OPTIONS["archive"]')
     if not nightly.take_due_backups(context, options["nightly"], options["keep"] or nightly.KEEP):

@@ -17,13 +17,13 @@ from ..text import table
 
 def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
-    parser = verbs.add_parser("backups", help="list the backups of a folder or a storage")
-    parser.add_argument("dest", nargs="?", metavar="DEST", help="a folder")
+    parser = verbs.add_parser("backups", help="list the backups in a directory or a storage")
+    parser.add_argument("dest", nargs="?", metavar="DEST", help="a directory")
     parser.add_argument(
         "--adopt",
         nargs="+",
         metavar="NAME",
-        help="make --keep count these as this database's from now on; * stands for anything",
+        help="mark these backups as this database's, so that --keep counts them; * is a wildcard",
     )
     add_format(parser)
     add_storage(parser)

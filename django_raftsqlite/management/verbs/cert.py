@@ -18,14 +18,12 @@ from ..context import Context
 
 def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
-    parser = verbs.add_parser("cert", help="create an authority, and certificates for the members")
+    parser = verbs.add_parser("cert", help="create a certificate authority (CA), and certificates for the members")
     deeds = parser.add_subparsers(dest="deed", required=True, metavar="init|issue")
     init = deeds.add_parser(
-        "init", help="create an authority: authority.pem goes to all members, authority.key stays private"
+        "init", help="create a CA: authority.pem goes to all members, authority.key stays private"
     )
-    init.add_argument(
-        "--name", default="django-raftsqlite", help="what the authority is called; default: %(default)s"
-    )
+    init.add_argument("--name", default="django-raftsqlite", help="the name of the CA; default: %(default)s")
     issue = deeds.add_parser("issue", help="create a certificate for a member: HOST.pem and HOST.key")
     issue.add_argument(
         "hosts",
@@ -34,9 +32,11 @@ def add(verbs: Verbs) -> None:
         help='the host in the member\'s "node", a name or an IP address; name all of them if it has several',
     )
     for deed, days in ((init, AUTHORITY_DAYS), (issue, MEMBER_DAYS)):
-        deed.add_argument("--dir", default=".", metavar="DIR", help="where the authority is; default: this folder")
+        deed.add_argument(
+            "--dir", default=".", metavar="DIR", help="the directory of the CA; default: the current directory"
+        )
         deed.add_argument("--days", type=int, default=days, help="how long it is valid; default: %(default)s")
-    issue.add_argument("--out", metavar="DIR", help="where the member's files go; default: as --dir")
+    issue.add_argument("--out", metavar="DIR", help="where the member's files go; default: the same as --dir")
 
 
 def run(context: Context) -> None:
@@ -45,7 +45,7 @@ def run(context: Context) -> None:
     require_cryptography()
     folder, days = Path(options["dir"]), options["days"]
     if not 1 <= days <= AUTHORITY_DAYS * 10:
-        raise CertificateError(f"--days {days} is not from 1 to {AUTHORITY_DAYS * 10}")
+        raise CertificateError(f"--days {days} must be from 1 to {AUTHORITY_DAYS * 10}")
     try:
         if options["deed"] == "init":
             done = init_authority(folder, options["name"], days)

@@ -21,7 +21,7 @@ from ..context import Context
 
 def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
-    files = verbs.add_parser("files", help="import, export and undelete uploaded files: see docs/files.md")
+    files = verbs.add_parser("files", help="import, export and undelete uploaded files")
     actions = files.add_subparsers(dest="action", required=True, metavar="ACTION")
     importing = actions.add_parser("import", help="copy a directory into the storage; run it again to continue")
     exporting = actions.add_parser("export", help="copy all files into a directory; run it again to continue")

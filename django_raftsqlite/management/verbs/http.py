@@ -27,15 +27,15 @@ def add(verbs: Verbs) -> None:
     parser.add_argument(
         "--advertise",
         metavar="URL",
-        help="where clients reach this server, which /nodes tells them on every member; default: the --bind address",
+        help="where clients reach this server, as /nodes reports it on every member; default: the --bind address",
     )
     parser.add_argument(
         "--users", metavar="FILE", help="users and permissions, in rqlite's -auth format; default: no authentication"
     )
     parser.add_argument(
         "--allow-load",
-        metavar="FOLDER",
-        help="let clients replace the database through /db/load; a backup goes into this folder first",
+        metavar="DIRECTORY",
+        help="let clients replace the database through /db/load; a backup goes into this directory first",
     )
     add_database(parser)
 
@@ -52,7 +52,7 @@ def run(context: Context) -> None:
     given = None if options["advertise"] is None else _url(options["advertise"])
     backups = None if options["allow_load"] is None else Path(options["allow_load"]).absolute()
     if backups is not None and not backups.is_dir():
-        raise CommandError(f"--allow-load: there is no folder {backups}")
+        raise CommandError(f"--allow-load: there is no directory {backups}")
     config = dataclasses.replace(config, reluctant=False)
     try:
         api = Api(alias, config, None if options["users"] is None else Users(Path(options["users"])), backups)

@@ -38,7 +38,9 @@ def add(verbs: Verbs) -> None:
     parser.add_argument(
         "--archive", metavar="ALIAS", help="a key of STORAGES, for the nightly backups and the archive of the log"
     )
-    parser.add_argument("--name", help="of the service, its user and its folders; default: the project's name")
+    parser.add_argument(
+        "--name", help="the name of the service, its user and its directories; default: the project's name"
+    )
     parser.add_argument("--dir", default="machines", metavar="DIR", help="where the files go; default: %(default)s")
     add_settings(parser)
 
@@ -50,7 +52,7 @@ def run(context: Context) -> None:
     plan = _plan(context, folder)
     notes = folder.write(plan, plan.files(_project(plan.name)))
     context.write(
-        f"{folder.path} has a folder for each machine, and a file each for HAProxy and nginx.\n"
+        f"{folder.path} has a directory for each machine, and a file each for HAProxy and nginx.\n"
         f"Keep {folder.path / 'authority.key'} private: anyone who has it can create members."
     )
     for note in (*notes, *_warnings(plan)):
@@ -74,7 +76,7 @@ def _plan(context: Context, folder: SiteFolder) -> Plan:
     if name != before.name or set(hosts).isdisjoint(before.hosts):
         raise CommandError(
             f"{folder.path} belongs to the site {before.name} on {' '.join(before.hosts)}. To add a machine, name it "
-            "together with those that stay. For a new site, name another folder with --dir."
+            "together with those that stay. For a new site, name another directory with --dir."
         )
     return Plan(name, archive, before.founders, hosts)
 
@@ -112,7 +114,9 @@ def _storage_folders(name: str) -> Iterator[str]:
         location = storage.get("OPTIONS", {}).get("location") or settings.MEDIA_ROOT
         if location and storage["BACKEND"].endswith(".FileSystemStorage"):
             if not str(location).isprintable():
-                raise CommandError(f'the folder of STORAGES["{alias}"], {str(location)!r}, has a control character')
+                raise CommandError(
+                    f'the directory of STORAGES["{alias}"], {str(location)!r}, has a control character'
+                )
             path = project / location
             yield str(Path("/srv", name, path.relative_to(project)) if path.is_relative_to(project) else path)
 

@@ -18,7 +18,7 @@ from ..context import Context
 
 def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
-    keys = verbs.add_parser("keys", help="read and write keys of a namespace: see docs/keys.md")
+    keys = verbs.add_parser("keys", help="read and write the key-value store")
     deeds = keys.add_subparsers(dest="deed", required=True, metavar="ACTION")
     get = deeds.add_parser("get", help="print the value of a key; exit status 1 if there is none")
     put = deeds.add_parser("set", help="write the value of a key")

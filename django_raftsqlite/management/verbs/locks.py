@@ -14,7 +14,7 @@ from ..text import table
 
 def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
-    parser = verbs.add_parser("locks", help="list the group's locks, with their holders and waiters")
+    parser = verbs.add_parser("locks", help="list the cluster's locks, with their holders and waiters")
     add_format(parser)
     add_database(parser)
 

@@ -15,8 +15,8 @@ def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "node",
-        help="host the nodes of a group and its followers without serving pages, until SIGTERM or SIGINT; exit "
-        "status 3 if this machine was removed from the group, 1 if its node failed",
+        help="host the nodes of a cluster and of those that follow it, without serving pages, until SIGTERM or "
+        "SIGINT; exit status 3 if this machine was removed from the cluster, 1 if its node failed",
     )
     add_database(parser)
 

@@ -13,7 +13,7 @@ def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "readdress",
-        help="when all machines have new addresses: tell them to this stopped member, and to each of the others",
+        help="change the addresses of all members; run it on each member while all are stopped",
     )
     parser.add_argument(
         "addresses",
@@ -36,9 +36,9 @@ def run(context: Context) -> None:
         members = set() if known is None else known.roles.keys()
         gone = moves.keys() - moves.values()
         if len(groups) > 1 and gone and gone.isdisjoint(members) and members >= set(moves.values()):
-            context.write(f"{group.alias}: {group.config.address} knows the new addresses already")
+            context.write(f"{group.alias}: {group.config.address} already has the new addresses")
         elif group is not context and not members:
-            context.write(f"{group.alias}: this machine has no data of that group yet")
+            context.write(f"{group.alias}: this machine has no data for that cluster yet")
         else:
             with command_errors():
                 done = readdress(group.config, moves)

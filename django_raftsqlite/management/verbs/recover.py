@@ -16,7 +16,7 @@ def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "recover",
-        help="start a new group from this node's data, when more than half of the voters are lost for good, or "
+        help="start a new cluster from this node's data, when more than half of the voters are lost for good, or "
         "when no member can apply what is committed",
     )
     parser.add_argument(
@@ -24,17 +24,17 @@ def add(verbs: Verbs) -> None:
         nargs="+",
         required=True,
         metavar="HOST:PORT",
-        help="the members of the new group, including this node; the others begin empty",
+        help="the members of the new cluster, including this node; the others start empty",
     )
     parser.add_argument(
         "--fail-request",
         action="store_true",
-        help="decide that the request failed that this node could not apply, or was applying when it ended",
+        help="mark as failed the request that this node could not apply, or was applying when it stopped",
     )
     parser.add_argument(
         "--alone",
         action="store_true",
-        help="leave out the groups that follow this one, because another machine has more of their data; "
+        help="leave out the clusters that follow this one, because another machine has more of their data; "
         "--fail-request implies it",
     )
     parser.add_argument(
@@ -63,13 +63,13 @@ def run(context: Context) -> None:
             plans[group.alias] = plan
             context.write(f"{group.alias}: {plan.text}\n" if len(groups) > 1 else plan.text)
     if not plans:
-        raise CommandError("no group needs to be recovered on this machine")
+        raise CommandError("no cluster needs to be recovered on this machine")
     if not options["yes"]:
-        raise CommandError("nothing was done; write --yes to do it")
+        raise CommandError("nothing was done; add --yes to do it")
     for plan in plans.values():
         with command_errors():
             plan.carry_out()
-        context.write(f"{plan.config.address} begins a new group when it is started")
+        context.write(f"{plan.config.address} will found a new cluster when you start it")
 
 
 def _plan_among_others(group: Context, members: list[str], *, follower: bool) -> Plan | str:
@@ -77,13 +77,13 @@ def _plan_among_others(group: Context, members: list[str], *, follower: bool) ->
     config = group.config
     known = members_file.read(config.folder)
     if follower and (known is None or not known.roles):
-        return "this machine has no data of that group"
+        return "this machine has no data for that cluster"
     if known is not None and known.voters == {config.address} and known.roles.keys() == set(members):
-        return "it is recovered already"
+        return "it has already been recovered"
     try:
         return plan_recovery(config, members)
     except HasQuorum:
-        return "more than half of its voters run"
+        return "a majority of its voters is running"
     except OperationalError as error:
-        hint = " To recover one group at a time, write --alone or --database." if follower else ""
+        hint = " To recover one cluster at a time, add --alone or --database." if follower else ""
         raise CommandError(f"{group.alias}: {error}. Nothing was done.{hint}") from error

@@ -28,20 +28,25 @@ def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "restore",
-        help="replace the whole group's content by a backup, losing everything written since; or write it to a file",
+        help="replace the cluster's entire content with a backup, losing everything written since, or restore the "
+        "backup to a file",
     )
     parser.add_argument(
-        "source", nargs="?", metavar="SOURCE", help="a backup's file, a folder (its newest), or with --storage a name"
+        "source",
+        nargs="?",
+        metavar="SOURCE",
+        help="a backup file, a directory (for its newest backup), or a name in --storage",
     )
     moment = parser.add_mutually_exclusive_group()
     moment.add_argument(
         "--to",
         type=_moment,
         metavar="TIME",
-        help='the state of that moment, from a backup and the archive, such as 2026-11-20T14:03:00Z or "10 min ago"',
+        help="point-in-time recovery from a backup and the archive: the time to go back to, such as "
+        '2026-11-20T14:03:00Z or "10 min ago"',
     )
     moment.add_argument("--to-index", type=int, metavar="N", help="the state after that log entry")
-    parser.add_argument("--into", metavar="FILE", help="write a new SQLite file, and leave the group alone")
+    parser.add_argument("--into", metavar="FILE", help="write a new SQLite file, and leave the cluster alone")
     add_storage(parser)
     add_replacing(parser)
     add_database(parser)
@@ -85,7 +90,7 @@ def _restore_backup(context: Context, into: Path | None) -> None:
 
 def _restore_moment(context: Context, target: Target, into: Path | None) -> None:
     if target.time is not None and target.time > datetime.now(UTC):
-        raise CommandError(f"{target} is yet to come")
+        raise CommandError(f"{target} is in the future")
     kept, progress = _kept(context, into), progress_for(context)
     if into is not None:
         get = partial(replay, context.config, kept, target, progress=progress)
@@ -100,11 +105,11 @@ def _kept(context: Context, into: Path | None) -> Kept:
     """Return the backups and the archive from which a moment can be restored."""
     configured = context.config.archive
     if configured is None and into is None:
-        raise CommandError('OPTIONS["archive"] is not set: there is no log to take a moment from')
+        raise CommandError('OPTIONS["archive"] is not set: point-in-time recovery needs an archive')
     place, name = source_or_archive(context)
     archive = configured.open() if configured is not None and into is None else archive_beside(context, place)
     if archive is None:
-        raise CommandError(f'{place} has no folder "log", and OPTIONS["archive"] is not set: there is no archive')
+        raise CommandError(f'{place} has no directory "log", and OPTIONS["archive"] is not set: there is no archive')
     found = find_backups(place)
     owner = _owner(context, found, into)
     if name is not None:  # a backup that is named may be of any database
@@ -127,7 +132,7 @@ def _described(reached: Reached) -> str:
     if reached.time is not None:
         what += f", whose last entry was written at {reached.time.isoformat(timespec='milliseconds')}"
     if not reached.complete:
-        what += " (the archive ends there: what was written later, up to that moment, is not in it)"
+        what += " (the archive ends there: it lacks any later writes up to the requested time)"
     return what
 
 
@@ -135,13 +140,13 @@ def _tell_of_newer(context: Context, found: Sequence[Found], chosen: Manifest) -
     for each in found:
         if each.manifest is not None and each.manifest.moment > chosen.moment:
             context.inform(
-                f"{each.name} is newer than {chosen.file}, and not known to be of {context.alias}: write its name "
-                "to restore that"
+                f"{each.name} is newer than {chosen.file}, but is not known to belong to {context.alias}: name it to "
+                "restore it"
             )
 
 
 def _tell_of_file(context: Context, path: Path, what: str) -> None:
-    context.inform(f"{path} holds {what}. The group was not changed.")
+    context.inform(f"{path} holds {what}. The cluster was not changed.")
     if migrations := latest_migrations(path):
         context.inform(f"Its latest migrations: {', '.join(migrations)}")
     settings = {"ENGINE": "django.db.backends.sqlite3", "NAME": f"{path.absolute().as_uri()}?mode=ro"}

@@ -10,8 +10,8 @@ def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "retry",
-        help="make a stuck node try now what it could not apply, without waiting for its next attempt; exit "
-        "status 1 if it still cannot",
+        help="retry a stuck node's failed log entry now, without waiting for the next attempt; exit status 1 if it "
+        "fails again",
     )
     add_timeout(parser, 60.0)
     add_database(parser)

@@ -44,10 +44,12 @@ RELOAD_TIMEOUT = 3600.0
 def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
     parser = verbs.add_parser(
-        "serve", help="run this machine: the nodes of all groups, the web server, workers and nightly backups"
+        "serve", help="run this machine: the nodes of all clusters, the web server, workers and nightly backups"
     )
     parser.add_argument("command", nargs="*", metavar="COMMAND", help="the web server and its arguments, after --")
-    parser.add_argument("--workers", type=int, default=0, metavar="N", help="how many raft worker to run; default: 0")
+    parser.add_argument(
+        "--workers", type=int, default=0, metavar="N", help="how many raft worker processes to run; default: 0"
+    )
     parser.add_argument(
         "--grace",
         type=float,
@@ -60,7 +62,7 @@ def add(verbs: Verbs) -> None:
         type=lambda text: None if text == "never" else nightly.time_of_day(text),
         default="03:00",
         metavar="HH:MM",
-        help="when to back up the groups that have an archive, in TIME_ZONE, or never; default: %(default)s",
+        help="when to back up the clusters that have an archive, in TIME_ZONE, or never; default: %(default)s",
     )
     parser.add_argument(
         "--keep",

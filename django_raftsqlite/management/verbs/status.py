@@ -28,16 +28,16 @@ def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "status",
-        help="show a verdict on all groups, and the details of a group and its followers; exit status 1 if "
-        "one of those has no reachable leader",
+        help="show whether all clusters are healthy, and the details of one cluster and those that follow it; exit "
+        "status 1 if one of those has no reachable leader",
     )
     add_format(parser)
     parser.add_argument(
         "--wait",
         type=float,
         metavar="SECONDS",
-        help="wait until the node serves, with everything that was committed when it found a leader; exit "
-        "status 1 if that takes longer",
+        help="wait until the node is ready, and has applied everything that was committed when it found a leader; "
+        "exit status 1 if that takes longer",
     )
     parser.add_argument("--watch", action="store_true", help="show it again every second, until Ctrl-C")
     add_database(parser)
@@ -121,14 +121,14 @@ def _wait(context: Context, deadline: float, *, excused: bool) -> None:
         if missing is None:
             return
         if time.monotonic() > deadline:
-            raise CommandError(f"{context.config.address} does not serve after {timeout:g} s: {missing}")
+            raise CommandError(f"{context.config.address} is not ready after {timeout:g} s: {missing}")
         time.sleep(WAIT_POLL)
 
 
 def _missing(status: NodeStatus, sought: int | None) -> str | None:
     """Return why the node does not serve the log index ``sought`` yet, or None if it does."""
     if sought is None:
-        return status.get("problem") or "it knows no leader that it reaches"
+        return status.get("problem") or "it cannot reach a leader"
     found = obstacles(status, Demands())
     if "suspect" in found:
         return status["suspect"]

@@ -14,8 +14,8 @@ def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "unlock",
-        help="take a lock away from its holder, whose further writes under it are refused; exit status 1 if "
-        "nobody has it",
+        help="take a lock away from its holder, whose further writes under it are refused; exit status 1 if the lock "
+        "is free",
     )
     parser.add_argument("name", metavar="NAME", help="as `raft locks` shows it")
     parser.add_argument("--yes", action="store_true", help="release the lock; without this, only show its holder")

@@ -100,8 +100,8 @@ class RepeatedCrash(RequestFault):
 
     def __init__(self, deaths: int, pause: float, position: int) -> None:
         super().__init__(
-            f"{deaths} processes in a row ended while they applied it, as when the system kills them for the memory "
-            f"that they use: this one waits for {pause:.0f} s before it tries, or until `manage.py raft retry`",
+            f"{deaths} processes in a row died while they applied it, perhaps because they ran out of memory: this "
+            f"process waits {pause:.0f} s before it tries, or until you run `manage.py raft retry`",
             Work(position, None),
             Cause.CRASH,
         )
@@ -111,7 +111,7 @@ class HeldBack(NodeFault):
     """The log has a motion about the entry that is not decided yet."""
 
     def __init__(self) -> None:
-        super().__init__("the group is deciding whether to abort a request in it")
+        super().__init__("the cluster is deciding whether to abort a request in it")
 
 
 class RetryApply:
@@ -349,7 +349,7 @@ class Applier:
             if not self.guard.halted:
                 self.whole = self._machine.file.fold()
         except (apsw.Error, NodeFault):
-            logger.exception("the last look at the file failed")
+            logger.exception("the final check of the file failed")
         finally:
             self._machine.close()
             self._attempts.close()
@@ -590,7 +590,7 @@ class Applier:
         except Exception:
             if self.stuck is None:  # else it is in the way of the entry as well, which is tried again
                 self._tending = False
-                logger.exception("the WAL is not kept below its limit any more")
+                logger.exception("the WAL is no longer kept below its limit")
 
     def _rest(self) -> float:
         """Return for how many seconds the thread may wait for a task before other work is due."""

@@ -67,7 +67,7 @@ class Attempts:
             self._path.unlink(missing_ok=True)  # another user's
             return files.create(self._path, self._path.parent.stat().st_mode & 0o666)
         except OSError as error:
-            logger.warning("what is being applied is not written down in %s: %s", self._path, error)
+            logger.warning("the entry that is being applied could not be recorded in %s: %s", self._path, error)
             return None
 
     def _read(self, form: struct.Struct, offset: int) -> tuple[Any, ...]:

@@ -110,7 +110,7 @@ class FileGuard:
                 machine.replacer.adopt(machine.applied_index, machine.applied_term)
                 self._lane.replaced()
         except (apsw.Error, OSError, NodeFault):
-            logger.exception("what another program wrote to %s cannot be taken over", machine.path)
+            logger.exception("what another program wrote to %s cannot be adopted", machine.path)
             return False
         self._applier.refresh_state()
         self._host.on_adopted(reason, machine.applied_index)

@@ -63,8 +63,8 @@ class Installer:
                 problem = error
                 if not resync and (isinstance(error, OSError) or machine.applied_index >= index):
                     guard.halted = True
-                    logger.exception("the copy %s cannot be taken over", copy)
-                    self._host.fail(f"a copy of another node's database could not be taken over: {error}")
+                    logger.exception("the copy %s cannot be installed", copy)
+                    self._host.fail(f"a copy of another node's database could not be installed: {error}")
                     return
         if problem is None:
             self._applier.continue_after_copy(resync=resync)

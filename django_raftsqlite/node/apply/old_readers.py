@@ -96,7 +96,7 @@ class SnapshotWatch:
                 self._also()
                 self.check()
             except Exception:
-                logger.exception("old readers of %s cannot be found out", self._path)
+                logger.exception("old readers of %s cannot be identified", self._path)
 
 
 def shown(sql: str) -> str:

@@ -158,7 +158,7 @@ class _Connection:
         except (wire.Closed, TimeoutError):
             pass
         except Exception:
-            logger.exception("an attached process (%s) was cut off", self.pid or "before it said who it is")
+            logger.exception("an attached process (%s) was disconnected", self.pid or "before it identified itself")
         finally:
             self._rollback()
             self._socket.close()

@@ -274,8 +274,8 @@ class Aborts:
             return None
         if past:
             advice = (
-                f"only {_listed(past)} has applied it, and a learner sends no copies. Remove the cause, "
-                "or stop all members and run `manage.py raft recover` there"
+                f"only {_listed(past)} has applied it, and a learner cannot send a copy. Fix the cause, or stop all "
+                "members and run `manage.py raft recover` there"
             )
         elif older := _older(reports):
             advice = f"it can be aborted once django-raftsqlite is upgraded on {_listed(older)}"
@@ -286,11 +286,11 @@ class Aborts:
             missing = self._missing(entry, standings) - at_work
             if not missing and not doubtful:
                 return None
-            whom = [f"{member} (away, suspect, removed, or on a new disk)" for member in sorted(missing)]
+            whom = [f"{member} (down, suspect, removed, or on a new disk)" for member in sorted(missing)]
             whom += [f"{member} (its file may have lost recent writes)" for member in sorted(doubtful)]
             advice = (
-                f"the group does not abort it, because {' or '.join(whom)} may have applied it. Remove the cause, "
-                "start the members that are away, or type `manage.py raft abort`"
+                f"the cluster does not abort it, because {' or '.join(whom)} may have applied it. Fix the cause, "
+                "start the members that are down, or run `manage.py raft abort`"
             )
         text = f"log entry {entry} cannot be applied ({standing.reason}): {advice}"
         return {"index": entry, "position": standing.position, "abortable": not (past or older), "text": text}

@@ -32,7 +32,7 @@ def waits_for_copies(members: Collection[str]) -> str:
     names = " and ".join(sorted(members))
     return (
         f"nothing can be committed before {names} {'has' if len(members) == 1 else 'have'} a copy of the database, "
-        "which is being sent (raft status tells how far it is)"
+        "which is being sent (raft status shows the progress)"
     )
 
 
@@ -124,7 +124,7 @@ class Leader:
             return waits_for_copies(lacking)
         if self.stuck is not None:
             return f"the leader is stuck: {self.stuck}"
-        return None if self.view.established else "the leader has yet to commit the first entry of its term"
+        return None if self.view.established else "the leader has not committed the first entry of its term yet"
 
     def stop(self) -> None:
         """This node stopped itself."""

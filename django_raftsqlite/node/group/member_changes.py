@@ -105,7 +105,7 @@ class MemberChangeSender:
         for wish in list(self._wishes.values()):
             if wish.verb == "transfer" and view.leader is not None and self._transferred(wish, view.leader):
                 self._wishes.pop(wish.token)
-                wish.set(f"{view.leader} leads the group")
+                wish.set(f"{view.leader} leads the cluster")
             elif now - wish.asked >= ASK_EVERY and view.leader is not None:
                 wish.asked = now
                 self._ask(wish, view.leader)
@@ -189,7 +189,7 @@ def _done(members: Members, verb: str, address: str, *, learner: bool, again: bo
     """Return whether the wish already holds; ``again``: perhaps because it was sent before."""
     member = members.get(address)
     if verb == "remove":
-        return f"{address} is not a member any more" if member is None and again else None
+        return f"{address} is no longer a member" if member is None and again else None
     if member is None or learner != (member.role is Role.LEARNER):
         return None
     if learner:

@@ -66,19 +66,19 @@ def weigh(named: frozenset[str], own: str, expect: int | None) -> tuple[bool, st
     """Whether these may found a group, this node (``own``) among them; and if not, what is in the way of that."""
     shown = ", ".join(sorted(named)[:SHOWN]) + (", ..." if len(named) > SHOWN else "")
     if not named - {own}:
-        return False, f"names {shown or 'nobody'}: there is nobody to be asked"
+        return False, f"names {shown or 'nobody'}: there is no other node to ask"
     if expect is None:
         return False, None
     if len(named) < expect:
-        return False, f"names {len(named)} of the {expect} nodes that found a group together: {shown}"
+        return False, f"names {len(named)} of the {expect} nodes that found a cluster together: {shown}"
     if len(named) > expect:
         return False, (
-            f"names {len(named)} nodes, more than the {expect} that found a group together: {shown}. One of them is "
-            f"asked to admit this node. If there is no group yet, write expect={len(named)} on all of them, or have "
-            "those removed from DNS that do not belong there"
+            f"names {len(named)} nodes, more than the {expect} that found a cluster together: {shown}. One of them "
+            f"is asked to admit this node. If there is no cluster yet, write expect={len(named)} on all of them, or "
+            "remove the extra nodes from DNS"
         )
     if own not in named:
         return False, (
-            f'names {shown}, and not this node, {own}: write OPTIONS["node"] as it stands there, or wait for it'
+            f'names {shown}, but not this node, {own}: spell OPTIONS["node"] as in DNS, or wait until DNS lists it'
         )
     return True, None

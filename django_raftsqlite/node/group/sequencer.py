@@ -269,7 +269,7 @@ class Sequencer:
             return
         if now - holder.active >= self._lease_timeout + LEASE_GRACE:
             self.holder = None
-            why = f"nothing was heard of its holder for {now - holder.active:.1f} s while others waited for it"
+            why = f"its holder was silent for {now - holder.active:.1f} s while others waited for it"
             yield Refusal(holder.source, holder.id, "revoked", why)
 
     def forget_source(self, source: str) -> None:

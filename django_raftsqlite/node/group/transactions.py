@@ -85,16 +85,16 @@ class Transactions:
             if turn is None and how is None:
                 return None
             if turn is not None and not self._turns.end(turn, why):
-                return EndResult(False, f"the transaction {name} is being committed, and cannot be ended any more")
+                return EndResult(False, f"the transaction {name} is being committed, and can no longer be ended")
             if turn is None and name in self._ended:
-                return EndResult(False, f"the transaction {name} was ended already")
+                return EndResult(False, f"the transaction {name} has already been ended")
             if turn is None and how != ROLLED_BACK:
                 return EndResult(False, f"the transaction {name} {how}: it cannot be ended")
             while len(self._ended) >= REMEMBERED:
                 del self._ended[next(iter(self._ended))]
             self._ended[name] = why
         if turn is None:
-            return EndResult(False, f"the transaction {name} was rolled back already")
+            return EndResult(False, f"the transaction {name} has already been rolled back")
         return EndResult(True, f"the transaction {name} was ended: {turn.who}: {turn.latest}")
 
 
@@ -171,7 +171,7 @@ class EndRequests:
             return
         self.give_up(wish)
         silent = sorted({*self._raft.view.members.by_address} - {self._address, *tellers(self._core.heard())})
-        but = f"; not known of {', '.join(silent)}, which is away or runs an older release" if silent else ""
+        but = f"; no answer from {', '.join(silent)}, which is down or runs an older release" if silent else ""
         wish.set(EndResult(False, f"there is no transaction {wish.name}{but}"))
 
 

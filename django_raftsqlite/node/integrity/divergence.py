@@ -187,8 +187,8 @@ class Divergence:
         if peer in self._differing:
             return
         reason = (
-            f"its content differs from that of {peer} since log entry {index} or earlier, and nobody can tell which "
-            "of the two is wrong: more than half of the members would have to agree"
+            f"its content differs from that of {peer} since log entry {index} or earlier, and there is no majority "
+            "to decide which copy is correct"
         )
         self._differing[peer] = index, reason
         self._trust.undecided(peer, reason, index)

@@ -155,7 +155,7 @@ class FileNote:
                 files.sync(database.parent)
             self._put(durable=durable, synced=True, whole=whole)
         except OSError:
-            logger.warning("what is done to %s while its node is stopped will not be found", database, exc_info=True)
+            logger.warning("changes to %s while its node is stopped will not be detected", database, exc_info=True)
             with suppress(OSError):
                 self._path.unlink(missing_ok=True)
 

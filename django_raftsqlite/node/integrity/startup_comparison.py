@@ -69,5 +69,8 @@ class StartupComparison:
         elif view.members.voters <= {*digests, self._address} and not self._told:
             self._told = True
             other = min(digests)
-            reason = f"{touched}; so it was on {other}, the contents differ, and nobody can tell which is right"
+            reason = (
+                f"{touched}; the same happened on {other}, their contents differ, and there is no majority to decide "
+                "which copy is correct"
+            )
             self._trust.undecided(other, reason, mine["index"])

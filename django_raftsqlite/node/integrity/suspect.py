@@ -127,15 +127,17 @@ class SuspectMarker:
 def unavailable(reason: str) -> Unavailable:
     """Return the error for anybody who uses a suspect node."""
     return Unavailable(
-        f"this node is suspect, so it serves neither reads nor writes until it has the content of a sound member: "
-        f"{reason}",
+        "this node is suspect, so it serves neither reads nor writes until it has copied the database from a healthy "
+        f"member: {reason}",
         "suspect",
     )
 
 
 def gone(reason: str) -> Unavailable:
     """Return the error for anybody who uses a node that has been removed from its group."""
-    return Unavailable(f"this node serves neither reads nor writes, since it is in no group: {reason}", "failed")
+    return Unavailable(
+        f"this node serves neither reads nor writes, because it is not a member of a cluster: {reason}", "failed"
+    )
 
 
 class FileHealth:
@@ -189,7 +191,7 @@ class FileHealth:
         try:
             self._mark.set(reason, self.least)
         except OSError as error:
-            self._host.fail(f"that this node is suspect ({reason}) could not be written down: {error}")
+            self._host.fail(f"this node is suspect ({reason}), and could not record that on disk: {error}")
             return
         logger.error(
             "node %s is suspect, and serves neither reads nor writes: %s",
@@ -221,7 +223,7 @@ class FileHealth:
         with self._mutex:
             reason, self.suspect, self.least = self.suspect, None, 0
         logger.warning(
-            "node %s has the content of a sound member, and serves again; it was suspect: %s",
+            "node %s has copied the database from a healthy member, and is serving again; it was suspect: %s",
             self._config.address,
             reason,
             extra={"raft_event": "node_restored", "raft_node": self._config.address},

@@ -145,8 +145,8 @@ class Archiver:
             self._tick(view)
         except Exception as error:
             self._broken = True
-            self.problem = f"the log is not archived any more: {error!r}"
-            logger.exception("the log is not archived any more")
+            self.problem = f"the log is no longer being archived: {error!r}"
+            logger.exception("the log is no longer being archived")
 
     def _tick(self, view: RaftView) -> None:
         now, self._first = time.monotonic(), view.first_index
@@ -268,9 +268,9 @@ class Archiver:
             return
         self._parted, self._due = (archive.name, last), 0.0
         self.problem = (
-            f"a copy of this database, which runs elsewhere, writes into the archive {archive.name.hex()}: what that "
-            f"has behind log index {last} is not this database's. Another archive starts from there. Give the copy "
-            "a storage of its own"
+            f"a copy of this database, which runs elsewhere, writes to the archive {archive.name.hex()}: the entries "
+            f"after log index {last} are not this database's, so a new archive starts there. Give the copy its own "
+            "storage"
         )
         logger.error("%s", self.problem)
 
@@ -318,9 +318,9 @@ class Archiver:
                 return found or None
             self._given_up, self.gap = archived, first
             logger.error(
-                "the archive lacks the log entries %d to %d, which were cut from the log before they could be "
-                "archived, and which no member in reach has: no moment from then until the next backup can be "
-                "restored. Take a backup now",
+                "the archive lacks the log entries %d to %d, which were truncated from the log before they could be "
+                "archived, and which no reachable member has: point-in-time recovery is not possible from there "
+                "until the next backup. Take a backup now",
                 archived + 1,
                 view.first_index,
             )

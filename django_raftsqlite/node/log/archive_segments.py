@@ -73,7 +73,7 @@ def encode_segment(archive: bytes, entries: Sequence[LogEntry]) -> tuple[Segment
 def decode_segment(name: SegmentName, archive: bytes, data: bytes) -> list[LogEntry]:
     """The entries of a segment of that archive. Raises BadSegment."""
     if hashlib.sha256(data).hexdigest()[:32] != name.sha256:
-        raise BadSegment("it was not written to its end, or is damaged")
+        raise BadSegment("it is incomplete or damaged")
     try:
         with gzip.GzipFile(fileobj=BytesIO(data)) as file:
             packed = file.read(LARGEST + 1)
@@ -86,7 +86,7 @@ def decode_segment(name: SegmentName, archive: bytes, data: bytes) -> list[LogEn
     except (OSError, EOFError, zlib.error, TypeError, ValueError, msgpack.UnpackException) as error:
         raise BadSegment(f"it cannot be read: {error}") from error
     if (form, of) != (FORMAT, archive):
-        raise BadSegment("it is of another format, or another archive")
+        raise BadSegment("it has another format, or belongs to another archive")
     if [index for index, _, _ in entries] != list(range(name.first, name.last + 1)):
-        raise BadSegment("its entries are not those of its name")
+        raise BadSegment("its entries do not match its name")
     return entries

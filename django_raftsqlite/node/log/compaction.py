@@ -60,9 +60,9 @@ class Cut:
     first_index: int
 
     def __str__(self) -> str:
-        kept = "" if self.first_index == self.synced else "; what follows is kept for others that have yet to get it"
+        kept = "" if self.first_index == self.synced else "; later entries are kept for those that still need them"
         return (
-            f"the database is on the disk up to log index {self.synced}, and stands for the entries of the log up to "
+            f"the database is synced to disk up to log index {self.synced}, and the Raft log is truncated up to "
             f"{self.first_index}{kept}"
         )
 
@@ -162,7 +162,9 @@ class Compaction:
             self._next = time.monotonic() + RETRY_AFTER
             if str(result) != self._problem:
                 self._problem = str(result)
-                logger.warning("the Raft log cannot be cut, since the database is not on the disk: %s", result)
+                logger.warning(
+                    "cannot truncate the Raft log, because the database could not be synced to disk: %s", result
+                )
             return
         self._problem = ""
         self._cut, self.synced = time.monotonic(), result

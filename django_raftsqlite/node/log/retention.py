@@ -102,7 +102,7 @@ class Upkeep:
             self._tick(view)
         except Exception:
             self._broken = True
-            logger.exception("the Raft log is not kept short any more, and no copies of the database are sent")
+            logger.exception("the Raft log is no longer being truncated, and no copies of the database are sent")
 
     def _tick(self, view: RaftView) -> None:
         if self._trust.suspect is None:

@@ -140,7 +140,7 @@ class SnapshotTarget:
         if layout != self.layout and not self._driver.halted:
             self._tell(
                 f"{peer} sends a copy with pages of {layout.page_size} bytes in {layout.encoding}, and this node's "
-                f"file has pages of {self.layout.page_size} bytes in {self.layout.encoding}: it cannot be taken"
+                f"file has pages of {self.layout.page_size} bytes in {self.layout.encoding}: it cannot be installed"
             )
             self._host.distrust(str(self.problem))
             return
@@ -226,7 +226,7 @@ class SnapshotTarget:
             transfer.received = transfer.written = transfer.asked = transfer.synced = there
             transfer.phase, transfer.heard, self.problem = "receiving", time.monotonic(), None
             logger.info(
-                "taking a copy of the database at log index %d from %s (%.1f MiB, %.1f of them are here)",
+                "receiving a copy of the database at log index %d from %s (%.1f MiB, %.1f MiB already received)",
                 transfer.index,
                 transfer.source,
                 transfer.size / 2**20,
@@ -281,7 +281,7 @@ class SnapshotTarget:
 
         def write() -> None:
             if os.pwrite(descriptor, data, offset) != len(data):
-                raise OSError(f"{transfer.path} was written in part")
+                raise OSError(f"{transfer.path} was only partly written")
             if sync:
                 files.sync_descriptor(descriptor, data_only=True)
 
@@ -308,7 +308,7 @@ class SnapshotTarget:
             if isinstance(result, Exception):
                 self._fault(transfer, result)
             elif result != transfer.id:
-                self._tell(f"the copy that came from {transfer.source} is damaged, and is taken again")
+                self._tell(f"the copy that came from {transfer.source} is damaged, and will be fetched again")
                 self._end(transfer, keep=False)
             else:
                 transfer.phase = "installing"
@@ -331,7 +331,7 @@ class SnapshotTarget:
             )
             self.problem = None
         elif not isinstance(error, Stopped):
-            self._tell(f"the copy of the database could not be taken over: {error}")
+            self._tell(f"the copy of the database could not be installed: {error}")
         # A member that does not have enough space for it now may have later; all else is begun again.
         self._end(transfer, keep=isinstance(error, NoSpace))
 

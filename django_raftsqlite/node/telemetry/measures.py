@@ -177,7 +177,7 @@ class Measures:
         elif 0 <= self._ready_at <= applied:
             self._ready = True
             logger.info(
-                "node %s has caught up with its group at log index %d",
+                "node %s has caught up with its cluster at log index %d",
                 self._address,
                 self._ready_at,
                 extra={"raft_event": "node_ready", "raft_node": self._address, "raft_index": self._ready_at},

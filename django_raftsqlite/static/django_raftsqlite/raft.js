@@ -73,7 +73,7 @@
         const answer = await fetch(live.dataset.url, { credentials: "same-origin", cache: "no-store", signal: given.signal });
         const text = await answer.text();
         if (answer.redirected || answer.status === 403) {
-          say(lost, "You are logged out, or may not see this any more. Load the page again.");
+          say(lost, "You are logged out, or no longer have permission to see this. Reload the page.");
           return;
         }
         if (!answer.ok) {
@@ -89,7 +89,7 @@
         heard = Date.now();
         say(lost, "");
       } catch (error) {
-        say(lost, "This node does not answer. What you see below is old; other nodes may serve the page.");
+        say(lost, "This node does not answer. The data below is out of date; try this page on another node.");
       } finally {
         clearTimeout(timer);
       }

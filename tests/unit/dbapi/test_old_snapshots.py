@@ -180,7 +180,7 @@ def test_a_write_after_a_snapshot_was_given_up_goes_on_if_all_is_as_it_was_read(
     end(node, far_above=True)
     connect().execute(f"UPDATE t SET a = 7 WHERE id = {1 if changed else 2}")
     if changed:
-        with pytest.raises(TransactionConflict, match="answered differently"):
+        with pytest.raises(TransactionConflict, match="would now give a different result"):
             connection.execute("UPDATE t SET a = a + 1 WHERE id = 1")
         connection.execute("ROLLBACK")
     else:

@@ -69,7 +69,7 @@ def test_staff_with_the_permission_to_look_sees_the_page_without_buttons(people:
     assert URL in people[LOOKER].get("/admin/").content.decode()
     response = people[LOOKER].get(URL)
     assert response.status_code == 200
-    assert "1 of 1 members are in reach" in text_of(response)
+    assert "1 of 1 members are reachable" in text_of(response)
     assert b'action="/admin/django_raftsqlite' not in response.content
     for data in ({}, {"confirmed": "1"}):
         assert people[LOOKER].post(f"{URL}default/verify/", data).status_code == 403
@@ -123,7 +123,7 @@ def test_priority_and_zone_are_shown_if_a_member_sets_one(
 def test_the_live_part_is_the_same_without_the_frame(people: dict[str, Client]) -> None:
     live = people[BOSS].get(f"{URL}default/live/").content.decode()
     assert "<html" not in live
-    assert "1 of 1 members are in reach" in live
+    assert "1 of 1 members are reachable" in live
 
 
 def test_what_comes_from_outside_is_escaped(people: dict[str, Client], monkeypatch: pytest.MonkeyPatch) -> None:
@@ -163,7 +163,7 @@ def test_a_node_that_does_not_answer_is_told_and_the_page_stays(
     monkeypatch.setattr(page, "node_status", fails)
     for url in (URL, f"{URL}default/live/"):
         text = text_of(people[BOSS].get(url))
-        assert "Something does not work: the node does not answer." in text
+        assert "Something is not working: the node does not answer." in text
         assert "nobody hosts it" in text
 
 
@@ -193,7 +193,7 @@ def test_without_a_leader_who_is_logged_in_sees_the_page(
     with reads("leader"), override_settings(**sessions):
         response = people[LOOKER].get(url)
     assert response.status_code == 200
-    assert "No leader is in reach" in text_of(response)
+    assert "No leader is reachable" in text_of(response)
 
 
 def test_without_a_leader_others_are_told_what_to_do(database: Any, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -209,11 +209,11 @@ def test_where_nobody_may_read_the_page_says_so_and_what_to_do(
     """As after a power failure of all machines."""
 
     def fails(*_: Any) -> Any:
-        raise OperationalError("nobody may read here yet")
+        raise OperationalError("this node cannot serve reads yet")
 
     monkeypatch.setattr(ModelBackend, "get_user", fails)
     text = text_of(people[BOSS].get(URL))
-    assert "nobody may read here yet" in text and "manage.py raft status" in text
+    assert "this node cannot serve reads yet" in text and "manage.py raft status" in text
 
 
 def test_another_alias_is_not_found(people: dict[str, Client]) -> None:
@@ -322,7 +322,7 @@ def test_an_action_is_done_also_where_it_cannot_be_noted(
     monkeypatch.setattr(page.RaftAdmin, "_note", fails)
     answer = people[BOSS].post(f"{URL}default/do/", {"confirmed": "1"}, follow=True)
     assert done == [("default", "")]
-    assert "could not be noted" in text_of(answer)
+    assert "could not be recorded" in text_of(answer)
 
 
 def test_verify_and_backup_do_what_they_say(people: dict[str, Client], tmp_path: Any, monkeypatch: Any) -> None:
@@ -349,7 +349,7 @@ def test_snapshot_cuts_the_log_and_says_how_much(people: dict[str, Client]) -> N
 
     assert "This is not a backup" in text_of(people[BOSS].post(f"{URL}default/snapshot/"))
     answer = people[BOSS].post(f"{URL}default/snapshot/", {"confirmed": "1"}, follow=True)
-    assert "the database is on the disk up to log index" in text_of(answer)
+    assert "the database is synced to disk up to log index" in text_of(answer)
     assert "Snapshot: " in LogEntry.objects.get().get_change_message()
     eventually(lambda: node_status()["log"]["first_index"] > 1, "the log is cut")
 

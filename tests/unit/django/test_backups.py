@@ -145,12 +145,12 @@ class TestTaking:
     ) -> None:
         """Also of a failure, with the reason."""
         manifest = take_backup("default", config, place, name="one")
-        with pytest.raises(BackupFailed, match="one exists already"):
+        with pytest.raises(BackupFailed, match="one already exists"):
             take_backup("default", config, place, name="one")
         first, second = told
         assert (first["using"], first["manifest"], first["error"]) == ("default", manifest, None)
         assert second["manifest"] is None
-        assert "exists already" in str(second["error"])
+        assert "already exists" in str(second["error"])
         assert len(find_backups(place)) == 1
 
     def test_it_warns_if_the_running_node_has_no_archive_yet(self, config: NodeConfig, place: Place) -> None:
@@ -265,7 +265,7 @@ class TestPlaces:
     def test_a_name_that_is_taken_is_not_written_over(self, place: Place) -> None:
         """Nor is another one used, as storages like to."""
         place.write("f/a", io.BytesIO(b"first"), lambda _: None)
-        with pytest.raises(PlaceError, match="exists already"):
+        with pytest.raises(PlaceError, match="already exists"):
             place.write("f/a", io.BytesIO(b"second"), lambda _: None)
         assert place.names("f") == ["a"]
         with contextlib.closing(place.open("f/a")) as file:
@@ -489,7 +489,7 @@ class TestCommands:
         (listed,) = json.loads(command(config, "backups", str(kept), "--format", "json"))
         assert listed["manifest"]["file"] == name
         write(node, "DELETE FROM t")
-        with pytest.raises(CommandError, match="say --yes"):
+        with pytest.raises(CommandError, match="add --yes"):
             command(config, "restore", str(kept))
         assert read(node, "SELECT count(*) FROM t") == [(0,)]
         assert "on all members" in command(config, "restore", str(kept / name), "--yes")
@@ -543,12 +543,12 @@ class TestCommands:
     @pytest.mark.parametrize(
         ("arguments", "text"),
         [
-            (["backup"], "write where to"),
+            (["backup"], "give a destination"),
             (["backup", "x", "--storage", "default"], "not both"),
-            (["backup", "/nowhere/x"], "there is no folder /nowhere"),
-            (["backups", "/nowhere"], "there is no folder /nowhere"),
+            (["backup", "/nowhere/x"], "there is no directory /nowhere"),
+            (["backups", "/nowhere"], "there is no directory /nowhere"),
             (["backup", "--storage", "nowhere"], "nowhere"),
-            (["restore"], "write what to restore"),
+            (["restore"], "name what to restore"),
             (["restore", "/nowhere/x"], "no backup x"),
             (["load", "/nowhere/x"], "there is no file"),
         ],
@@ -571,9 +571,9 @@ class TestCommands:
         assert read(open_node(config), "SELECT x FROM t") == [("in the -wal",)]
         with pytest.raises(CommandError, match=f"raft load {path}"):
             command(config, "restore", str(path), "--yes")
-        with pytest.raises(CommandError, match="say --yes"):
+        with pytest.raises(CommandError, match="add --yes"):
             command(config, "load", str(path))
-        with pytest.raises(CommandError, match="of this node itself"):
+        with pytest.raises(CommandError, match="this node's own database file"):
             command(config, "load", str(config.name))
 
 
@@ -597,7 +597,7 @@ def test_the_progress_on_a_terminal_is_a_bar(node: ProcessNode, config: NodeConf
     terminal = Terminal()
     with restoring.from_file(config, config_copy(config, tmp_path), Progress(lambda _: None, terminal)) as ready:
         ready.restore()
-    assert "sending it to the group: 100%" in terminal.getvalue()
+    assert "sending it to the cluster: 100%" in terminal.getvalue()
 
 
 def config_copy(config: NodeConfig, tmp_path: Path) -> Path:

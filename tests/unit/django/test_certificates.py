@@ -113,13 +113,13 @@ def test_keys_are_for_their_owner_alone(authority: Path) -> None:
 
 def test_nothing_is_replaced(authority: Path) -> None:
     before = (authority / "authority.key").read_bytes()
-    with pytest.raises(CommandError, match="is there already"):
+    with pytest.raises(CommandError, match="already exists"):
         cert("init", "--dir", str(authority))
     assert (authority / "authority.key").read_bytes() == before
     cert("issue", "a.example", "--dir", str(authority))
-    with pytest.raises(CommandError, match="is there already"):
+    with pytest.raises(CommandError, match="already exists"):
         cert("issue", "a.example", "--dir", str(authority))
-    with pytest.raises(CommandError, match="is there already"):
+    with pytest.raises(CommandError, match="already exists"):
         cert("issue", "authority", "--dir", str(authority))
     assert (authority / "authority.key").read_bytes() == before
 

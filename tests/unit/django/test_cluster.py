@@ -73,7 +73,7 @@ def test_a_folder_keeps_the_members_it_was_made_with(tmp_path: Path, changed: di
 @pytest.mark.parametrize(
     ("changed", "message"),
     [
-        ({"nodes": 0}, "--nodes is 0: write a number from 1"),
+        ({"nodes": 0}, "--nodes is 0: use at least 1"),
         ({"port": 0}, "--port 0 leaves no room for the ports 0 to 2"),
         ({"port": 65534}, "--port 65534 leaves no room for the ports 65534 to 65536"),
         ({"raft_port": 65534}, "--raft-port 65534 leaves no room"),
@@ -92,7 +92,7 @@ def test_a_damaged_folder_is_named(tmp_path: Path) -> None:
     with pytest.raises(ClusterError, match=r"cluster\.json is damaged"):
         plan(tmp_path)
     (tmp_path / "file").touch()
-    with pytest.raises(ClusterError, match="cannot be made"):
+    with pytest.raises(ClusterError, match="cannot be created"):
         plan(tmp_path / "file" / "folder")
 
 

@@ -283,8 +283,8 @@ def test_the_status_says_how_far_the_others_are() -> None:
 
 
 def test_the_status_says_for_whom_the_next_protocol_waits() -> None:
-    waits = {"used": 1, "speaks": [1, 2], "waits_for": ["a:1 speaks 1 at most", "b:1 was not heard of"]}
-    line = "protocol       1, and 2 when all members speak it: a:1 speaks 1 at most, b:1 was not heard of"
+    waits = {"used": 1, "speaks": [1, 2], "waits_for": ["a:1 speaks 1 at most", "b:1 has not been heard from"]}
+    line = "protocol       1, and 2 when all members speak it: a:1 speaks 1 at most, b:1 has not been heard from"
     assert line in render("x", {**STATUS, "protocol": waits})
 
 
@@ -297,8 +297,8 @@ def test_the_status_says_who_is_reluctant_to_lead() -> None:
 
 def test_status_shows_how_much_is_kept_of_requests() -> None:
     kept = {**STATUS, "origins": 3, "outcomes": 12, "parted": 0}
-    assert "requests       12 outcomes kept for 3 origins\n" in render("x", kept)
-    assert "12 outcomes kept for 3 origins, parts of 2 transactions\n" in render("x", {**kept, "parted": 2})
+    assert "requests       12 outcomes kept for 3 processes\n" in render("x", kept)
+    assert "12 outcomes kept for 3 processes, parts of 2 transactions\n" in render("x", {**kept, "parted": 2})
 
 
 def test_status_shows_the_size_of_the_wal_and_who_keeps_it() -> None:
@@ -310,7 +310,7 @@ def test_status_shows_the_size_of_the_wal_and_who_keeps_it() -> None:
 def test_status_shows_the_log_and_snapshots_on_their_way() -> None:
     log = {"entries": 301, "first_index": 1700, "bytes": 5 * 2**19}
     assert "Raft log       301 entries from 1700 on, 2.5 MiB\n" in render("x", {**STATUS, "log": log})
-    assert "2.5 MiB, cut 2 min ago\n" in render("x", {**STATUS, "log": {**log, "synced_ago": 130.0}})
+    assert "2.5 MiB, truncated 2 min ago\n" in render("x", {**STATUS, "log": {**log, "synced_ago": 130.0}})
     transfer = {"index": 12, "bytes": 2**20, "size": 4 * 2**20}
     told = {"sending": [{"to": "a:1", **transfer}], "receiving": {"from": "b:2", "phase": "receiving", **transfer}}
     table = render("x", {**STATUS, "snapshots": {**told, "problem": "no space"}})
@@ -347,7 +347,7 @@ def test_a_failed_node_says_why() -> None:
 def test_a_stuck_node_says_what_is_in_its_way() -> None:
     why = "log entry 8 (VACUUM) cannot be applied on this node: database or disk is full"
     table = render("x", {**STATUS, "stuck": why})
-    assert f"STUCK          refuses writes, and keeps trying: {why}" in table
+    assert f"STUCK          refuses writes, and keeps retrying: {why}" in table
     assert "UNDECIDED      n2 is away" in render("x", {**STATUS, "undecided": {"text": "n2 is away"}})
 
 
@@ -393,7 +393,7 @@ def test_a_transaction_is_listed_and_ended_by_its_id_and_retry_does_not_repeat_i
 
 
 def test_members_whose_transactions_are_not_known_are_named() -> None:
-    assert "Not known of a:1, b:2" in at_work({"transactions": [], "transactions_unknown": ["a:1", "b:2"]})
+    assert "No answer from a:1, b:2" in at_work({"transactions": [], "transactions_unknown": ["a:1", "b:2"]})
 
 
 def test_status_exits_with_1_without_a_leader(monkeypatch: Any) -> None:
@@ -415,7 +415,7 @@ def test_status_waits_until_the_node_has_what_was_committed(monkeypatch: Any) ->
 @pytest.mark.parametrize(
     ("changed", "missing"),
     [
-        ({"leader": None}, "it knows no leader that it reaches"),
+        ({"leader": None}, "it cannot reach a leader"),
         ({"leader": None, "problem": "the group has not begun"}, "the group has not begun"),
         ({"suspect": "its file was edited"}, "its file was edited"),
         ({}, "it has applied log entries up to 88 of 90"),

@@ -200,8 +200,8 @@ def test_a_secret_that_cannot_be_had_is_named_and_not_shown(settings: Any, tmp_p
         ({"env": "NO_SECRET"}, '["secret"]["env"]', "'NO_SECRET', and there is no such variable"),
         ({"env": 7}, '["secret"]["env"]', "is an integer"),
         ({"fil": "x"}, '["secret"]', "Did you mean 'file'?"),
-        ({"file": short, "env": "A_SECRET"}, '["secret"]', "one of them"),
-        ({}, '["secret"]', "one of them"),
+        ({"file": short, "env": "A_SECRET"}, '["secret"]', "exactly one key"),
+        ({}, '["secret"]', "exactly one key"),
         ([], '["secret"]', "a list of 0"),
         ([SECRET] * 3, '["secret"]', "a list of 3"),
         ([SECRET, SECRET], '["secret"]', "the same secret twice"),
@@ -236,7 +236,7 @@ WRONG_OPTIONS = [
         {"node": "127.0.0.1:7109", "peers": PEERS, "join": PEERS, "secret": SECRET},
         '["join"]',
         'is given, and so is "peers"',
-        "for a node that comes later",
+        "for a node that is added later",
     ),
     ({"node": PEERS[0], "join": [], "secret": SECRET}, '["join"]', "is empty", "one member or more"),
     ({"node": PEERS[0], "join": "x", "secret": SECRET}, '["join"]', "is a string", "one member or more"),
@@ -260,7 +260,7 @@ WRONG_OPTIONS = [
     ({"node": "a b:7101"}, '["node"]', "'a b' is not a host name", 'Write "host:port"'),
     ({"node": 7101}, '["node"]', "is 7101: is not a string", 'Write "host:port"'),
     (group(peers="127.0.0.1:7101"), '["peers"]', "is a string", "Write a list of all voting members"),
-    (group(peers=[]), '["peers"]', "is empty", "leave it out for a group of one"),
+    (group(peers=[]), '["peers"]', "is empty", "leave it out for a standalone node"),
     (group(peers=[*PEERS, "x"]), '["peers"]', "has the member 'x': it has no port", 'Write "host:port"'),
     (group(peers=[*PEERS, PEERS[1]]), '["peers"]', f"names {PEERS[1]!r} more than once", "each member once"),
     (group(node="127.0.0.1:7109"), '["node"]', "'127.0.0.1:7109', which is not one of the peers", "exactly as it"),
@@ -284,7 +284,7 @@ WRONG_OPTIONS = [
     (group(tls={"authority": []}), '["tls"]["certificate"]', "is missing", '{"certificate": path'),
     (group(tls={"certificate": 1}), '["tls"]["certificate"]', "is an integer", '{"certificate": path'),
     (group(tls={"certificate": "/no/such.pem"}), '["tls"]["certificate"]', "there is no such file", "a PEM file"),
-    (group(tls={"certificate": os.sep}), '["tls"]["certificate"]', "is '/', which is a folder", "a PEM file"),
+    (group(tls={"certificate": os.sep}), '["tls"]["certificate"]', "is '/', which is a directory", "a PEM file"),
     (group(tls={"certificat": "x"}), '["tls"]', "has the unknown key 'certificat'", "Did you mean 'certificate'?"),
     (
         {"reads": "leadr"},
@@ -368,8 +368,8 @@ WRONG_NAMES = [
     (":memory:", "a database in memory cannot be replicated or recovered"),
     ("file::memory:?mode=memory", "a database in memory cannot be replicated or recovered"),
     ("file:db.sqlite3?mode=ro", "URIs are not supported"),
-    (os.sep, "which is a folder"),
-    ("/no/such/folder/db.sqlite3", "the folder '/no/such/folder' does not exist"),
+    (os.sep, "which is a directory"),
+    ("/no/such/folder/db.sqlite3", "the directory '/no/such/folder' does not exist"),
 ]
 
 

@@ -231,7 +231,7 @@ def test_arguments_that_make_no_sense_together_are_refused(arguments: dict[str, 
 
 
 def test_a_token_of_one_alias_says_nothing_of_another() -> None:
-    with pytest.raises(ValueError, match='one of database "default"'):
+    with pytest.raises(ValueError, match='belongs to database "default"'):
         reads(session=token(), using="other")
     with reads(session=token(), using="default"):
         assert levels() == ("session", "local")

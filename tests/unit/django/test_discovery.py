@@ -81,35 +81,35 @@ def test_addresses_are_looked_up_for_nodes_that_are_known_by_theirs(settings: An
         ({"peers": f"{SRV}?expect=1"}, ["expect is '1'", "from 2 to 64"]),
         ({"peers": f"{SRV}?expect=three"}, ["expect is 'three'"]),
         ({"peers": f"{SRV}?expect=99999999999"}, ["expect is '99999999999'"]),
-        ({"peers": f"{SRV}?expect=3&expect=3"}, ["'expect' is unknown, or there twice"]),
+        ({"peers": f"{SRV}?expect=3&expect=3"}, ["'expect' is unknown or repeated"]),
         ({"peers": f"{SRV}?expcet=3"}, ["'expcet' is unknown", "expect"]),
-        ({"peers": f"{SRV}:7100?expect=3"}, ["SRV records tell the ports"]),
+        ({"peers": f"{SRV}:7100?expect=3"}, ["SRV records contain the ports"]),
         ({"peers": f"{SRV}/x?expect=3"}, ["more than a name"]),
         ({"peers": "dns+srv://?expect=3"}, ["it has no name"]),
         ({"peers": "dns+srv://a b?expect=3"}, ["is not a host name"]),
         ({"peers": "http://raft.example.org"}, ["is 'http://raft.example.org'", "Write", "dns+srv://"]),
         ({"peers": [f"{SRV}?expect=3"]}, ["alone, not in a list"]),
         ({"peers": f"{SRV}?expect=3&server=ns.example.org"}, ["server is 'ns.example.org'", "127.0.0.1:8600"]),
-        ({"join": f"{SRV}?expect=3"}, ['["join"]', "founds no group", 'Leave "expect" out']),
+        ({"join": f"{SRV}?expect=3"}, ['["join"]', "does not found a cluster", 'Leave "expect" out']),
         ({"join": SRV, "peers": ["a:1"]}, ['["join"]', 'so is "peers"']),
         ({"peers": f"{SRV}?expect=3", "role": "learner"}, ['["role"]', '"join" is missing']),
         ({"peers": f"{SRV}?expect=3", "node": None}, ['["node"]', 'although "peers" is given']),
         ({"peers": f"{SRV}?expect=3", "node": "Raft-0.example.org.:7100"}, ["Write 'raft-0.example.org:7100'"]),
         ({"peers": "dns://raft.example.org?expect=3"}, ["no port"]),
-        ({"peers": "dns://10.0.0.1:7100?expect=3"}, ["nothing to be looked up"]),
+        ({"peers": "dns://10.0.0.1:7100?expect=3"}, ["nothing to look up"]),
         (
             {"peers": "dns://raft.example.org:7100?expect=3"},
-            ["raft-0", "IP addresses only", "dns+srv"],
+            ["raft-0", "only IP addresses", "dns+srv"],
         ),
         (
             {"peers": "dns://raft.example.org:7100?expect=3", "node": "10.0.0.1:7101"},
-            ["all members are to be on the port 7100", "Write '10.0.0.1:7100' as node"],
+            ["all members must use the port 7100", "Write '10.0.0.1:7100' as node"],
         ),
         (
             {"peers": "dns://raft.example.org:7100?expect=3", "node": "[2001:DB8::1]:7100"},
-            ["as DNS has them", "Write '[2001:db8::1]:7100' as node"],
+            ["spelled as in DNS", "Write '[2001:db8::1]:7100' as node"],
         ),
-        ({"peers": f"{SRV}?expect=3", "tls": None}, ['["secret"]', "a group of several nodes would trust"]),
+        ({"peers": f"{SRV}?expect=3", "tls": None}, ['["secret"]', "a cluster of several nodes would trust"]),
         ({"peers": f"{SRV}?expect=3", "tls": None, "secret": SECRET}, ['["tls"]', "is not on a loopback address"]),
     ],
 )
@@ -186,7 +186,7 @@ def test_an_answer_that_names_too_many_or_nonsense_is_none() -> None:
     def say(*addresses: str) -> Discovery:
         return Discovery("peers", SRV, lambda: frozenset(addresses), expect=3, local=False)
 
-    with pytest.raises(LookupFailed, match="names 65 nodes; a group has 64 at most"):
+    with pytest.raises(LookupFailed, match="names 65 nodes; a cluster has 64 at most"):
         say(*(f"h{number}:1" for number in range(65))).look()
     with pytest.raises(LookupFailed, match="'h:0'"):
         say("h:0", "g:1").look()
@@ -222,13 +222,13 @@ def test_an_address_that_is_not_found_is_told(monkeypatch: pytest.MonkeyPatch) -
     ("named", "expect", "found", "says"),
     [
         ("", 3, False, "names nobody"),
-        ("a", 3, False, "names a: there is nobody to be asked"),
+        ("a", 3, False, "names a: there is no other node to ask"),
         ("ab", 3, False, "names 2 of the 3 nodes"),
         ("abc", 3, True, None),
-        ("bcd", 3, False, "and not this node, a"),
+        ("bcd", 3, False, "but not this node, a"),
         ("abcd", 3, False, "write expect=4 on all of them"),
         ("bcde", 3, False, "more than the 3"),
-        ("a", None, False, "nobody to be asked"),
+        ("a", None, False, "no other node to ask"),
         ("ab", None, False, None),
         ("abc", None, False, None),
     ],

@@ -141,7 +141,7 @@ def test_no_file_is_overwritten_or_left_behind_and_yes_is_refused(site: Site, tm
     for arguments, message in [
         ([str(out / "mine")], "never overwritten"),
         ([str(site.config.name)], "the NAME of the database itself"),
-        ([str(out / "no" / "file")], "there is no folder"),
+        ([str(out / "no" / "file")], "there is no directory"),
         ([str(out / "new"), "--yes"], "leave --yes out"),
         ([str(out / "new")], "is damaged"),
     ]:

@@ -33,7 +33,7 @@ def test_a_failed_follower_is_reopened_alone_and_after_a_pause(opened):
         site, cache = opened
         cache.status.return_value = {"role": "failed", "reason": "the disk is full"}
         machine.check()
-        assert "opened again in 1 s: the disk is full" in machine.summary
+        assert "reopened in 1 s: the disk is full" in machine.summary
         assert (site.close.called, cache.close.called) == (False, True)
         assert (opened[2].config, opened[2].status.called) == (cache.config, False)
         assert cache.config.host

@@ -174,7 +174,7 @@ def test_what_the_first_release_kept_is_listed_and_restored(make: Make, config: 
 def test_what_is_taken_stays_and_what_is_not_there_is_told(place: StoragePlace) -> None:
     """As in a folder."""
     place.write("f/a", io.BytesIO(b"first"), lambda _: None)
-    with pytest.raises(PlaceError, match="exists already"):
+    with pytest.raises(PlaceError, match="already exists"):
         place.write("f/a", io.BytesIO(b"second"), lambda _: None)
     assert (place.names("f"), place.folders(), place.names("g")) == (["a"], ["f"], [])
     with pytest.raises(PlaceError, match="nowhere"):

@@ -120,7 +120,7 @@ def test_a_database_without_a_backup_there_is_not_replaced_by_another_one(site: 
     """The command says what there is."""
     theirs = back_up(site("museum"), kept)
     bakery = site("bakery")
-    with pytest.raises(CommandError, match=f"write the name of the one that is meant(.|\n)*{theirs}"):
+    with pytest.raises(CommandError, match=f"name the one that you want(.|\n)*{theirs}"):
         command(bakery, "restore", str(kept), "--yes")
     assert read(open_node(bakery), "SELECT x FROM t") == [("bakery",)]
 
@@ -173,7 +173,7 @@ def test_backups_that_name_no_database_are_listed_restored_and_not_removed(site:
 def test_a_backup_that_the_database_could_not_be_told_of_is_taken_and_stays(site: Site, kept: Path) -> None:
     """While a member runs the first release; or while somebody's transaction keeps all others from writing."""
     old = site("old", protocols=(1, 2))
-    assert "before it is adopted" in command(old, "backup", str(kept), "--keep", "1")
+    assert "until it is adopted" in command(old, "backup", str(kept), "--keep", "1")
     back_up(old, kept, "--keep", "1")
     assert len(names(kept)) == 2
     busy = site("busy", timeout=0.5)
@@ -240,7 +240,7 @@ def test_a_copy_that_archives_into_the_same_storage_is_left_alone_and_never_rest
     write(open_node(shop), "INSERT INTO t VALUES ('new')")
     left = eventually(lambda: open_node(shop).status()["archive"]["left"], "the shop has another archive")
     assert there(shop)["name"] != left
-    assert "give the copy a storage of its own" in render("default", open_node(shop).status())
+    assert "give the copy its own storage" in render("default", open_node(shop).status())
     write(open_node(shop), "INSERT INTO t VALUES ('newer')")
     newest = open_node(shop).status()["applied_index"]
     there(shop)

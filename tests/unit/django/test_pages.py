@@ -341,7 +341,7 @@ def test_the_page_of_backups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
                         assert past.execute("SELECT x FROM t").fetchall() == [(7,)], words
                     Path(words[-1]).unlink()
             names["mail_admins"] = Mock()
-            with pytest.raises(CommandError, match="exists already"):
+            with pytest.raises(CommandError, match="already exists"):
                 call_command("raft", "backup", "before-the-migration.sqlite3", stdout=io.StringIO())
             names["mail_admins"].assert_called_once()
         finally:

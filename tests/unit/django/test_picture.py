@@ -116,7 +116,7 @@ def test_a_member_that_gets_a_copy_has_a_bar_that_says_how_far_it_is() -> None:
     assert [(row.state, row.copied) for row in shown.members] == [
         ("this node", None),
         ("catching up", 25),
-        ("in reach", None),
+        ("reachable", None),
     ]
 
 
@@ -127,16 +127,16 @@ def warned(told: dict[str, Any]) -> list[tuple[str, bool]]:
 def test_a_sound_group_has_nothing_to_warn_of() -> None:
     shown = picture("default", status(), [point(2.0), point(0.0)], NOW)
     assert shown.warnings == []
-    assert shown.summary == "All is well: 10.0.0.1:7100 leads, 3 of 3 members are in reach."
+    assert shown.summary == "All is well: 10.0.0.1:7100 leads, 3 of 3 members are reachable."
     facts = {title: (value, below) for title, value, below in shown.facts}
     assert facts["Leader"] == ("10.0.0.1:7100", "for 12 min, term 7")
-    assert facts["Writes"] == ("5.0 /s", "committed by the group")
+    assert facts["Writes"] == ("5.0 /s", "committed by the cluster")
     assert facts["Commit latency"] == ("1.0 ms", "99 % within 10 ms")
     assert facts["Last backup"] == ("2 h ago", "log index 50, backups")
     assert [(row.state, row.round_trip) for row in shown.members] == [
         ("this node", "\N{EN DASH}"),
-        ("in reach", "1.2 ms"),
-        ("in reach", "1.2 ms"),
+        ("reachable", "1.2 ms"),
+        ("reachable", "1.2 ms"),
     ]
 
 
@@ -145,17 +145,17 @@ def test_a_sound_group_has_nothing_to_warn_of() -> None:
     [
         ({"role": "failed", "reason": "the disk is full"}, "the disk is full", True),
         ({"suspect": "something else wrote"}, "something else wrote", True),
-        ({"stuck": "log entry 8 (VACUUM)"}, "refuses writes, and keeps trying: log entry 8 (VACUUM)", True),
+        ({"stuck": "log entry 8 (VACUUM)"}, "refuses writes, and keeps retrying: log entry 8 (VACUUM)", True),
         ({"undecided": {"text": "log entry 8 cannot be applied"}}, "because log entry 8 cannot be applied", True),
         ({"aborted": {"time": NOW - 120, "text": "no room"}}, "A write failed 2 min ago: no room", False),
         ({"differs": {PEERS[1]: "nobody can tell who is wrong"}}, "nobody can tell who is wrong", True),
-        ({"leader": None}, "No leader is in reach", True),
-        ({"leader_reachable": False}, "No leader is in reach", True),
-        ({"ready": False}, "has yet to catch up", False),
-        ({"of": {PEERS[1]: {"reachable": False}}}, "10.0.0.2:7100. One more lost", False),
+        ({"leader": None}, "No leader is reachable", True),
+        ({"leader_reachable": False}, "No leader is reachable", True),
+        ({"ready": False}, "has not caught up", False),
+        ({"of": {PEERS[1]: {"reachable": False}}}, "10.0.0.2:7100. If one more", False),
         (
             {"of": {peer: {"reachable": False} for peer in PEERS[1:]}},
-            "10.0.0.2:7100, 10.0.0.3:7100. No majority is left.",
+            "10.0.0.2:7100, 10.0.0.3:7100. No majority is left: start the members that are down, or repair the network.",
             True,
         ),
         ({"problem": "nobody answers"}, "nobody answers", False),
@@ -183,8 +183,8 @@ def test_a_sound_group_has_nothing_to_warn_of() -> None:
         ({"archive": archive(problem="the log cannot be archived: no route")}, "no route", False),
         (
             {"archive": archive(gap=77)},
-            "The archive lacks what was committed before log index 77: take a backup, since moments before the next "
-            "one cannot all be restored.",
+            "The archive lacks what was committed before log index 77: take a backup, because point-in-time "
+            "recovery is incomplete until the next one.",
             False,
         ),
     ],
@@ -198,7 +198,7 @@ def test_each_fault_is_told_in_words(told: dict[str, Any], text: str, grave: boo
 @pytest.mark.parametrize(
     ("told", "shown"),
     [
-        ({}, ("none yet", "the Raft log has all since its beginning")),
+        ({}, ("none yet", "the Raft log has never been truncated")),
         (
             {"log": {"first_index": 81, "entries": 20, "bytes": 9, "synced_index": 90, "synced_ago": 130.0}},
             ("2 min ago", "the Raft log begins at index 81"),
@@ -217,8 +217,8 @@ def test_the_last_snapshot_is_told(told: dict[str, Any], shown: tuple[str, str])
     ("told", "shown"),
     [
         (None, ("none", 'OPTIONS["archive"] is not set')),
-        (archive(name=None, index=None, behind=None), ("not begun", "it begins with a leader")),
-        (archive(index=None, behind=None), ("not known", "the leader has yet to look into the storage")),
+        (archive(name=None, index=None, behind=None), ("not started", "it starts when there is a leader")),
+        (archive(index=None, behind=None), ("not known", "the leader has not checked the storage yet")),
         (archive(), ("0 behind", "log entries; it ends at index 100")),
         (archive(index=60, behind=40), ("40 behind", "log entries; it ends at index 60")),
         (archive(gap=77), ("a gap", "before log index 77; it ends at index 100")),
@@ -237,15 +237,20 @@ def fact(title: str, told: dict[str, Any]) -> tuple[str, str]:
 def test_a_learner_counts_for_no_majority() -> None:
     learner = {"role": "learner"}
     away = status(of={PEERS[2]: {**learner, "reachable": False}})
-    assert warned(away) == [("Not in reach: 10.0.0.3:7100. One more lost, and nothing can be written.", False)]
+    assert warned(away) == [("Unreachable: 10.0.0.3:7100. If one more voter fails, nothing can be written.", False)]
     both = status(of={PEERS[1]: {"reachable": False}, PEERS[2]: learner})
-    assert warned(both) == [("Not in reach: 10.0.0.2:7100. No majority is left.", True)]
+    assert warned(both) == [
+        (
+            "Unreachable: 10.0.0.2:7100. No majority is left: start the members that are down, or repair the network.",
+            True,
+        )
+    ]
 
 
 def test_graver_warnings_come_first_and_the_summary_says_so() -> None:
     shown = picture("default", status(last_backup=None, leader=None), [], NOW)
     assert [each.grave for each in shown.warnings] == [True, False]
-    assert shown.summary == "Something does not work: there is no leader, 3 of 3 members are in reach."
+    assert shown.summary == "Something is not working: there is no leader, 3 of 3 members are reachable."
 
 
 @pytest.mark.parametrize(
@@ -327,8 +332,8 @@ def test_the_certificate_in_use_is_warned_about_before_it_expires(days: int, fou
 def test_all_is_not_well_while_another_group_is_not() -> None:
     verdict = judge({"default": status(), "other": status(leader=None)}, NOW)
     shown = picture("default", status(), [], NOW, verdict)
-    assert shown.summary.startswith("Something does not work: in default, 10.0.0.1:7100 leads")
-    assert [each.text for each in shown.warnings] == ["In other: No leader is in reach: nothing can be written here."]
+    assert shown.summary.startswith("Something is not working: in default, 10.0.0.1:7100 leads")
+    assert [each.text for each in shown.warnings] == ["In other: No leader is reachable, so this node cannot write."]
 
 
 def test_only_a_cache_needs_no_backup() -> None:

@@ -78,7 +78,7 @@ def test_a_sqlite_that_was_built_otherwise_is_refused_with_the_options_that_diff
     there = HERE["sqlite build"].replace("ENABLE_STAT4 ", "").replace("INDEX_SCAN=1", "INDEX_SCAN=0")
     (found,) = compared({**HERE, "sqlite build": there})
     assert found == Difference(
-        "install the same wheel of apsw on both: SQLite is built otherwise, "
+        "install the same wheel of apsw on both: SQLite is built differently, "
         "'COVERING_INDEX_SCAN=0' on b:1, 'COVERING_INDEX_SCAN=1 ENABLE_STAT4' on a:1",
         fatal=True,
     )
@@ -111,7 +111,7 @@ def test_another_last_digit_is_told_where_nobody_asks_for_it(uses: str) -> None:
     assert not found.fatal
     assert found.text == (
         "run both on the same base image, on processors of one kind, before a write uses pow(), sinh(), "
-        "with other last digits on b:1 than on a:1"
+        "with different last digits on b:1 than on a:1"
     )
 
 
@@ -123,8 +123,8 @@ def test_another_last_digit_is_refused_where_the_group_asks_for_it(whose: str) -
     (here if whose == "here" else there)["uses"] = "log10 sin"
     (found,) = compared(there, here)
     assert found == Difference(
-        "run both on the same base image, on processors of one kind: the group uses sin(), "
-        "with other last digits on b:1 than on a:1",
+        "run both on the same base image, on processors of one kind: the cluster uses sin(), "
+        "with different last digits on b:1 than on a:1",
         fatal=True,
     )
 
@@ -134,7 +134,7 @@ def test_another_local_time_is_refused_only_where_the_group_asks_for_it() -> Non
     what = f"uses 'localtime', which is 'Mars' on b:1, {HERE['tz']!r} on a:1"
     assert compared(there) == [Difference(f"set the same TIME_ZONE, or TZ, on both, before a write {what}")]
     assert compared({**there, "uses": "localtime"}) == [
-        Difference(f"set the same TIME_ZONE, or TZ, on both: the group {what}", fatal=True)
+        Difference(f"set the same TIME_ZONE, or TZ, on both: the cluster {what}", fatal=True)
     ]
 
 

@@ -154,7 +154,7 @@ def test_of_two_nobody_is_suspect_and_each_says_once_from_whom_it_differs() -> N
         group.run()
     assert group.suspects() == set()
     assert group.members[A].undecided == [B] and group.members[B].undecided == [A]
-    assert "nobody can tell" in group.members[A].divergence.differs[B]
+    assert "no majority to decide" in group.members[A].divergence.differs[B]
 
 
 def test_what_differs_no_more_is_forgotten() -> None:

@@ -114,7 +114,7 @@ def test_who_is_waited_for_is_told() -> None:
     assert leader.protocol.status() == {
         "used": 1,
         "speaks": [1, 2],
-        "waits_for": ["b:1 speaks 1 at most", "c:1 was not heard of"],
+        "waits_for": ["b:1 speaks 1 at most", "c:1 has not been heard from"],
     }
     assert in_words(leader.protocol.lacking(1)) == []
     leader.used = 2

@@ -31,7 +31,7 @@ def test_one_that_is_ended_between_two_sessions_is_not_begun_again(transactions:
     first = session()
     transactions.begin(first)
     transactions.over(first, ROLLED_BACK)
-    for says in ("was rolled back already", "was ended already"):
+    for says in ("has already been rolled back", "has already been ended"):
         answer = transactions.end("a", "somebody")
         assert answer == (False, f"the transaction a {says}")
     with pytest.raises(Ended, match="somebody"):

@@ -78,7 +78,7 @@ def test_two_members_meet_if_they_have_a_secret_in_common(
         shake(dialer, acceptor)
         assert (dialer.peer, acceptor.peer) == (LOW, HIGH)
     else:
-        assert "its secret is not this group's secret" in str(refusal(dialer, acceptor))
+        assert "its secret is not this cluster's secret" in str(refusal(dialer, acceptor))
 
 
 def test_a_second_secret_is_no_way_in_without_one() -> None:
@@ -147,7 +147,7 @@ def test_a_proof_sent_back_to_its_author_proves_nothing() -> None:
         ({"protocols": [1, 2**40]}, "does not say which versions"),
         ({"protocols": ["1", "2"]}, "does not say which versions"),
         ({"protocols": [1]}, "does not say which versions"),
-        ({"cluster": b"d" * 16}, "another group"),
+        ({"cluster": b"d" * 16}, "another cluster"),
         ({"from": "nowhere"}, "host:port"),
         ({"from": LOW}, "own address"),
         ({"member": b"short"}, "malformed"),
@@ -187,7 +187,7 @@ def test_a_log_that_knows_of_nothing_meets_a_group_under_another_id() -> None:
     assert (dialer.same_group, acceptor.same_group) == (False, False)
     assert (dialer.member, acceptor.member) == (b"2" * 16, b"1" * 16)
     both_fresh = Handshake(replace(fresh, cluster=b"d" * 16), dial=LOW).start()
-    with pytest.raises(HandshakeError, match="another group"):
+    with pytest.raises(HandshakeError, match="another cluster"):
         Handshake(replace(old, fresh=True)).receive(both_fresh)
 
 

@@ -114,7 +114,7 @@ def test_who_asks_to_be_let_in_gets_what_it_may_have() -> None:
     assert admitted(members, "a", b"a" * 16, learner=False, again=False) is None
     lost = admitted(members, "a", ONE, learner=False, again=True)
     assert lost is not None and lost.get("a") == Member("a", Role.NEWCOMER, ONE) and lost.voters == {"b", "c"}
-    with pytest.raises(ChangeRefused, match="not a member any more"):
+    with pytest.raises(ChangeRefused, match="no longer a member"):
         admitted(members, "d", ONE, learner=False, again=True)
     expected = members.add("d", learner=True)
     bound = admitted(expected, "d", ONE, learner=False, again=False)

@@ -48,7 +48,7 @@ def dump(data: bytes) -> bytes:
         (dump, "is a dump: .*sqlite3 NEW"),
         (lambda _: b'[{"model": "auth.user"}]', "loaddata"),
         (lambda _: random.Random(1).randbytes(9000), "another program's file, or encrypted"),
-        (lambda data: data[:5000], "is not whole"),
+        (lambda data: data[:5000], "is truncated"),
     ],
     ids=["empty", "gzip", "bzip2", "xz", "dump", "fixture", "random", "cut"],
 )
@@ -64,7 +64,7 @@ def test_what_is_no_database_is_named(
 def test_a_database_without_tables_replaces_nothing(tmp_path: Path, database: Path) -> None:
     with closing(sqlite3.connect(database)) as connection:
         connection.execute("DROP TABLE t")
-    with pytest.raises(UnfitFile, match="replaced by nothing"):
+    with pytest.raises(UnfitFile, match="would delete everything"):
         prepare(database, tmp_path / "new", LAYOUT, ())
 
 
