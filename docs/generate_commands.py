@@ -6,7 +6,8 @@ What a command is for is written in its ``help``, so that ``--help`` and the pag
 from __future__ import annotations
 
 from argparse import SUPPRESS, Action, ArgumentParser, HelpFormatter, _SubParsersAction
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 from django.core.management.base import BaseCommand
@@ -22,7 +23,16 @@ HEAD = """# Commands
 They need `"django_raftsqlite"` in `INSTALLED_APPS`. Each takes Django's own options, too: `--settings`,
 `--pythonpath`, `--traceback`, `--verbosity`, `--no-color` and `--force-color`; for `manage.py raft` the last four
 stand before the verb.
+
+These options mean the same wherever a usage line shows them:
+
+- `--database ALIAS`: a key of `DATABASES`; default: default
+- `--format {table,json}`: the format of the output; default: table
+- `--timeout SECONDS`: how long to wait; the usage line shows the default
 """
+
+COMMON = {"database", "format", "timeout"}
+"""The options that HEAD explains."""
 
 
 def page() -> str:
@@ -33,36 +43,51 @@ def page() -> str:
 
 def _command(name: str, command: BaseCommand) -> Iterator[str]:
     parser = command.create_parser("manage.py", name)
-    general = {action.dest for action in BaseCommand().create_parser("manage.py", name)._actions}
     yield f"## {name}\n\n{command.help}\n"
-    yield from _parser(name, parser, general)
-
-
-def _parser(name: str, parser: ArgumentParser, without: set[str]) -> Iterator[str]:
-    verbs = [action for action in parser._actions if isinstance(action, _SubParsersAction)]
+    verbs = list(_verbs(parser))
     if not verbs:
-        yield from _arguments(f"manage.py {name}", parser, without)
-    for action in verbs:
-        helps = {choice.dest: choice.help or "" for choice in action._choices_actions}
-        for verb, sub_parser in action.choices.items():
-            yield f"### {name} {verb}\n\n{_sentence(helps[verb])}\n"
-            yield from _parser(f"{name} {verb}", sub_parser, {"help"})
+        general = {action.dest for action in BaseCommand().create_parser("manage.py", name)._actions}
+        yield from _section({name: parser}, general)
+    for verb, text, below in verbs:
+        yield f"### {name} {verb}\n\n{_sentence(text)}\n"
+        actions = list(_verbs(below))
+        parsers = {f"{name} {verb} {action}": each for action, _, each in actions} or {f"{name} {verb}": below}
+        yield from _section(parsers, {"help"}, [f"- `{action}`: {told}" for action, told, _ in actions])
 
 
-def _arguments(usage: str, parser: ArgumentParser, without: set[str]) -> Iterator[str]:
-    shown = [action for action in parser._actions if action.dest not in without and action.help != SUPPRESS]
-    positional = [action for action in shown if not action.option_strings]
-    options = [action for action in shown if action.option_strings]
-    yield f"```\n{parser.usage or ' '.join([usage, *map(_usage, positional), *map(_usage, options)])}\n```\n"
-    if shown:
-        yield "| argument | |\n|---|---|"
-        for action in (*positional, *options):
-            told = HelpFormatter(parser.prog)._expand_help(action) if action.help else ""
-            yield f"| `{_name(action)}` | {told} |"
-        yield ""
+def _verbs(parser: ArgumentParser) -> Iterator[tuple[str, str, ArgumentParser]]:
+    """Yield the name, the help and the parser of each subcommand."""
+    for action in parser._actions:
+        if isinstance(action, _SubParsersAction):
+            for choice in action._choices_actions:
+                yield choice.dest, choice.help or "", action.choices[choice.dest]
+
+
+def _section(parsers: Mapping[str, ArgumentParser], without: set[str], first: Sequence[str] = ()) -> Iterator[str]:
+    """Yield a usage line for each command, and one list that explains each of their arguments once."""
+    usages = []
+    users: dict[tuple[str, str], list[str]] = {}
+    for name, parser in parsers.items():
+        shown = [action for action in parser._actions if action.dest not in without and action.help != SUPPRESS]
+        shown.sort(key=lambda action: bool(action.option_strings))
+        usages.append(parser.usage or " ".join([f"manage.py {name}", *map(_usage, shown)]))
+        for action in shown:
+            told = HelpFormatter(parser.prog)._expand_help(action)
+            if action.dest not in COMMON or not told.startswith(("default: ", "how long to wait; ")):
+                users.setdefault((_name(action), told), []).append(name.split()[-1])
+    meanings = Counter(argument for argument, _ in users)
+    lines = [
+        f"- `{argument}`" + (f" ({', '.join(names)})" if meanings[argument] > 1 else "") + f": {told}"
+        for (argument, told), names in users.items()
+    ]
+    yield "\n".join(["```", *usages, "```", ""])
+    if first or lines:
+        yield "\n".join([*first, *lines, ""])
 
 
 def _usage(action: Action) -> str:
+    if action.dest == "timeout":
+        return f"[--timeout {action.default:g}]"
     needed = action.required if action.option_strings else action.nargs != "?"
     return _name(action) if needed else f"[{_name(action)}]"
 

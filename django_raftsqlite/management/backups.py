@@ -34,7 +34,7 @@ def add_storage(parser: ArgumentParser) -> None:
 def add_replacing(parser: ArgumentParser) -> None:
     """Add the arguments that :func:`replace_content` reads."""
     parser.add_argument("--yes", action="store_true", help="do not ask")
-    add_timeout(parser, TIMEOUT, "of any one step")
+    add_timeout(parser, TIMEOUT, "how long any one step may take")
 
 
 def at_least_one(text: str) -> int:

@@ -197,10 +197,11 @@ def test_every_argument_of_every_command_is_explained_and_on_the_page() -> None:
                 continue
             seen += 1
             if command != name:
-                section = page.partition(f"### {name}\n")[2].partition("\n#")[0]
-                assert section, f"no section for {name}"
+                section = page.partition(f"### {' '.join(name.split()[:2])}\n")[2].partition("\n#")[0]
+                (usage,) = re.findall(rf"^manage\.py {name} .*", section, re.MULTILINE)
                 for option in action.option_strings[-1:] or [action.metavar]:
-                    assert f"`{option}" in section, f"{name}: {option}"
+                    assert str(option) in usage, f"{name}: {option}"
+                    assert f"- `{option}" in section + page.partition("\n## ")[0], f"{name}: {option}"
     assert seen > 40
 
 

@@ -49,9 +49,14 @@ class Command(BaseCommand):
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         parser.add_argument("--nodes", type=int, default=3, help="number of nodes (default: 3)")
-        parser.add_argument("--port", type=int, default=8000, help="first node's pages (default: 8000)")
-        parser.add_argument("--raft-port", type=int, default=7100, help="first node's Raft address (default: 7100)")
-        parser.add_argument("--dir", type=Path, default=Path(".raftsqlite"), help="data (default: .raftsqlite)")
+        parser.add_argument("--port", type=int, default=8000, help="the first node's HTTP port (default: 8000)")
+        parser.add_argument("--raft-port", type=int, default=7100, help="the first node's Raft port (default: 7100)")
+        parser.add_argument(
+            "--dir",
+            type=Path,
+            default=Path(".raftsqlite"),
+            help="where the nodes keep their data (default: .raftsqlite)",
+        )
         parser.add_argument("--migrate", action="store_true", help="run migrate once, when there is a leader")
         parser.add_argument(
             "--run",

@@ -10,8 +10,8 @@ def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "end",
-        help="roll back a transaction on any node; its program gets an error; exit status 1 if it cannot be ended, "
-        "for example because it has been committed",
+        help="roll back a transaction on any node, so that its program gets an error; exit status 1 if it cannot "
+        "be ended, for example because it has been committed",
     )
     parser.add_argument("id", metavar="ID", help="as `raft transactions` shows it")
     add_timeout(parser, 5.0)

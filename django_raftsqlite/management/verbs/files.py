@@ -36,7 +36,9 @@ def add(verbs: Verbs) -> None:
         "--since", required=True, metavar="TIME", help="files deleted since then, such as 2026-12-24T10:42:00Z"
     )
     for action in (importing, exporting, undelete, sweep):
-        action.add_argument("--storage", default="default", metavar="ALIAS", help="in STORAGES; default: default")
+        action.add_argument(
+            "--storage", default="default", metavar="ALIAS", help="a key of STORAGES; default: default"
+        )
         for option in ("--settings", "--pythonpath"):
             action.add_argument(option, default=SUPPRESS, help=SUPPRESS)
 

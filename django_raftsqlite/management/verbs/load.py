@@ -13,7 +13,7 @@ from ..context import Context
 def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
     parser = verbs.add_parser("load", help="replace the cluster's entire content with any SQLite file")
-    parser.add_argument("source", metavar="FILE", help="such as the file of django.db.backends.sqlite3")
+    parser.add_argument("source", metavar="FILE", help="a SQLite file, such as one of django.db.backends.sqlite3")
     add_replacing(parser)
     add_database(parser)
 

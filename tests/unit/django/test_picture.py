@@ -155,7 +155,7 @@ def test_a_sound_group_has_nothing_to_warn_of() -> None:
         ({"of": {PEERS[1]: {"reachable": False}}}, "10.0.0.2:7100. If one more", False),
         (
             {"of": {peer: {"reachable": False} for peer in PEERS[1:]}},
-            "10.0.0.2:7100, 10.0.0.3:7100. No majority is left: start the members that are down, or repair the network.",
+            "10.0.0.2:7100, 10.0.0.3:7100. No majority is left: start the members that are down",
             True,
         ),
         ({"problem": "nobody answers"}, "nobody answers", False),
@@ -241,7 +241,8 @@ def test_a_learner_counts_for_no_majority() -> None:
     both = status(of={PEERS[1]: {"reachable": False}, PEERS[2]: learner})
     assert warned(both) == [
         (
-            "Unreachable: 10.0.0.2:7100. No majority is left: start the members that are down, or repair the network.",
+            "Unreachable: 10.0.0.2:7100. No majority is left: start the members that are down, or repair the "
+            "network.",
             True,
         )
     ]
