@@ -429,9 +429,9 @@ class TestKeeping:
         [
             ({}, b"abce", "damaged"),
             ({"size": 3}, b"abcd", "damaged"),
-            ({"database_size": 3}, b"abcd", "does not hold"),
-            ({"database_size": 5}, b"abcd", "does not hold"),
-            ({"database_sha256": "0" * 64}, b"abcd", "does not hold"),
+            ({"database_size": 3}, b"abcd", "does not contain"),
+            ({"database_size": 5}, b"abcd", "does not contain"),
+            ({"database_sha256": "0" * 64}, b"abcd", "does not contain"),
             ({"compression": "gzip"}, b"abcd", "cannot be unpacked"),
         ],
     )
@@ -449,7 +449,7 @@ class TestKeeping:
         data = gzip.compress(bytes(64 * 2**20), 1)
         packed = {"compression": "gzip", "size": len(data), "sha256": hashlib.sha256(data).hexdigest()}
         manifest = keep(place, replace(MANIFEST, **packed), data)
-        with pytest.raises(NoBackup, match="does not hold"):
+        with pytest.raises(NoBackup, match="does not contain"):
             keeping.fetch(place, manifest, tmp_path / "fetched")
         assert (tmp_path / "fetched").stat().st_size < 2 * 2**20
 

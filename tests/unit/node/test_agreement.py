@@ -96,7 +96,7 @@ def test_members_whose_functions_set_up_connections_otherwise_are_refused() -> N
     there = HERE["sqlite settings"].replace("case_sensitive_like=0", "case_sensitive_like=1")
     assert compared({**HERE, "sqlite settings": there}) == [
         Difference(
-            'have the same OPTIONS["functions"] and wheel of apsw on both: SQLite\'s settings differ, '
+            'use the same OPTIONS["functions"] and wheel of apsw on both: SQLite\'s settings differ, '
             "'case_sensitive_like=1' on b:1, 'case_sensitive_like=0' on a:1",
             fatal=True,
         )

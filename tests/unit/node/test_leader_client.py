@@ -488,7 +488,7 @@ def test_a_node_that_does_not_answer_loses_the_lease_while_others_wait() -> None
     group.now += 2.1
     group.cores["n1"].tick()
     group.deliver()
-    assert turn.lost is not None and "nothing was heard" in turn.lost
+    assert turn.lost is not None and "its holder was silent" in turn.lost
     assert group.payloads() == [[b"waits"]]
 
 
