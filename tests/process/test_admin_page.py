@@ -244,7 +244,7 @@ def verify(visitor: Visitor) -> None:
     visitor.sees(".messagelist", "The members are comparing their content")
     visitor.sees(".raft-facts", "all equal")
     page.goto(page.url.partition(PATH)[0] + "/admin/")
-    visitor.sees("#recent-actions-module", "Raft group default")
+    visitor.sees("#recent-actions-module", "Raft cluster default")
     page.go_back()
     expect(page.locator("#raft-live")).to_be_visible()
 

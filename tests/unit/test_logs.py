@@ -68,7 +68,7 @@ def test_lines_beyond_the_limit_are_for_streams_alone_which_are_told_how_many(
     slow.may_go_on.set()
     eventually(lambda: "log lines were dropped" in caplog.text, "the rest is counted")
     assert slow.lines == list(map(str, range(len(slow.lines))))
-    assert f"{10 - len(slow.lines)} lines" in caplog.text
+    assert f"{10 - len(slow.lines)} log lines" in caplog.text
 
 
 def test_a_line_about_a_statement_adds_nothing_to_its_transaction(slow: Slow) -> None:
