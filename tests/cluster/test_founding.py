@@ -33,7 +33,7 @@ def test_an_empty_founder_votes_only_after_it_has_met_all_others(tmp_path, clock
         shell.replica.connected("c", member_id("c"))
         shell.receive("c", candidate(question, 3))
         assert not shell.sent_of(answer)
-        assert "lacks b" in shell.replica.view.problem
+        assert "waiting for b" in shell.replica.view.problem
         shell.replica.connected("b", member_id("b"))
         shell.replica.disconnected("b")
         shell.receive("c", candidate(question, 3))
