@@ -321,5 +321,5 @@ def test_without_room_for_its_reserve_a_node_sends_only_deletions(tmp_path, pois
 
 
 def test_an_operator_aborts_nothing_that_has_been_applied(tmp_path):
-    with with_table(tmp_path, 1) as one, pytest.raises(OperationalError, match="has been applied"):
+    with with_table(tmp_path, 1) as one, pytest.raises(OperationalError, match="was applied in the meantime"):
         one.host(0).abort(one.nodes[0].status()["applied_index"], 0, "an operator", timeout=DEADLINE)

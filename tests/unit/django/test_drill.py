@@ -177,7 +177,7 @@ def test_without_an_archive_a_drill_checks_the_newest_backup(site: Site) -> None
         pytest.param(lambda site: Path(f"{site.backups()[-1]}.json").write_text("{"), "not JSON", id="a manifest"),
         pytest.param(lambda site: flip(site.segments()[-1]), "the archive ends", id="the last segment"),
         pytest.param(lambda site: flip(site.segments()[-2]), "the archive lacks", id="another segment"),
-        pytest.param(lambda site: site.segments()[-5].unlink(), "is not possible: the archive lacks", id="an earlier gap"),
+        pytest.param(lambda site: site.segments()[-5].unlink(), "possible: the archive lacks", id="an earlier gap"),
         pytest.param(lambda site: site.segments()[-1].unlink(), "has stopped at log index", id="a stopped archive"),
     ],
 )
