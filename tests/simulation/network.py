@@ -148,6 +148,10 @@ class Session:
         for end in self._ends.values():
             self._world.after(self._network.latency(), lambda end=end: self._call(end, self._opened))
 
+    def newest(self, address: str) -> int:
+        """Return the newest protocol that one end speaks."""
+        return self._ends[address].identity.protocols[1]
+
     def _call(self, end: _End, callback: Callable[..., None], *arguments: Any) -> None:
         transport = end.transport
         if transport.process.alive and not transport.closed:
@@ -303,8 +307,14 @@ class Transport:
         self._unsent: list[tuple[Session, bytes]] = []
 
     def speak(self, protocol: int) -> None:
-        """Nobody is let in any more who does not speak it. Whoever is there stays: a wrong choice shows."""
+        """Nobody is let in any more who does not speak it. A member stays, so that a wrong choice shows.
+
+        An older node that still asks to be admitted loses its session, as with the real transport.
+        """
         self.identity = replace(self.identity, protocols=(protocol, self.identity.protocols[1]))
+        for peer, session in list(self.sessions.items()):
+            if peer not in self.identity.others and session.newest(peer) < protocol:
+                session.close(self.address)
 
     async def start(self) -> None:
         self.network.listening[self.address] = self
