@@ -17,7 +17,8 @@ from django.db import DEFAULT_DB_ALIAS, Error, NotSupportedError, connections, t
 
 from ...configuration import TEST
 from ...errors import CommitOutcomeUnknown, HostLost, LeaseTimeout, LockTimeout, Unavailable
-from ...gateway.connections import has_node
+from ...gateway import gateway
+from ...gateway.connections import fenced, has_node
 from ...locks import Held, lock
 from ...statistics import analyze
 
@@ -103,11 +104,10 @@ class Command(Overridden):
         """
         connection, deadline = self._connection, time.monotonic() + wait
         while True:
-            connection.prepare_database()
-            self._no_leader = connection.behind
-            if self._no_leader is not None:
-                return
             try:
+                with connection.wrap_database_errors:
+                    node = gateway(connection.alias)
+                    node.read_barrier(timeout=node.config.timeout)
                 self._held = stack.enter_context(lock(LOCK, lease=LEASE, wait=0, using=connection.alias))
             except (LockTimeout, LeaseTimeout, CommitOutcomeUnknown, HostLost, Unavailable) as error:
                 if isinstance(error, Unavailable) and error.reason != "too slow":
@@ -135,9 +135,11 @@ class Command(Overridden):
                 "Run migrate again when `manage.py raft status` shows a leader."
             )
         if not atomic:
-            if held is not None:
-                held.check()
-            yield
+            with ExitStack() as stack:
+                if held is not None:
+                    held.check()
+                    stack.enter_context(fenced(connection, held._held))
+                yield
             return
         # The schema editor needs foreign keys off, and cannot turn them off within a transaction.
         block = transaction.atomic(connection.alias) if held is None else held.atomic()

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
+from importlib import import_module
+
 import pytest
 from django.apps import apps
 from django.core.management import CommandError, call_command
 from django.core.management.commands.migrate import Command as DjangoCommand
 from django.db import OperationalError, connection
+from django.db.migrations import RunPython
 from django.db.migrations.recorder import MigrationRecorder
 from django.db.models.signals import pre_migrate
 
@@ -65,6 +69,38 @@ def test_nothing_is_committed_after_the_lock_was_lost() -> None:
     finally:
         pre_migrate.disconnect(take_away)
     assert is_applied()
+
+
+def test_a_migration_that_is_not_atomic_stops_writing_when_the_lock_is_lost(monkeypatch) -> None:
+    """Otherwise a process that was paused would carry on beside the one that took over."""
+
+    def lose_and_write(*_) -> None:
+        with ThreadPoolExecutor(1) as pool:  # as another process does, on its own connection
+            pool.submit(call_command, "raft", "unlock", migrate.LOCK, "--yes", verbosity=0).result()
+        MigrationRecorder(connection).record_applied("ledger", "written without the lock")
+
+    migration = import_module("ledger.migrations.0002_lists").Migration
+    with monkeypatch.context() as patched, pytest.raises(LockLost):
+        patched.setattr(migration, "atomic", False)
+        patched.setattr(migration, "operations", [RunPython(RunPython.noop, lose_and_write)])
+        unapply()
+    assert ("ledger", "written without the lock") not in MigrationRecorder(connection).applied_migrations()
+    assert is_applied()
+
+
+def test_it_waits_for_a_node_that_is_still_applying(monkeypatch) -> None:
+    """The node may need longer than any timeout for another machine's migration, or for a copy of the database."""
+    real, errors = ProcessNode.read_barrier, [exceptions.Unavailable("still applying", "too slow")] * 2
+
+    def slow(node: ProcessNode, *, timeout: float) -> None:
+        if errors:
+            raise errors.pop()
+        real(node, timeout=timeout)
+
+    monkeypatch.setattr(ProcessNode, "read_barrier", slow)
+    monkeypatch.setattr(migrate, "ASK_EVERY", 0.0)
+    unapply()
+    assert not is_applied()
 
 
 @pytest.mark.parametrize("failing", ["read_barrier", "ask_lock"])
