@@ -213,6 +213,7 @@ def test_a_drill_fails_for_an_old_backup(site: Site) -> None:
         "Thu 24 Dec 08:00:00 GMT 2026",
         "Thu, 24 Dec 2026 13:30:00 +0530",
         "December 24, 2026, 8:00 UTC",
+        "Dec. 24, 2026, 5:00 p.m. Asia/Tokyo",
     ],
 )
 def test_a_moment_is_read_as_people_type_it(text: str) -> None:
