@@ -59,7 +59,7 @@ def main() -> int:
 @contextmanager
 def group(parent: Path | None) -> Iterator[Cluster]:
     with tempfile.TemporaryDirectory(dir=parent) as folder:
-        cluster = Cluster(Path(folder), 3, module=MODULE, timeout=60)
+        cluster = Cluster(Path(folder), 3, module=MODULE, timeout=60, page_size=65536)
         try:
             for node in cluster:
                 node.environment["BENCH_MEDIA"] = f"{folder}/media"

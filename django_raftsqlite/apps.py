@@ -12,6 +12,7 @@ class RaftSQLiteConfig(AppConfig):
 
     name = "django_raftsqlite"
     verbose_name = "SQLite (Raft)"
+    default_auto_field = "django.db.models.AutoField"
 
     def ready(self) -> None:
         from .cache.backend import watch_hosted_cache  # noqa: PLC0415

@@ -28,7 +28,7 @@ from ..node.telemetry.measures import LAST_BACKUP
 from ..signals import send_backup_finished
 from ..sqlite import forking
 from ..sqlite.connections import Connection
-from ..sqlite.copying import PAGES_AT_ONCE, NoSpace, copy_database
+from ..sqlite.copying import BYTES_AT_ONCE, NoSpace, copy_database
 from ..sqlite.functions import register
 from ..sqlite.tables import Archive, State, load_archive, load_database, load_state
 from .keeping import name_for
@@ -167,7 +167,7 @@ class _Taking:
         generation = SuspectMarker(config.folder).permit()
         moment = datetime.now(UTC).replace(microsecond=0)
         with self.progress.step("copying", config.name.stat().st_size) as told:
-            copied = copy_database(config.name, copy, config.mode, lambda: told(PAGES_AT_ONCE * 4096))
+            copied = copy_database(config.name, copy, config.mode, lambda: told(BYTES_AT_ONCE))
         if SuspectMarker(config.folder).permit() != generation:
             raise BackupFailed("this node's file was replaced while it was copied")
         state, archive, database = self._check(copy)

@@ -33,6 +33,7 @@ OPTIONS = (
     "apply_timeout",
     "max_transaction_bytes",
     "wal_limit",
+    "page_size",
     "log_entries",
     "log_bytes",
     "snapshot_rate",

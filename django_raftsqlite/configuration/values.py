@@ -31,6 +31,8 @@ BYTES = {
     "snapshot_rate": (64 * _KIB, _TIB),
 }
 
+PAGE_SIZES = (4096, 8192, 16384, 32768, 65536)
+
 LONGEST_GROUP = 100
 HIGHEST_PRIORITY = 1000
 
@@ -80,6 +82,15 @@ def read_entries(given: Given, option: str) -> int:
     return _read_whole(
         given, option, limits, f"Write a number of log entries from {least} to {most}, such as {DEFAULTS[option]}."
     )
+
+
+def read_page_size(given: Given) -> int:
+    """Return one of :data:`PAGE_SIZES`."""
+    advice = f"Write one of {', '.join(map(str, PAGE_SIZES))}."
+    size = _read_whole(given, "page_size", (PAGE_SIZES[0], PAGE_SIZES[-1]), advice)
+    if size not in PAGE_SIZES:
+        given.problem("E005", "page_size", f"is {size}, which is not a power of two.", advice)
+    return size
 
 
 def _read_whole(given: Given, option: str, limits: tuple[int, int], advice: str) -> int:

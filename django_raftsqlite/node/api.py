@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import IO, Any, Literal, NamedTuple, Protocol
 
 from ..exceptions import OperationalError
+from ..sqlite.connections import PAGE_SIZE
 from ..sqlite.entry import NEWEST, OLDEST, Answer, Base, Fence, Outcome, Result, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.functions import Registrar
@@ -109,6 +110,8 @@ class NodeConfig:
         How much later deadlines may pass while one long statement is being applied.
     ``max_transaction_bytes``, ``wal_limit``
         The largest transaction, encoded; the size of the -wal file above which the node looks for old readers.
+    ``page_size``
+        The page size of a database file that does not exist yet.
     ``log_entries``, ``log_bytes``, ``snapshot_rate``
         How much of the Raft log is kept for members that lag; bytes per second of copies for those that lag more.
     ``registrars``
@@ -161,6 +164,7 @@ class NodeConfig:
     founding_delay: float = 0.0
     priority: int = 1
     zone: str = ""
+    page_size: int = PAGE_SIZE
 
     @property
     def closed(self) -> bool:

@@ -76,7 +76,12 @@ def _warn_of_room(config: NodeConfig) -> None:
 def _open(config: NodeConfig, suspect: str | None) -> tuple[StateMachine, str | None]:
     def make() -> StateMachine:
         return StateMachine(
-            config.name, config.registrars, mode=config.mode, durable=config.durable, speaks=config.protocols[1]
+            config.name,
+            config.registrars,
+            mode=config.mode,
+            durable=config.durable,
+            page_size=config.page_size,
+            speaks=config.protocols[1],
         )
 
     try:

@@ -24,6 +24,9 @@ logger = logging.getLogger("django_raftsqlite.sqlite")
 BUSY_TIMEOUT_MS = 5000
 """How long a statement waits for a lock of SQLite's. Nothing of ours holds one for long: this covers recovery."""
 
+PAGE_SIZE = 4096
+"""SQLite's own default."""
+
 _STATEMENT_CACHE = 256
 
 
@@ -94,9 +97,15 @@ def open_beneath(path: Path) -> Connection:
 
 
 def open_writer(
-    path: Path, registrars: Iterable[Registrar], mode: int = 0o600, durable: bool = True, *, applies: bool = False
+    path: Path,
+    registrars: Iterable[Registrar],
+    mode: int = 0o600,
+    durable: bool = True,
+    *,
+    applies: bool = False,
+    page_size: int = PAGE_SIZE,
 ) -> Connection:
-    """Return a writable connection in WAL mode; creates a missing file with exactly ``mode``.
+    """Return a writable connection in WAL mode; creates a missing file with exactly ``mode`` and ``page_size``.
 
     Without ``durable`` nothing is fsynced. ``applies`` is only for the apply connection. No connection runs
     checkpoints automatically: the apply connection does so through :class:`~.wal.WriteAheadLog`, and a checkpoint by
@@ -106,6 +115,7 @@ def open_writer(
     connection = _open(path, apsw.SQLITE_OPEN_READWRITE)
     try:
         connection.pragma("fullfsync", 1)  # F_FULLFSYNC on macOS, also at checkpoints; no effect on Linux
+        connection.pragma("page_size", page_size)  # no effect once the file has a page
         with forking.opening:
             found = connection.pragma("journal_mode", "wal")
             if applies and connection.read("main", 0, 18, 2)[1] != IN_WAL_MODE:

@@ -18,7 +18,7 @@ from . import forking
 from .connections import Connection, open_reader
 from .tables import load_state
 
-PAGES_AT_ONCE = 512
+BYTES_AT_ONCE = 2 * 1024 * 1024
 """Copied between two looks at whether to continue; the interpreter is free meanwhile."""
 SYNC_BYTES = 4 * 1024 * 1024
 """Written between two fsyncs, so that no other fsync of the disk waits for all of it at the end."""
@@ -80,7 +80,7 @@ def copy_database(source: Path, target: Path, mode: int, go_on: Callable[[], obj
         need_space(target.parent, pages * page_size)
         descriptor = files.create(target, mode)
         try:
-            _copy(reader, target, descriptor, SYNC_BYTES // page_size, go_on)
+            _copy(reader, target, descriptor, page_size, go_on)
         except BaseException:
             target.unlink(missing_ok=True)
             raise
@@ -92,7 +92,7 @@ def copy_database(source: Path, target: Path, mode: int, go_on: Callable[[], obj
 
 
 def _copy(
-    reader: apsw.Connection, target: Path, descriptor: int, sync_pages: int, go_on: Callable[[], object]
+    reader: apsw.Connection, target: Path, descriptor: int, page_size: int, go_on: Callable[[], object]
 ) -> None:
     with forking.opening:
         writer = Connection(str(target), flags=apsw.SQLITE_OPEN_READWRITE)
@@ -104,9 +104,9 @@ def _copy(
         with writer.backup("main", reader, "main") as backup:
             while not backup.done:
                 go_on()
-                backup.step(PAGES_AT_ONCE)
+                backup.step(BYTES_AT_ONCE // page_size)
                 synced = backup.remaining if synced is None else synced
-                if synced - backup.remaining >= sync_pages:
+                if synced - backup.remaining >= SYNC_BYTES // page_size:
                     synced = backup.remaining
                     pace(lambda: files.sync_descriptor(descriptor, data_only=True))
     finally:

@@ -10,7 +10,7 @@ from typing import Any
 import apsw
 
 from . import room
-from .connections import open_writer
+from .connections import PAGE_SIZE, open_writer
 from .copying import layout_of
 from .functions import Registrar
 from .tables import create
@@ -29,16 +29,21 @@ class DatabaseFile:
     ``wal.sync()``.
     """
 
-    def __init__(self, path: Path, registrars: Iterable[Registrar], *, mode: int, durable: bool) -> None:
+    def __init__(
+        self, path: Path, registrars: Iterable[Registrar], *, mode: int, durable: bool, page_size: int = PAGE_SIZE
+    ) -> None:
         self.path = path
         self.registrars = tuple(registrars)
         self.mode = mode
         self._durable = durable
+        self._page_size = page_size
         self._written_back: Callable[[Whole], object] = lambda _whole: None
 
     def open(self) -> None:
         """Open the file, and create it and our tables if they are missing. Raises apsw.Error."""
-        self.connection = open_writer(self.path, self.registrars, self.mode, self._durable, applies=True)
+        self.connection = open_writer(
+            self.path, self.registrars, self.mode, self._durable, applies=True, page_size=self._page_size
+        )
         try:
             room.make_use_of(self.path)
             create(self.connection)

@@ -14,7 +14,7 @@ import apsw
 from . import room
 from .aborts import Abort, RequestFault, Work, cause_of
 from .computing import borrowed
-from .connections import Connection, TimeLimit
+from .connections import PAGE_SIZE, Connection, TimeLimit
 from .content import pin
 from .database_file import DatabaseFile
 from .draft import Draft, numbers_in
@@ -100,15 +100,16 @@ class StateMachine:
         *,
         mode: int = 0o600,
         durable: bool = True,
+        page_size: int = PAGE_SIZE,
         speaks: int | None = None,
     ) -> None:
-        """Open ``path``, which is made with ``mode`` if missing; an existing SQLite database is taken over as it is.
+        """Open ``path``, or create it with ``mode`` and ``page_size``. An existing database is taken over as it is.
 
         ``speaks`` is the newest version of the protocol whose entries it applies; None: all that it can.
 
         Raises apsw.Error when the file cannot be used.
         """
-        self.file = DatabaseFile(path, registrars, mode=mode, durable=durable)
+        self.file = DatabaseFile(path, registrars, mode=mode, durable=durable, page_size=page_size)
         self.replacer = Replacer(self)
         self._speaks = NEWEST if speaks is None else speaks
         self._grouping = self._brief = False

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import apsw
 
-from .copying import PAGES_AT_ONCE, SYNC_BYTES, inspect_copy, need_space, open_copy, pace, put_in_place
+from .copying import BYTES_AT_ONCE, SYNC_BYTES, inspect_copy, need_space, open_copy, pace, put_in_place
 from .draft import Draft
 from .entry import DEFINITIONS_SINCE, LOCKS_SINCE, Outcome, Status, encode_outcome
 from .errors import NodeFault
@@ -188,8 +188,8 @@ class Replacer:
                 done = 0
                 while not backup.done:
                     go_on()
-                    backup.step(PAGES_AT_ONCE)
-                    done += PAGES_AT_ONCE * found.layout.page_size
+                    backup.step(BYTES_AT_ONCE // found.layout.page_size)
+                    done += BYTES_AT_ONCE
                     if done >= SYNC_BYTES:
                         done = 0
                         pace(self._machine.sync)

@@ -9,7 +9,10 @@ MEDIA_URL = "/media/"
 TEMPLATES[0]["OPTIONS"]["context_processors"].append("demo.context.bestsellers")
 
 DATABASES["cache"] = {"ENGINE": "django_raftsqlite", "OPTIONS": {"follows": "default"}}
-DATABASES["files"] = {"ENGINE": "django_raftsqlite", "OPTIONS": {"follows": "default", "port_offset": 200}}
+DATABASES["files"] = {
+    "ENGINE": "django_raftsqlite",
+    "OPTIONS": {"follows": "default", "port_offset": 200, "page_size": 65536},
+}
 
 CACHES = {"default": {"BACKEND": "django_raftsqlite.cache.GroupCache"}}
 CHANNEL_LAYERS = {"default": {"BACKEND": "django_raftsqlite.channels.GroupLayer"}}

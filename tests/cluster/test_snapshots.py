@@ -312,6 +312,16 @@ def test_a_node_whose_file_has_pages_of_another_size_gets_the_groups(tmp_path: P
         assert read(node, "PRAGMA page_size") == [(4096,)]
 
 
+def test_new_files_have_the_page_size_of_the_settings_and_are_copied_with_it(tmp_path: Path) -> None:
+    with group(tmp_path, 3, **SMALL, page_size=65536) as nodes:
+        away_and_behind(nodes, away=2)
+        node = nodes.restart(2)
+        eventually(lambda: node.status()["snapshots"]["received_bytes"], "a copy is on its way")
+        nodes.settle()
+        assert read(node, "SELECT count(*) FROM t") == [(150,)]
+        assert read(node, "PRAGMA page_size") == [(65536,)]
+
+
 def test_what_another_program_wrote_to_the_leaders_file_never_gets_into_a_copy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -17,7 +17,7 @@ SIZE = (WRITES - 1) * CHUNK + 5
 
 @pytest.fixture
 def group(new_cluster):
-    cluster = new_cluster(module="tests.process.uploads", timeout=30)
+    cluster = new_cluster(module="tests.process.uploads", timeout=30, page_size=65536)
     cluster.start(migrate=False)
     cluster[0].call("save", name="creates the tables", size=0)
     return cluster

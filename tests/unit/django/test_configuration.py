@@ -317,6 +317,8 @@ WRONG_OPTIONS = [
         "from 1048576 (1 MiB)",
     ),
     ({"max_transaction_bytes": 2**31}, '["max_transaction_bytes"]', "out of range", "to 1073741824 (1 GiB)"),
+    ({"page_size": 5000}, '["page_size"]', "is 5000, which is not a power of two", "one of 4096, 8192"),
+    ({"page_size": 2**17}, '["page_size"]', "is 131072, which is out of range", "32768, 65536"),
     ({"wal_limit": 64}, '["wal_limit"]', "is 64, which is out of range", "(1024 GiB), such as 67108864 (64 MiB)"),
     ({"wal_limit": "64 MiB"}, '["wal_limit"]', "is '64 MiB'", "a number of bytes from 1048576 (1 MiB)"),
     ({"log_entries": 9}, '["log_entries"]', "out of range", "from 10 to 1000000000, such as 10000"),

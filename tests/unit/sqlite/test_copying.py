@@ -92,7 +92,7 @@ def test_a_copy_is_made_while_others_write_and_is_of_one_moment(
     nodes: list[Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A commit between two of its steps neither shows in it nor makes it begin anew."""
-    monkeypatch.setattr(copying, "PAGES_AT_ONCE", 10)
+    monkeypatch.setattr(copying, "BYTES_AT_ONCE", 10 * 4096)
     a, steps = nodes[0], []
     before = a.machine.applied_index
 
@@ -163,7 +163,7 @@ def test_who_reads_while_a_copy_is_taken_over_sees_the_old_state_and_then_the_ne
     nodes: list[Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Never an error, nor a mixture: a transaction keeps its snapshot, the next one has the new state."""
-    monkeypatch.setattr("django_raftsqlite.sqlite.replacing.PAGES_AT_ONCE", 20)
+    monkeypatch.setattr("django_raftsqlite.sqlite.replacing.BYTES_AT_ONCE", 20 * 4096)
     a, b = nodes
     b.write("CREATE TABLE t(id INTEGER PRIMARY KEY, a)")
     b.write("INSERT INTO t(a) VALUES (5)")
@@ -199,7 +199,7 @@ def test_a_take_over_that_is_ended_leaves_the_old_state(
     nodes: list[Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The write lock is free again, and the node goes on."""
-    monkeypatch.setattr("django_raftsqlite.sqlite.replacing.PAGES_AT_ONCE", 20)
+    monkeypatch.setattr("django_raftsqlite.sqlite.replacing.BYTES_AT_ONCE", 20 * 4096)
     a, b = nodes
     b.write("CREATE TABLE mine(x)")
     index = b.machine.applied_index

@@ -299,7 +299,7 @@ def test_a_fault_in_the_midst_of_taking_it_over_leaves_the_former_content(
 
     with monkeypatch.context() as patch:
         patch.setattr("django_raftsqlite.sqlite.replacing.SYNC_BYTES", 1)
-        patch.setattr("django_raftsqlite.sqlite.replacing.PAGES_AT_ONCE", 4)
+        patch.setattr("django_raftsqlite.sqlite.replacing.BYTES_AT_ONCE", 4 * 4096)
         patch.setattr("django_raftsqlite.sqlite.replacing.pace", breaks)
         with pytest.raises(NodeFault, match="Input/output"):
             replica.apply(item(sent, sequence), solo=True)
@@ -332,7 +332,7 @@ def test_a_crash_in_the_midst_of_taking_it_over_leaves_what_can_be_applied_again
 
     with monkeypatch.context() as patch:
         patch.setattr("django_raftsqlite.sqlite.replacing.SYNC_BYTES", 1)
-        patch.setattr("django_raftsqlite.sqlite.replacing.PAGES_AT_ONCE", 40)
+        patch.setattr("django_raftsqlite.sqlite.replacing.BYTES_AT_ONCE", 40 * 4096)
         patch.setattr("django_raftsqlite.sqlite.replacing.pace", crash)
         assert replica.apply(item(sent, sequence), solo=True)[0].status is Status.DONE
     assert len(crashed) > 3
