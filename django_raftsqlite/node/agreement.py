@@ -25,8 +25,8 @@ _OF_BUILDS = {
     "sqlite limits": "install the same wheel of apsw on both: SQLite's limits differ",
     "sqlite settings": 'use the same OPTIONS["functions"] and wheel of apsw on both: SQLite\'s settings differ',
 }
-_SHOWN = 3
 _GROUP = "group"
+_SHOWN = 3
 """How many options or functions are named: an answer to the other side has room for 300 characters."""
 
 
@@ -103,7 +103,8 @@ def differences(here: Hello, there: Hello) -> Iterator[Difference]:
         *_of_local_time(here, there),
         *_of_others(here, there),
     ]
-    yield from sorted(found, key=lambda each: not each.fatal)
+    # Another version of SQLite explains why its build differs, too.
+    yield from sorted(found, key=lambda each: (not each.fatal, not each.text.startswith("sqlite differs")))
 
 
 def _of_others(here: Hello, there: Hello) -> Iterator[Difference]:

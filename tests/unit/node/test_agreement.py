@@ -198,3 +198,8 @@ def test_what_the_group_uses_is_told_as_it_is_now() -> None:
     assert dict(facts) == {"sqlite": "3.50", "uses": "sin"}
     uses = frozenset({"sin", "localtime"})
     assert dict(facts) == {"sqlite": "3.50", "uses": "localtime sin"}
+
+
+def test_another_version_of_sqlite_is_named_before_what_follows_from_it() -> None:
+    first, *_ = compared({**HERE, "sqlite": "3.1", "sqlite build": "ANOTHER=1"})
+    assert first.text.startswith("sqlite differs: '3.1' on b:1")
