@@ -300,7 +300,7 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
     assert rows_in(made[1].file) == rows_in(newest)
     crew.end()
 
-    stop, put_aside, start, *load = book.take("A node is suspect", 1)  # "No member is sound"
+    stop, put_aside, start, *load = book.take("A node is suspect", 1)  # "No member is healthy"
     for machine in made:
         crew.do([stop], machine)
     for machine in made:

@@ -48,7 +48,7 @@ def test_another_sqlite_is_refused_and_another_python_is_told() -> None:
     ]
     first, second = compared({**HERE, "architecture": "abacus", "python": "3.1", "sqlite": "3.1"})[:2]
     assert first.fatal and second.fatal
-    assert second.text == (
+    assert first.text == (
         f"sqlite differs: '3.1' on b:1, {HERE['sqlite']!r} on a:1; both nodes must run the same, or their rows could "
         "differ"
     )
