@@ -33,7 +33,7 @@ def of_caches() -> Iterator[checks.CheckMessage]:
         if location == DEFAULT_DB_ALIAS:
             yield checks.Warning(
                 f'CACHES["{alias}"]["LOCATION"] is {location!r}, the main database: writes to the cache '
-                "will make the site's transactions start over more often.",
+                "will make the site's transactions conflict and run again more often.",
                 hint='Give the cache its own database: see the page "Cache".',
                 id="raftsqlite.W017",
             )

@@ -124,25 +124,18 @@ def test_the_page_of_the_cache(tmp_path: Path) -> None:
         del connections["cache"]  # the next test may have another one
 
 
-PEERS = ["10.0.0.1:7100", "10.0.0.2:7100", "10.0.0.3:7100"]
-TLS = {"certificate": "/node.pem", "key": "/node.key", "authority": "/authority.pem"}
 WITH_SETTINGS = [
     "../README.md",
     "members.md",
     "moving.md",
-    "outgrowing.md",
     "security.md",
     "settings.md",
 ]
 
 
 def below(folder: Path, value: Any) -> Any:
-    """Return settings with their files moved into a folder and created there, and with each ``...`` filled in."""
-    if value == {...}:
-        value = TLS
+    """Return settings with their files moved into a folder and created there."""
     if isinstance(value, dict):
-        if value.get("peers") == [...]:
-            value = {**value, "peers": [value["node"], *PEERS[1:]]}
         return {key: below(folder, each) for key, each in value.items()}
     if isinstance(value, list):
         return [below(folder, each) for each in value]
@@ -173,7 +166,7 @@ def test_the_settings_of_a_page_are_accepted(page: str, tmp_path: Path, monkeypa
         settings = below(tmp_path, settings)
         databases[alias] = deepcopy(settings)
         assert find_problems(alias, settings) == []
-    for path in set(names.get("MIDDLEWARE", [])) - {...}:
+    for path in names["MIDDLEWARE"]:
         import_string(path)
 
 

@@ -11,13 +11,6 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[3]
 PAGE = ROOT / "docs" / "outgrowing.md"
 
-SETTINGS = """
-from project.settings import *
-
-DATABASES["events"] = {"ENGINE": "django_raftsqlite", "NAME": DATA_DIR / "events.sqlite3"}
-DATABASE_ROUTERS = ["routing.Router"]
-"""
-
 SITE = """
 import threading
 from django.core.management import call_command
@@ -49,10 +42,11 @@ print(Event.objects.db, Event.objects.count(), Order.objects.db, Order.objects.c
 
 def test_an_app_in_a_group_of_its_own_by_the_router_of_the_page(tmp_path: Path) -> None:
     """Its tables are there and nowhere else, and its transactions wait for nobody of the other group."""
-    (router,) = re.findall(r"```python\n(class Router:.*?)```", PAGE.read_text(), re.DOTALL)
+    settings, router = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
     assert router.count('app_label == "events"') == 4
-    (tmp_path / "routing.py").write_text(router.replace('label == "events"', 'label == "ledger"'))
-    (tmp_path / "two_groups.py").write_text(SETTINGS)
+    (tmp_path / "site1").mkdir()
+    (tmp_path / "site1" / "routers.py").write_text(router.replace('label == "events"', 'label == "ledger"'))
+    (tmp_path / "two_groups.py").write_text(f"from project.settings import *\n{settings}")
     environment = {
         **os.environ,
         "PYTHONPATH": f"{tmp_path}:{ROOT / 'testproject'}:{ROOT}",
