@@ -86,6 +86,9 @@ def main() -> int:
         cluster = Cluster(Path(folder), options.nodes, module="benchmarks.memory_worker", timeout=60)
         try:
             cluster.start()
+            cluster[0].call(
+                "ballast", mebibytes=4
+            )  # or SQLite's page cache would still be filling in the second half
             sizes = soak(cluster, options.operations, trace=options.trace)
         finally:
             cluster.destroy()

@@ -63,8 +63,8 @@ def add_verb(verbs: Any) -> ArgumentParser:
     """Add the sub-command; its parser."""
     once = verbs.add_parser(
         "once",
-        help="run a command on one machine of the group in each period: start this from the cron of all of them, at "
-        "the same time. The others wait for it to finish, and exit with status 0",
+        help="run a command on one machine of the cluster in each period: start this from the cron of all of them, "
+        "at the same time. The others wait for it to finish, and exit with status 0",
         usage="manage.py raft once NAME --every PERIOD [--attempts N] [--lease SECONDS] [--database ALIAS] "
         "-- COMMAND ...",
     )

@@ -36,7 +36,7 @@ def add_verb(verbs: Any) -> ArgumentParser:
     """Add the sub-command; its parser."""
     only = verbs.add_parser(
         "only",
-        help="run a command on one machine of the group at a time: start this on all of them. It exits with the "
+        help="run a command on one machine of the cluster at a time: start this on all of them. It exits with the "
         "command's exit status; if its machine is lost, another one runs the command",
         usage="manage.py raft only NAME [--lease SECONDS] [--database ALIAS] -- COMMAND ...",
     )
@@ -54,7 +54,7 @@ def add_arguments(parser: ArgumentParser) -> None:
         default=LEASE,
         metavar="SECONDS",
         help="another machine takes over about one and a half leases after one is lost; the command is stopped "
-        f"if the group does not confirm the lock for more than half a lease; default: {LEASE:g}",
+        f"if the cluster does not confirm the lock for more than half a lease; default: {LEASE:g}",
     )
 
 
