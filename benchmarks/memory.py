@@ -88,7 +88,7 @@ def main() -> int:
             cluster.start()
             cluster[0].call(
                 "ballast", mebibytes=4
-            )  # or SQLite's page cache would still be filling in the second half
+            )  # fills SQLite's page cache, which is no leak
             sizes = soak(cluster, options.operations, trace=options.trace)
         finally:
             cluster.destroy()
