@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from ..exceptions import OperationalError
 from ..raft.config import RaftView
-from ..raft.driver import LINGER, RaftDriver
+from ..raft.driver import RaftDriver
 from ..raft.handshake import Difference, Facts, Hello
 from ..raft.log import LogFault, StateMismatch
 from ..raft.members import Members
@@ -303,11 +303,11 @@ class HostedNode(Calls):
             self._core.open_origin(PendingItem(os.urandom(16), deadline, ItemKind.VERIFY))
 
     def on_told(self) -> None:
-        """Have committed entries applied: at once if somebody here may wait for them, else every LINGER seconds."""
+        """Have committed entries applied: at once if somebody here may wait for them, else after the linger."""
         if not self._applier.collected:
             return
         now = time.monotonic()
-        left = self._woken + LINGER - now
+        left = self._woken + self._driver.config.linger - now
         if left <= 0 or now - self._waited < TICK or self._applied.awaited:
             self._woken = now
             self._applier.wake()

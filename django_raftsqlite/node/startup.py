@@ -9,7 +9,7 @@ from pathlib import Path
 import apsw
 
 from ..exceptions import OperationalError
-from ..raft.config import RaftConfig
+from ..raft.config import LINGER, RaftConfig
 from ..sqlite import forking, room
 from ..sqlite.machine import StateMachine
 from . import adoption
@@ -131,6 +131,7 @@ def raft_config(config: NodeConfig, protocol: int, *, unlogged: int) -> RaftConf
         join=config.join,
         learner=config.learner,
         readmit=config.readmit,
+        linger=LINGER if config.lingers else 0.0,
         seeks=config.discovery is not None,
         second_secret=config.second_secret,
         # Nobody can dial a closed node, and a database that is being taken over is not a lost disk.

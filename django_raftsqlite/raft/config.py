@@ -8,6 +8,8 @@ from pathlib import Path
 
 from .members import Members
 
+LINGER = 0.008
+
 
 @dataclass(frozen=True, slots=True)
 class RaftConfig:
@@ -40,6 +42,8 @@ class RaftConfig:
         group that begins so elects its first leader when all founders are there.
     ``founding_delay``
         Seconds for which a sole founder with an empty log listens for an existing group before it begins a new one.
+    ``linger``
+        Seconds for which what nobody waits for may collect in a burst of writes; see :class:`~.progress.Pace`.
     ``protocols``
         The oldest protocol version that it speaks, which :meth:`~.driver.RaftDriver.speak` raises, and the newest.
     """
@@ -64,6 +68,7 @@ class RaftConfig:
     seeks: bool = False
     second_secret: str | None = field(default=None, repr=False)
     founding_delay: float = 0.0
+    linger: float = LINGER
 
     @property
     def others(self) -> tuple[str, ...]:

@@ -34,9 +34,6 @@ from .transport import Transport
 
 logger = logging.getLogger("django_raftsqlite.raft")
 
-LINGER = 0.008
-"""Seconds for which what nobody waits for may collect in a burst of writes; see :class:`~.progress.Pace`."""
-
 _SOONER = 0.001
 """Seconds by which a tick must be due before the timer's time for that to be set again."""
 
@@ -462,7 +459,7 @@ class RaftDriver:
             applied=applied,
             applied_term=self._applied_term,
             room=self._listener.room,
-            linger=LINGER,
+            linger=self.config.linger,
         )
 
     def _identity(self, log: RaftLog, others: frozenset[str], *, fresh: bool) -> Identity:

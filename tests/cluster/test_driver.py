@@ -332,8 +332,7 @@ def test_the_followers_are_told_of_a_commit_before_other_threads_of_the_leader_a
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Those threads take the interpreter lock, and the followers, who apply as well, would wait for that."""
-    monkeypatch.setattr("django_raftsqlite.raft.driver.LINGER", 0.0)  # no entry is part of a burst
-    with Group(tmp_path) as group:
+    with Group(tmp_path, linger=0.0) as group:  # no entry is part of a burst
         leader = group.start().leader()
         driver = leader.driver
         assert driver is not None

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured
+from django.test import override_settings
 
 from django_raftsqlite.backups.places import OpenStorage
 from django_raftsqlite.configuration import TEST, configure, find_problems
@@ -18,6 +19,7 @@ from django_raftsqlite.configuration.members import LOCALHOST
 from django_raftsqlite.configuration.sql import register_django_functions
 from django_raftsqlite.dbapi.freshness import Freshness
 from django_raftsqlite.node.api import ArchiveConfig, NodeConfig, TLSFiles
+from django_raftsqlite.node.startup import raft_config
 from django_raftsqlite.signals import Sender
 
 PEERS = ["127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103"]
@@ -510,3 +512,18 @@ def test_a_node_that_comes_later_has_no_peers(settings: Any) -> None:
     node = configure("default", settings(**options)).node
     assert (node.address, node.peers, node.join) == ("127.0.0.1:7109", (), tuple(PEERS))
     assert (node.learner, node.readmit, node.closed) == (True, False, False)
+
+
+@pytest.mark.parametrize(
+    ("cache", "prompt"),
+    [
+        ({"BACKEND": "django_raftsqlite.cache.GroupCache"}, "cache"),
+        ({"BACKEND": "shop.Subclass", "LOCATION": "default"}, "default"),
+        ({"BACKEND": "django.core.cache.backends.locmem.LocMemCache", "LOCATION": "default"}, None),
+    ],
+)
+def test_only_the_database_of_a_cache_replicates_bursts_without_delay(settings: Any, cache: Any, prompt: Any) -> None:
+    with override_settings(CACHES={"default": cache}):
+        for alias in ("default", "cache"):
+            linger = raft_config(configure(alias, settings()).node, 1, unlogged=0).linger
+            assert (linger == 0) == (alias == prompt)
