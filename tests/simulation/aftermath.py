@@ -46,6 +46,7 @@ class Aftermath:
         simulation.winding_down = True
         simulation.wait(lambda: not simulation.busy, HEALED, "every client has its answer")
         simulation.wait(lambda: not simulation.restores.under_way, HEALED, "every restore has its answer")
+        simulation.wait(self._healed, HEALED, "what another program wrote is found and healed")
         simulation.wait(simulation.settled, HEALED, "all nodes have applied the same")
         if simulation.scenario.services:
             simulation.wait(self._clocks_agree, CLOCKS_MEET, "all hosts have the same log time")
@@ -78,6 +79,9 @@ class Aftermath:
             simulation.wait(self._archived, 10 * HEALED, "all that was committed is archived")
             simulation.settling = True
             simulation.storage.check()
+
+    def _healed(self) -> bool:
+        return not any(machine.touched for machine in self._simulation.there)
 
     def _clocks_agree(self) -> bool:
         """Otherwise a key that has expired on one member is alive on another."""
@@ -134,8 +138,6 @@ class Aftermath:
         leader = simulation.leader()
         if leader is None or len(leader.replica.members.voters) < 3:
             return  # of two nobody can tell which is wrong
-        if any(machine.touched for machine in simulation.there):
-            return  # nor of three, of which two are
         for machine in simulation.there:
             path = machine.disk.folder / "db.sqlite3"
             at = path.read_bytes().find(SPARE.encode())
