@@ -21,6 +21,7 @@ from ..exceptions import (
     Error,
     HostLost,
     LeaseTimeout,
+    LockLost,
     ProgrammingError,
     TransactionConflict,
     Unavailable,
@@ -369,7 +370,7 @@ def _run_all(connection: Connection, batch: Batch) -> list[Answer]:
 
     try:
         run_together(connection, work, batch.deadline)
-    except (TransactionConflict, *_OUTAGES):
+    except (TransactionConflict, WriteAborted, LockLost, *_OUTAGES):  # of the whole batch, not of a statement
         raise
     except Exception as error:
         # An open foreign key is found by COMMIT, when all have answered.

@@ -6,7 +6,7 @@ import io
 import shutil
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -15,11 +15,13 @@ import pytest
 from django.core.management.base import BaseCommand, CommandError
 
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, OperationalError, Unavailable, WriteAborted
+from django_raftsqlite.gateway.batches import Sender
 from django_raftsqlite.management.context import Context
 from django_raftsqlite.management.verbs import abort
 from django_raftsqlite.node.apply import reserve
 from django_raftsqlite.node.integrity import note
 from django_raftsqlite.sqlite import transactions
+from django_raftsqlite.sqlite.errors import NodeFault
 from django_raftsqlite.sqlite.parts import PartTable
 from django_raftsqlite.sqlite.transactions import TransactionRunner
 from tests.support.nodes import DEADLINE, Group, eventually, group, read, statement, write
@@ -108,6 +110,35 @@ def test_a_request_that_no_member_can_apply_fails_for_its_author_alone(tmp_path,
             assert node.backend().figures()["counters"]["aborted_writes"] == 1
         logged = [each for each in caplog.records if getattr(each, "raft_event", "") == "write_aborted"]
         assert [each.levelname for each in logged] == ["ERROR"] * count
+
+
+@pytest.mark.parametrize("count", [2, 3])
+def test_a_member_that_fails_at_the_same_entry_for_another_reason_does_not_prevent_the_abort(
+    tmp_path, poison, monkeypatch, count
+):
+    with with_table(tmp_path, count, poison) as nodes:
+        other = nodes.follower()
+        machine = nodes.host(other)._applier._machine
+        apply, poisoned = machine.apply, []
+
+        def failing(index, term, payload, **aborts):
+            if b"poison" in payload:
+                poisoned.append(index)
+            if [index] == poisoned[:1] and not aborts:
+                raise NodeFault("its disk is broken")
+            return apply(index, term, payload, **aborts)
+
+        monkeypatch.setattr(machine, "apply", failing)
+        with pytest.raises(WriteAborted, match="no memory"):
+            write(nodes.nodes[nodes.leader()], POISON)
+        all_write(nodes)
+
+
+def test_no_statement_of_an_aborted_batch_gets_a_result(tmp_path, poison):
+    with with_table(tmp_path, 1, poison) as nodes:
+        with closing(Sender(nodes.nodes[0], DEADLINE)) as sender, pytest.raises(WriteAborted):
+            sender.execute([("INSERT INTO t SELECT 'tried first'", ()), (POISON, ())])
+        all_write(nodes)
 
 
 def test_an_untried_write_without_an_end_is_aborted_after_its_budget(tmp_path):

@@ -511,7 +511,7 @@ class Applier:
         if statement is None:
             statement = self.statement() or ("" if before is None else before.statement)
         since, tries = (began, 1) if before is None else (before.since, before.tries + 1)
-        self.stuck = Stuck(index, statement, reason, since, tries, work, cause)
+        self.stuck = Stuck(index, statement, reason, since, tries, work, cause, isinstance(error, HeldBack))
         self._host.on_hindered(self.stuck)
 
     def _go_on(self) -> None:

@@ -15,7 +15,8 @@ LONGEST_PAUSE = 30.0
 class Stuck:
     """The entry at ``index`` cannot be applied on this machine, for ``reason``; ``statement`` is the text of the one
     that failed, if it was one. It has been tried ``tries`` times since ``since`` (monotonic seconds). ``work``
-    is the request that is to blame, if one is, and ``cause`` says why."""
+    is the request that is to blame, if one is, and ``cause`` says why. ``held`` means that the entry was not tried,
+    because the group is deciding about it."""
 
     index: int
     statement: str
@@ -24,6 +25,7 @@ class Stuck:
     tries: int = 1
     work: Work | None = None
     cause: Cause = Cause.ERROR
+    held: bool = False
 
     def __str__(self) -> str:
         what = f" ({self.statement})" if self.statement else ""

@@ -27,6 +27,8 @@ PATIENCE = 10.0
 """Seconds that a leader waits for the promise of a member that is not at work on the entry."""
 LONGEST_TICK = 1.0
 """Seconds that one tick counts for the budget at most: a process that was suspended has not worked meanwhile."""
+NO_REQUEST, HELD = -1, -2
+"""Positions in a :class:`Standing`: no request is to blame, or the member has only held the entry back."""
 KEY = "abort"
 """The key of a member's report under which its :class:`Standing` is."""
 
@@ -35,7 +37,7 @@ class Standing(NamedTuple):
     """What a member reports about the entry that it cannot get past.
 
     - ``member`` is the id of its log.
-    - ``position``, ``cause`` and ``reason`` describe the request that it blames. ``position`` is -1 if there is none.
+    - ``position``, ``cause`` and ``reason`` describe the request that it blames; see :data:`NO_REQUEST`.
     - ``sure`` means that it has certainly never applied the entry.
     - ``promised`` is the index of the proposal for which it holds the entry back, or 0.
     - ``operator`` names a person who waits on this member for the request to be aborted.
@@ -158,7 +160,8 @@ class Aborts:
         elif stuck is None:
             return None
         else:
-            entry, position, cause = stuck.index, -1 if stuck.work is None else stuck.work.position, stuck.cause
+            entry, cause = stuck.index, stuck.cause
+            position = HELD if stuck.held else NO_REQUEST if stuck.work is None else stuck.work.position
             reason = f"{stuck.statement}: {stuck.reason}" if stuck.statement else stuck.reason
         order = self._order
         operator = order[2] if order is not None and order[:2] == (entry, position) else ""
@@ -207,18 +210,25 @@ class Aborts:
         return {member: told for member, told in reports.items() if not (told.get("suspect") or told.get("failed"))}
 
     def _due(self, view: RaftView, reports: Mapping[str, Message]) -> Abort | None:
-        """Return the abort that all members, or an operator, ask for."""
+        """Return the abort that an operator asks for, or that is due because all members have failed at one entry.
+
+        They may blame different requests, or none. Then the latest request is aborted: whoever blames that one has
+        got past the others.
+        """
         standings = _standings(reports)
-        for asking in standings.values():
+        for asking in sorted(standings.values(), key=lambda each: -each.position):
             entry, position = asking.entry, asking.position
             if position < 0 or _past(entry, reports) or _older(reports) or self.is_aborted(entry, position):
                 continue
-            agreeing = {
+            failed = {
                 member: each
                 for member, each in standings.items()
-                if (each.entry, each.position) == (entry, position) and each.sure
+                if each.entry == entry
+                and each.sure
+                and each.position != HELD
+                and not self.is_aborted(entry, each.position)
             }
-            if not self._missing(entry, agreeing):
+            if not self._missing(entry, failed):
                 return Abort(entry, position, Cause(asking.cause), asking.reason)
             if asking.operator and view.members.quorum(reports.keys()):
                 return Abort(entry, position, Cause(asking.cause), asking.reason, asking.operator)
