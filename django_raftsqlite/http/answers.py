@@ -21,6 +21,7 @@ from ..exceptions import (
     ProgrammingError,
     TransactionConflict,
     Unavailable,
+    WriteAborted,
 )
 from ..gateway import Row
 from .limits import MIB, Refused, Room, size_of
@@ -37,6 +38,7 @@ _SAID: dict[type[Exception], str] = {
     TransactionConflict: "not written: another transaction came first",
     CommitOutcomeUnknown: "it is not known whether this was written: check before you send it again",
     HostLost: "the node has just stopped",
+    WriteAborted: "not written: no member could apply the write, so the cluster aborted it",
 }
 _INTERNAL = "the node has an internal error"
 _OF_THE_STATEMENT = (Refused, ProgrammingError, NotSupportedError, DataError, ValueError, TypeError, OverflowError)

@@ -11,7 +11,7 @@ from functools import partial
 from itertools import groupby
 
 from ..batches import count_dropped
-from ..exceptions import CommitOutcomeUnknown
+from ..exceptions import CommitOutcomeUnknown, WriteAborted
 from ..gateway import Connection, Gateway, Result
 from ..gateway import Ended as EndedByNode
 from ..gateway.batches import Answer, Limit, ended_after, run, run_together
@@ -303,7 +303,10 @@ class RequestRunner:
         """Write. Those of one text belong together, and so do all if it is ``atomic``."""
         began = time.monotonic()
         asked = [(part, unit.values) for unit in units for part in unit.parts]
-        answers = iter(self._node.batches.execute(asked, atomic=atomic, timeout=self._timeout))
+        try:
+            answers = iter(self._node.batches.execute(asked, atomic=atomic, timeout=self._timeout))
+        except WriteAborted as error:  # nothing of them was kept
+            answers = iter([error] * len(asked))
         self._fresh = True
         seconds = (time.monotonic() - began) / len(units)
         told = []

@@ -18,8 +18,9 @@ from django.contrib.auth.hashers import MD5PasswordHasher
 from django.test import override_settings
 
 from django_raftsqlite import tokens
-from django_raftsqlite.exceptions import CommitOutcomeUnknown, LeaseTimeout, Unavailable
+from django_raftsqlite.exceptions import CommitOutcomeUnknown, LeaseTimeout, Unavailable, WriteAborted
 from django_raftsqlite.gateway import batches
+from django_raftsqlite.gateway.batches import Sender
 from django_raftsqlite.http import bodies, limits, parsing, repeated, running, users
 from django_raftsqlite.http.api import Api
 from django_raftsqlite.http.limits import overdue
@@ -351,6 +352,20 @@ def test_what_was_written_before_an_outage_is_told(client: Client, monkeypatch: 
     first, read, *rest = client.post("/db/request", insert, "SELECT * FROM t", insert, insert).results
     assert first["rows_affected"] == 1 and read["values"] == [[1]]
     assert ["not written" in each["error"] for each in rest] == [True, True]
+
+
+@pytest.mark.parametrize(("path", "errors"), [("/db/execute", 2), ("/db/execute?transaction", 1)])
+def test_an_aborted_write_is_the_error_of_its_statements(
+    client: Client, monkeypatch: pytest.MonkeyPatch, path: str, errors: int
+) -> None:
+    def abort(*_: Any, **__: Any) -> None:
+        raise WriteAborted("no member could apply the write")
+
+    client.execute("CREATE TABLE t(x)")
+    monkeypatch.setattr(Sender, "execute", abort)
+    answer = client.post(path, "INSERT INTO t VALUES(1)", "INSERT INTO t VALUES(2)")
+    assert answer.status == 200
+    assert ["no member could apply" in each["error"] for each in answer.results] == [True] * errors
 
 
 # Idempotency-Key
