@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import os
-from contextlib import closing
+from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import apsw
 
 from django_raftsqlite.dbapi.connection import Connection
+from django_raftsqlite.exceptions import OperationalError
 
 from .clients import SPARE
-from .machine import NEW, OLD
+from .machine import NEW, OLD, Machine
 from .restores import ROWS
 from .world import Violation
 
@@ -42,6 +44,7 @@ class Aftermath:
             if machine.process is None:
                 machine.boot()
         world.run(world.now + 1.0)
+        world.after(HEALED / 2, self._operate)
         self._upgrade_refused()
         simulation.winding_down = True
         simulation.wait(lambda: not simulation.busy, HEALED, "every client has its answer")
@@ -79,6 +82,24 @@ class Aftermath:
             simulation.wait(self._archived, 10 * HEALED, "all that was committed is archived")
             simulation.settling = True
             simulation.storage.check()
+
+    def _operate(self) -> None:
+        """Somebody fixes what keeps a member from applying, if its status says that nothing else helps.
+
+        That is so if the voters that could apply an entry were removed, and only a learner has it.
+        """
+
+        def fix(machine: Machine) -> None:
+            with suppress(OperationalError):
+                told = machine.host.status()["undecided"]
+                if told and "a learner cannot send a copy" in told["text"]:
+                    self._simulation.world.note(f"an operator fixes the cause on {machine.address}")
+                    machine.never.clear()
+                    machine.host.retry(timeout=1.0)
+
+        for machine in self._simulation.there:
+            if machine.never and machine.host is not None and machine.process is not None and machine.process.alive:
+                self._simulation.world.spawn(machine.process, partial(fix, machine), "operator")
 
     def _healed(self) -> bool:
         return not any(machine.touched for machine in self._simulation.there)

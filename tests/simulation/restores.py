@@ -74,7 +74,7 @@ class Restores:
         self._beginning: Attempt | None = None
         self._made = 0
         self._lineages = [FIRST_LINEAGE]
-        self.watched = simulation.scenario.restores
+        self.watched = simulation.scenario.restores or simulation.scenario.archive  # a backup may be restored in both
         self.backups: list[Backup] = []
         self.attempts: list[Attempt] = []
         self.under_way: set[Process] = set()
