@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import os
-from contextlib import closing, suppress
-from functools import partial
+from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import apsw
 
 from django_raftsqlite.dbapi.connection import Connection
-from django_raftsqlite.exceptions import OperationalError
 
 from .clients import SPARE
-from .machine import NEW, OLD, Machine
+from .machine import NEW, OLD
 from .restores import ROWS
 from .world import Violation
 
@@ -84,22 +82,19 @@ class Aftermath:
             simulation.storage.check()
 
     def _operate(self) -> None:
-        """Somebody fixes what keeps a member from applying, if its status says that nothing else helps.
+        """Somebody fixes the cause on a stuck member if only learners have applied its entry, as they send no copies.
 
-        That is so if the voters that could apply an entry were removed, and only a learner has it.
+        That happens when the voters that could apply it are removed.
         """
-
-        def fix(machine: Machine) -> None:
-            with suppress(OperationalError):
-                told = machine.host.status()["undecided"]
-                if told and "a learner cannot send a copy" in told["text"]:
-                    self._simulation.world.note(f"an operator fixes the cause on {machine.address}")
-                    machine.never.clear()
-                    machine.host.retry(timeout=1.0)
-
-        for machine in self._simulation.there:
-            if machine.never and machine.host is not None and machine.process is not None and machine.process.alive:
-                self._simulation.world.spawn(machine.process, partial(fix, machine), "operator")
+        simulation = self._simulation
+        running = [machine for machine in simulation.there if machine.host is not None and machine.process.alive]
+        for machine in running:
+            stuck = machine.host._applier.stuck
+            able = [each for each in running if stuck and each.host._applied.index >= stuck.index]
+            if able and all(each.learner for each in able):
+                simulation.world.note(f"an operator fixes the cause on {machine.address}")
+                machine.never.clear()
+                simulation.world.spawn(machine.process, machine.host._applier.try_again, "retry")
 
     def _healed(self) -> bool:
         return not any(machine.touched for machine in self._simulation.there)
