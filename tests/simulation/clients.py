@@ -15,6 +15,7 @@ from django_raftsqlite.exceptions import (
     IntegrityError,
     LeaseTimeout,
     LockLost,
+    NotSupportedError,
     OperationalError,
     TransactionConflict,
     Unavailable,
@@ -352,7 +353,12 @@ class Client:
             wish = LockRequest(act, "lock", owner, LEASE, self.name)
             tokens.append(self._share.ask_lock(wish, timeout=self.simulation.scenario.timeout)[0])
 
-        self.unless_unavailable("lock", lambda: ask(LockAction.TRY))
+        try:
+            self.unless_unavailable("lock", lambda: ask(LockAction.TRY))
+        except NotSupportedError as error:
+            # A new cluster has locks once its leader has heard from all members (docs/upgrading.md).
+            if "at most" in str(error):
+                raise
         token = tokens[-1]
         if not token:
             return
