@@ -17,8 +17,17 @@ PACE = 0.95
 Results = dict[tuple[str, str, int], list[Sample]]
 """The rounds' samples by contender, operation and number of clients."""
 Measure = Callable[[Sample], float]
-Check = tuple[str, float, bool]
-"""What was to be, what was found, and whether it was met."""
+
+
+class Verdict(NamedTuple):
+    """A target in words, the figure that was found, and whether it meets the target."""
+
+    text: str
+    found: float
+    met: bool
+
+    def __str__(self) -> str:
+        return f"{'met   ' if self.met else 'MISSED'} {self.text}: {self.found:.2f}"
 
 
 def rate(sample: Sample) -> float:
@@ -109,9 +118,9 @@ def judge(console: Console, results: Results, contenders: Sequence[Contender], o
         *against_sqlite3(results, ours, operations),
         *against_postgresql(results, ours, operations),
     ]
-    for text, found, met in checks:
-        console.print(f"{'met   ' if met else 'MISSED'} {text}: {found:.2f}", highlight=False)
-    return all(met for _, _, met in checks)
+    for verdict in checks:
+        console.print(str(verdict), highlight=False)
+    return all(verdict.met for verdict in checks)
 
 
 class Target(NamedTuple):
@@ -122,17 +131,17 @@ class Target(NamedTuple):
     measure: Measure
     share: float
 
-    def check(self, results: Results, name: str, rival: str, called: str) -> Check:
+    def check(self, results: Results, name: str, rival: str, called: str) -> Verdict:
         """Compare a contender with its rival, which is ``called`` so in the text."""
         found = ratio(results, name, rival, self.operation, self.clients, self.measure)
         who = f"{self.operation}, {name}, {self.clients} client{'s' * (self.clients > 1)}"
         if self.measure is rate:
-            return f"{who}: at least {self.share:g} of {called}'s rate", found, found >= self.share
+            return Verdict(f"{who}: at least {self.share:g} of {called}'s rate", found, found >= self.share)
         what = "processor time" if self.measure is cost else self.measure.__name__
-        return f"{who}: {what} at most {self.share:g} of {called}'s", found, found <= self.share
+        return Verdict(f"{who}: {what} at most {self.share:g} of {called}'s", found, found <= self.share)
 
 
-def against_sqlite3(results: Results, ours: Sequence[Contender], operations: Sequence[str]) -> list[Check]:
+def against_sqlite3(results: Results, ours: Sequence[Contender], operations: Sequence[str]) -> list[Verdict]:
     """Reads, creations and the slowest of the writers."""
     reads = [Target(operation, 1, rate, 0.95) for operation in READS]
     one = [Target("create", 1, p50, 1.3)]
@@ -151,14 +160,14 @@ def against_sqlite3(results: Results, ours: Sequence[Contender], operations: Seq
     ]
 
 
-def writer_beside(results: Results, name: str, read: str) -> Check:
+def writer_beside(results: Results, name: str, read: str) -> Verdict:
     """Whether the writer kept its pace: readers that starve it look faster than they are."""
     found = median(results[name, read, 1], lambda sample: sample.writes) / WRITES_PER_SECOND
     text = f"{read}, {name}, 1 client: the writer manages at least {PACE:g} of {WRITES_PER_SECOND} rows a second"
-    return text, found, found >= PACE
+    return Verdict(text, found, found >= PACE)
 
 
-def against_postgresql(results: Results, ours: Sequence[Contender], operations: Sequence[str]) -> list[Check]:
+def against_postgresql(results: Results, ours: Sequence[Contender], operations: Sequence[str]) -> list[Verdict]:
     """Creations and transfers, on three nodes each."""
     targets = [
         Target("create", 1, cost, 1.3),

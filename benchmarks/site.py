@@ -26,7 +26,8 @@ from . import site_results
 from .chart import draw
 from .deployments import LARGE, LAYOUTS, POSTGRESQL, SQLITE3, Deployment
 from .machine import describe
-from .site_results import Results, Verdict
+from .results import Verdict
+from .site_results import Results
 from .visitors import MIXES
 
 CONTENDERS = (SQLITE3, POSTGRESQL, *LAYOUTS)

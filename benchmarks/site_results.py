@@ -9,6 +9,7 @@ from typing import NamedTuple
 from rich.table import Table
 
 from .deployments import LARGE, LAYOUTS, POSTGRESQL, SQLITE3, Round
+from .results import Verdict
 
 Results = dict[str, dict[str, list[Round]]]
 """The rounds by mix and contender."""
@@ -40,17 +41,6 @@ def rate_ratio(ours: Sequence[Round], theirs: Sequence[Round]) -> float:
 
 def _latency_ratio(share: float) -> Callable[[Sequence[Round], Sequence[Round]], float]:
     return lambda ours, theirs: latency(ours, "order", share) / latency(theirs, "order", share)
-
-
-class Verdict(NamedTuple):
-    """A target in words, the figure that was found, and whether it meets the target."""
-
-    text: str
-    found: float
-    met: bool
-
-    def __str__(self) -> str:
-        return f"{'met   ' if self.met else 'MISSED'} {self.text}: {self.found:.2f}"
 
 
 class Target(NamedTuple):
