@@ -9,6 +9,7 @@ import math
 import secrets
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
+from mmap import MAP_PRIVATE, mmap
 from typing import Any, NamedTuple
 
 from ..exceptions import (
@@ -53,18 +54,22 @@ _NEW_LINE = b"\n" + 12 * b" "
 """Begins a line in a result, with `?pretty`."""
 
 
+Piece = bytes | mmap
+"""A part of an answer's JSON."""
+
+
 class Table(NamedTuple):
     """The names and types of a statement's columns, and its rows as the pieces that :func:`encode_rows` yields."""
 
     names: Sequence[str]
     types: Sequence[str]
-    rows: Sequence[bytes]
+    rows: Sequence[Piece]
 
 
 class _Encoded:
     """A list that is JSON already, in pieces and without its brackets."""
 
-    def __init__(self, pieces: Sequence[bytes]) -> None:
+    def __init__(self, pieces: Sequence[Piece]) -> None:
         self.pieces = pieces
 
 
@@ -168,6 +173,18 @@ def encode_rows(
         separator = b","
 
 
+def kept(piece: bytes) -> Piece:
+    """Return a piece in memory that the system gets back afterwards.
+
+    The allocator keeps freed memory for each thread, so every thread of a server would keep its largest answer.
+    """
+    if len(piece) < _AT_ONCE // 4:
+        return piece
+    mapped = mmap(-1, len(piece), MAP_PRIVATE)
+    mapped.write(piece)
+    return mapped
+
+
 def _in_batches(rows: Iterable[Row], room: Room | None) -> Iterator[list[Row]]:
     some: list[Row] = []
     size = 0
@@ -233,7 +250,7 @@ def encode(value: object, *, pretty: bool = False) -> bytes:
     return b"".join(encode_in_pieces(value, pretty=pretty))
 
 
-def encode_in_pieces(value: object, *, pretty: bool = False) -> list[bytes]:
+def encode_in_pieces(value: object, *, pretty: bool = False) -> list[Piece]:
     """Return a value as JSON, without copying its rows.
 
     JSON has no infinite number, so infinity becomes a number that every program reads as infinite.
@@ -253,7 +270,7 @@ def encode_in_pieces(value: object, *, pretty: bool = False) -> list[bytes]:
         text = json.dumps(_marked(value, mark), ensure_ascii=False, default=placeholder, **style)
         text = text.replace(f'"{mark}+"', "9e999").replace(f'"{mark}-"', "-9e999")
     first, *others = text.encode().split(f'"{mark}"'.encode())
-    pieces = [first]
+    pieces: list[Piece] = [first]
     for encoded, after in zip(lists, others, strict=True):
         pieces += [b"[", *encoded.pieces, (_NEW_LINE if pretty else b"") + b"]" + after]
     return pieces

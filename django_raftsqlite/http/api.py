@@ -7,9 +7,10 @@ import json
 import logging
 import threading
 import time
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from mmap import mmap
 from pathlib import Path
 from typing import IO, Any, NamedTuple
 
@@ -367,9 +368,19 @@ def _json(value: Any, options: Options | None = None) -> HttpResponse:
     pieces = encode_in_pieces(value, pretty=options is not None and options.pretty)
     if sum(map(len, pieces)) <= MIB:
         return HttpResponse(b"".join(pieces), content_type=JSON)
-    response = HttpResponse(content_type=JSON)
-    response.writelines(pieces)  # joining them would take as much memory again
+    response = _ResponseInPieces(content_type=JSON)
+    response.writelines(pieces)
     return response
+
+
+class _ResponseInPieces(HttpResponse):
+    """Copies each piece only when it is sent. Joining them would take as much memory again."""
+
+    def make_bytes(self, value: Any) -> Any:
+        return value if isinstance(value, mmap) else super().make_bytes(value)
+
+    def __iter__(self) -> Iterator[bytes]:
+        return map(bytes, super().__iter__())
 
 
 class Route(NamedTuple):

@@ -13,7 +13,7 @@ import apsw
 
 from ..gateway import DatabaseFile, Gateway, SQLiteConnection, from_reader
 from ..sqlite.text import quoted, renamed
-from .answers import StatementOutcome, Table, encode_rows, is_of_the_statement, types_of
+from .answers import Piece, StatementOutcome, Table, encode_rows, is_of_the_statement, kept, types_of
 from .credentials import Hidden, refuse_implicit_joins
 from .limits import MOST_ANSWER, OverLimit, Refused, Room, over_limit, time_limit
 from .parsing import Options
@@ -45,14 +45,14 @@ def read(
     Raises Unavailable.
     """
     told: list[StatementOutcome] = []
-    pieces: list[bytes] = []
+    pieces: list[Piece] = []
     items: Iterator[bytes | tuple[StatementOutcome, Room]] = in_worker(
         node, _read, units, _Request(options, hidden, room), time_limit(options.longest)
     )
     try:
         for item in items:
             if isinstance(item, bytes):
-                pieces.append(item)
+                pieces.append(kept(item))
                 continue
             outcome, room = item
             if isinstance(outcome.found, Table):

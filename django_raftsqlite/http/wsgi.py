@@ -5,13 +5,15 @@ from __future__ import annotations
 import logging
 import resource
 from collections.abc import Callable, Iterable
-from contextlib import suppress
-from typing import Any
+from contextlib import ExitStack, closing, suppress
+from tempfile import TemporaryFile
+from typing import IO, Any
 
 from django.core.handlers.wsgi import WSGIRequest
+from django.http import HttpResponse
 
 from .api import Api
-from .limits import MOST_BODY, MOST_CONNECTIONS, MOST_LOADED, SILENCE, SPARE_FILES, THREADS
+from .limits import MIB, MOST_BODY, MOST_CONNECTIONS, MOST_LOADED, SILENCE, SPARE_FILES, THREADS
 
 
 def application(api: Api) -> Callable[[dict[str, Any], Callable[..., Any]], Iterable[bytes]]:
@@ -23,14 +25,29 @@ def application(api: Api) -> Callable[[dict[str, Any], Callable[..., Any]], Iter
         response = api(request, request.path_info)
         start_response(f"{response.status_code} {response.reason_phrase}", list(response.items()))
         file = getattr(response, "file_to_stream", None)
-        if file is not None and "wsgi.file_wrapper" in environ:
-            # The server sends it on its own, however slow the client is.
+        if "wsgi.file_wrapper" not in environ:
+            return response
+        if file is not None:
             file.close = response.close
-            wrapped: Iterable[bytes] = environ["wsgi.file_wrapper"](file)
-            return wrapped
-        return response
+        elif isinstance(response, HttpResponse) and int(response["Content-Length"]) > MIB:
+            file = _spooled(response)
+        else:
+            return response
+        # The server sends a file on its own, however slow the client is, and does not buffer it in memory.
+        wrapped: Iterable[bytes] = environ["wsgi.file_wrapper"](file)
+        return wrapped
 
     return answer
+
+
+def _spooled(response: HttpResponse) -> IO[bytes]:
+    """Close a response, and return its body in a temporary file."""
+    with closing(response), ExitStack() as stack:
+        file = stack.enter_context(TemporaryFile())
+        file.writelines(response)
+        file.seek(0)
+        stack.pop_all()
+        return file
 
 
 def room_for_connections() -> int:

@@ -12,6 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from django_raftsqlite.http.limits import THREADS
 from tests.support.http_server import HTTPServer
 
 from .cluster import wait_until
@@ -99,6 +100,19 @@ def test_no_statement_takes_a_node_down(new_cluster: NewCluster) -> None:
         peaks = [peak_of(server) for server in servers]
         print(f"peaks of the nodes: {[peak // MB for peak in peaks]} MB; with the workers: {most[0] // MB} MB")
         assert max(peaks) < 300 * MB and most[0] < 500 * MB
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the test is about the allocator of Linux")
+def test_the_memory_of_large_answers_is_given_back_whichever_threads_sent_them(new_cluster: NewCluster) -> None:
+    (node,) = new_cluster(1)
+    with HTTPServer(node.folder, settings=node.settings) as server:
+        wait_until("the server is ready", lambda: server.ask("/readyz")[0] == 200)
+        process = psutil.Process(server.pid)
+        before = process.memory_info().rss
+        for _ in range(THREADS):
+            answer = server.ask("/db/query", ENDLESS + "SELECT hex(zeroblob(50000)) FROM c LIMIT 400")[1]
+            assert len(answer["results"][0]["values"]) == 400
+        wait_until("less than one answer is left", lambda: process.memory_info().rss - before < 30 * MB, 5)
 
 
 def peak_of(server: HTTPServer) -> int:
