@@ -4,25 +4,37 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 import threading
+import time
 from types import FrameType
 
 from ..management.service import StopSignals
 
 STOPPING = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
+NUDGE = signal.SIGURG
+"""A signal that does nothing by default."""
+NUDGE_AFTER = 0.2
 
 
 class WorkerSignals(StopSignals):
     """As in ``db_worker``: the first signal lets the task finish, the second fails it, and the third kills.
 
     A child that a task forks gets the earlier handlers back, so that ``terminate()`` ends it. For the main thread.
+
+    Python runs handlers only in the main thread, which sleeps on if a signal reaches another thread or comes just
+    before a blocking call. So a thread counts the signals, and interrupts the main thread again after the second.
     """
 
     def __init__(self) -> None:
-        self._earlier = {number: signal.getsignal(number) for number in STOPPING}
+        self._earlier = {number: signal.getsignal(number) for number in (*STOPPING, NUDGE)}
         self._asked = False
         self._forking = threading.local()
-        super().__init__(*STOPPING)
+        super().__init__(*STOPPING, NUDGE)
+        received, self._wakeup = socket.socketpair()
+        self._wakeup.setblocking(False)
+        self._earlier_wakeup = signal.set_wakeup_fd(self._wakeup.fileno(), warn_on_full_buffer=False)
+        threading.Thread(target=_nudge, args=(received,), name="raftsqlite-signals", daemon=True).start()
         os.register_at_fork(before=self._block, after_in_parent=self._unblock, after_in_child=self._in_child)
 
     def restore(self) -> None:
@@ -30,8 +42,13 @@ class WorkerSignals(StopSignals):
         for number, handler in self._earlier.items():
             if signal.getsignal(number) == self._on_signal:
                 signal.signal(number, signal.SIG_DFL if handler is None else handler)
+        if self._wakeup.fileno() >= 0:
+            signal.set_wakeup_fd(self._earlier_wakeup)
+            self._wakeup.close()  # which ends the thread
 
     def _on_signal(self, number: int, frame: FrameType | None) -> None:
+        if number == NUDGE:
+            return
         if self._asked:
             for each in STOPPING:
                 signal.signal(each, signal.SIG_DFL)
@@ -49,3 +66,15 @@ class WorkerSignals(StopSignals):
     def _in_child(self) -> None:
         self.restore()
         self._unblock()
+
+
+def _nudge(received: socket.socket) -> None:
+    """Read the numbers of the signals that come, until the other end is closed."""
+    main, count = threading.main_thread().ident or 0, 0
+    with received:
+        while number := received.recv(1):
+            count += number[0] in STOPPING
+            if count == 2:
+                time.sleep(NUDGE_AFTER)
+                signal.pthread_kill(main, NUDGE)
+                count += 1

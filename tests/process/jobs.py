@@ -7,6 +7,7 @@ import multiprocessing
 import os
 import signal
 import sys
+import threading
 import time
 
 import django
@@ -90,6 +91,18 @@ def abandon_pool() -> None:
     """Leaving the block terminates the pool's child, and waits for it."""
     with multiprocessing.get_context("fork").Pool(1) as pool:
         pool.apply_async(time.sleep, [3600])
+
+
+@task()
+def sleep_while_another_thread_gets_signals() -> None:
+    """The kernel may hand a signal to any thread, and then the main thread's sleep is not interrupted."""
+
+    def receive() -> None:
+        for number in signal.SIGQUIT, signal.SIGTERM:
+            signal.pthread_kill(threading.get_ident(), number)
+
+    threading.Timer(0.5, receive).start()
+    time.sleep(3600)
 
 
 @task()

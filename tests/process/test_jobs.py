@@ -232,6 +232,13 @@ def test_a_pool_can_be_terminated_and_a_second_signal_fails_the_task(
 
 
 @pytest.mark.parametrize("cluster", [1], indirect=True)
+def test_a_second_signal_fails_the_task_whichever_thread_receives_it(cluster: Cluster, processes: Processes) -> None:
+    shell(cluster, processes, "sleep_while_another_thread_gets_signals.enqueue()")
+    processes.start(cluster[0], *WORKER).wait()
+    assert dict(cluster[0].call("sql", query=STATUSES)) == {"FAILED": 1}
+
+
+@pytest.mark.parametrize("cluster", [1], indirect=True)
 def test_queues_are_named_as_for_db_worker(cluster: Cluster, processes: Processes, tmp_path: Path) -> None:
     place = tmp_path / "done"
     code = f"""
