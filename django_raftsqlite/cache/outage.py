@@ -9,6 +9,8 @@ from .store import Store
 
 BRIEF = 0.2
 """Seconds that a caller waits before it asks whether there is a leader."""
+SILENT = 0.42
+"""Seconds after which it asks again: by then, the node has noticed a leader that went silent."""
 ASK_EVERY = 50
 """Milliseconds, at least, between two such questions during an outage."""
 
@@ -40,7 +42,8 @@ class Outage:
         """Call ``done(seconds)`` until it returns True. Return False without a leader, or after ``limit`` seconds."""
         if self.lasts():
             return done(0.0)
-        deadline = uptime() + limit * 1000
+        began = uptime()
+        deadline = began + limit * 1000
         seconds = BRIEF
         while not done(seconds):
             left = (deadline - uptime()) / 1000
@@ -50,7 +53,8 @@ class Outage:
                 return False
             if not self._expects_answer():
                 return done(0.0)
-            seconds = min(2 * seconds, 1.0, left)
+            waited = (uptime() - began) / 1000
+            seconds = min(SILENT - waited if waited < SILENT else waited, 1.0, left)
         return True
 
     def _expects_answer(self) -> bool:

@@ -152,7 +152,7 @@ def _read_own(given: Given) -> Configuration:
         group=read_group(given),
         priority=read_priority(given),
         zone=read_zone(given),
-        lingers=not _holds_cache(given.alias),
+        holds_cache=_holds_cache(given.alias),
         second_secret=second_secret,
         founding_delay=min(FOUNDING_DELAY, timeout / 2),  # the first write must not time out
     )

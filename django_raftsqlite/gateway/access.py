@@ -231,7 +231,10 @@ class Gateway:
             return "down"
         voters = [member["reachable"] for member in status["members"] if member["role"] != "learner"]
         majority = self.config.closed or 2 * sum(voters) > len(voters)
-        if status["leader_reachable"] and (majority or status["role"] != "leader"):
+        heard = status["leader_reachable"] and not status.get("leader_silent")
+        if status["role"] == "leader":
+            return "leader" if heard and majority else "down"
+        if heard:
             return "leader"
         return "election" if majority else "down"
 

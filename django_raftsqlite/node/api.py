@@ -127,8 +127,8 @@ class NodeConfig:
         Where the log is archived, if it is.
     ``protocols``
         The oldest and the newest version of the protocol that it speaks.
-    ``lingers``
-        Whether a burst of writes may reach members on which nobody waits a few milliseconds late, to save work.
+    ``holds_cache``
+        Other machines read its writes a moment later, so nothing lingers, and authors wait for the nearby members.
     ``founding_delay``
         How long an empty group of one with an open port listens for former members before it begins.
     """
@@ -167,7 +167,7 @@ class NodeConfig:
     priority: int = 1
     zone: str = ""
     page_size: int = PAGE_SIZE
-    lingers: bool = field(default=True, compare=False)
+    holds_cache: bool = field(default=False, compare=False)
 
     @property
     def closed(self) -> bool:

@@ -6,6 +6,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Mapping
+from math import inf
 from typing import Any, TypeVar
 
 from ..exceptions import Error, HostLost, NotSupportedError, OperationalError, Unavailable
@@ -26,6 +27,8 @@ from .group.groupcommit import GroupCommit
 from .group.leader_client import LeaderClient, PendingItem, RequestRefused
 from .group.lease import Behind, LeaseQueue, Turn, TurnDenied, take_turn
 from .group.member_changes import MemberChange, MemberChangeSender
+from .group.receipts import LONGEST as LONGEST_FOR_RECEIPTS
+from .group.receipts import Receipts
 from .group.staleness import ASK_AT
 from .group.transactions import ROLLED_BACK, EndRequest, EndRequests, Transactions
 from .integrity.read_gate import ReadGate
@@ -34,7 +37,7 @@ from .integrity.suspect import unavailable as suspect_node
 from .log.compaction import Cut
 from .log.retention import Upkeep
 from .messages import Outcomes
-from .protocol import CLAIM_BACKUP, LOCKS, RESTORE, VERIFY, Protocol, in_words
+from .protocol import CLAIM_BACKUP, LOCKS, RECEIPTS, RESTORE, VERIFY, Protocol, in_words
 from .report import Report
 from .requests import OriginClosed, PendingRequest, Request, Requests
 from .status_types import NodeStatus
@@ -46,6 +49,7 @@ from .threads import Applied, Latch, Stopped
 APPLY_GRACE = 0.05  # how long a version that was seen elsewhere is waited for before the leader is asked
 ANSWER_GRACE = 0.5  # the leader refuses at the deadline; its word needs a moment to get here
 ABORT_GRACE = 5.0  # how much longer an author waits whose request the group is about to abort
+RAISE_GRACE = 2.0  # how long a node's first writes wait for the newest protocol
 ASK_AGAIN = 0.05
 STOPPED = -1
 
@@ -76,6 +80,7 @@ class Calls:
     _measures: Measures
     _log_time: LogTime
     _protocol: Protocol
+    _receipts: Receipts
     _membership: MemberChangeSender
     _transactions: Transactions
     _endings: EndRequests
@@ -90,11 +95,17 @@ class Calls:
         self._patience = DeadlineClock(config.apply_timeout)
         self._opening: set[bytes] = set()
         self._mutex = threading.Lock()
+        self._raised_by = inf
 
     def open_origin(self, origin: bytes, *, timeout: float) -> None:
         """See Backend."""
         item = PendingItem(origin, self._patience.now() + timeout)
         self._order(item, self._open, "this process could not register with the cluster for its first write")
+        # A new cluster is about to raise its protocol, and a write before that would be applied by the oldest rules.
+        now = time.monotonic()
+        self._raised_by = min(self._raised_by, now + RAISE_GRACE)
+        until = min(self._raised_by, now + (item.deadline - self._patience.now()) / 2)
+        self._await_protocol(self.config.protocols[1], lambda: until - time.monotonic())
 
     def close_origin(self, origin: bytes) -> None:
         """See Backend."""
@@ -107,7 +118,17 @@ class Calls:
         if request.kind is ItemKind.LOCK and not request.sent:
             self._need(LOCKS, "a lock", timeout=timeout)
         attempt = PendingRequest(request, self._patience.now() + timeout)
-        return self._execute(attempt, lambda: self._submit(attempt))
+        outcome = self._execute(attempt, lambda: self._submit(attempt))
+        if self.config.holds_cache and request.kind is ItemKind.TRANSACTION:
+            self._await_receipts()
+        return outcome
+
+    def _await_receipts(self) -> None:
+        if self.view.connected and self._protocol.used >= RECEIPTS:
+            answer: Latch[bool] = Latch()
+            self._driver.call(self._receipts.ask, self._applied.index, answer.set)
+            if answer.wait(LONGEST_FOR_RECEIPTS) is None:
+                self._driver.call(self._receipts.give_up, answer.set)
 
     def _submit(self, attempt: PendingRequest) -> None:
         hindrance = self._applier.stuck  # the status shows it before the loop has heard of it
@@ -440,20 +461,26 @@ class Calls:
         self._measures.figures.note(counts)
 
     def _need(self, protocol: int, what: str, *, timeout: float) -> None:
-        """Wait until the group uses this version of the protocol, unless a member is known not to speak it.
+        """Wait until the group uses this version of the protocol. Raises NotSupportedError."""
+        lacking = self._await_protocol(protocol, self._patience.until(self._patience.now() + timeout))
+        if lacking is not None:
+            why = ", ".join(in_words(lacking)) or "the leader has not announced it yet"
+            raise NotSupportedError(
+                f"{what} needs protocol {protocol}; the cluster uses {self._protocol.used} until all its members "
+                f"speak {protocol}: {why}"
+            )
 
-        Raises NotSupportedError.
+    def _await_protocol(self, protocol: int, left: Callable[[], float]) -> dict[str, int | None] | None:
+        """Return None once the group uses this version of the protocol.
+
+        Return the members that lack it if one of them is known not to speak it, or the time is up.
         """
-        left = self._patience.until(self._patience.now() + timeout)
         while self._protocol.used < protocol:
             lacking = self._ask(lambda: self._protocol.lacking(protocol)) or {}
             if left() <= 0 or any(newest is not None for newest in lacking.values()):
-                why = ", ".join(in_words(lacking)) or "the leader has not announced it yet"
-                raise NotSupportedError(
-                    f"{what} needs protocol {protocol}; the cluster uses {self._protocol.used} until all its members "
-                    f"speak {protocol}: {why}"
-                )
+                return lacking
             self._applied.wait_for(lambda: self._protocol.used >= protocol, lambda: min(left(), ASK_AGAIN))
+        return None
 
     def _order(self, item: PendingItem, send: Callable[[PendingItem], object], failure: str) -> None:
         """Have the loop ``send`` an item, and wait until it is applied. A timeout raises with ``failure``."""
@@ -474,6 +501,8 @@ class Calls:
         """See Host."""
         for request, outcome in outcomes:
             self._requests.settle(request, outcome)
+        if self._receipts.owed:
+            self._driver.call(self._receipts.on_applied)
         if self._opening:
             with self._mutex:
                 opened = {name for name in self._opening if self._is_known(name)}

@@ -45,6 +45,8 @@ from .group.member_changes import MemberChangeSender
 from .group.member_lookup import MemberLookup
 from .group.overdue_locks import OverdueLocks
 from .group.preference import Preference
+from .group.receipts import PREFIX as RECEIPTS
+from .group.receipts import Receipts
 from .group.transactions import PREFIX as TRANSACTIONS
 from .group.transactions import EndRequests, Transactions
 from .integrity.divergence import PREFIX as DIVERGENCE
@@ -122,12 +124,12 @@ class HostedNode(Calls):
         self._woken = self._waited = -inf
         self._expired = self._placed = time.monotonic()
         self._timer: asyncio.TimerHandle | None = None
-        self._events = Events(config.observers, name=config.name.name)
+        address, name = config.address, config.name.name
+        self._events = Events(config.observers, name=name)
         self._trust = FileHealth(config, self, self._events)
         self._note = FileNote(config)
         machine, suspect = open_machine(config, self._note, self._trust.noted)
-        address, name = config.address, config.name.name
-        self._measures = Measures(config, self._events)
+        self._measures, self._catching_up = Measures(config, self._events), CatchingUp()
         self._turns = LeaseQueue(self, self._measures.figures.lease_held.observe)
         self._transactions = Transactions(self._turns)
         self._lane = ScratchLane(Scratch(config.name, config.registrars, durable=config.durable))
@@ -172,6 +174,7 @@ class HostedNode(Calls):
         )
         self._group_commit = GroupCommit(driver, core, self._turns)
         self._protocol = Protocol(address, config.protocols, self, driver, core)
+        self._receipts = Receipts(driver, self._applied)
         self._preference = Preference(config, driver.transfer, core.announce)
         self._membership = MemberChangeSender(address, driver, self._preference.pause)
         self._endings = EndRequests(address, self._transactions, driver, core)
@@ -190,7 +193,6 @@ class HostedNode(Calls):
         self._divergence = Divergence(address, applier.digests, host=self, raft=driver, trust=self._trust)
         self._verification = Verification(address, self, driver, machine, name=name)
         self._doubt = StartupComparison(address, self._note, self._verification, host=self, trust=self._trust)
-        self._catching_up = CatchingUp()
         self._report = Report(
             config,
             driver,
@@ -325,6 +327,8 @@ class HostedNode(Calls):
         kind = message["type"]
         if kind.startswith(PREFIX):
             self._upkeep.on_message(peer, message)
+        elif kind.startswith(RECEIPTS):
+            self._receipts.on_message(peer, message)
         elif kind.startswith(DIVERGENCE):
             self._divergence.on_message(peer, message, self._driver.view, suspect=self.suspect is not None)
         elif kind.startswith(MEMBERS):
@@ -336,18 +340,21 @@ class HostedNode(Calls):
         elif kind.startswith(MISSING):
             self._missing.on_message(peer, message, self._driver.view)
         else:
-            if kind == "node.submit":
-                # What no node could decode must not get into the log: it would stop them all, for good.
-                check_item(ItemKind(message["kind"]), message["data"], message["id"], message.get("solo"))
-                if not message.get("budget", 0.0) >= 0:  # NaN is neither more nor less
-                    raise ValueError("a request has so many seconds")
-            elif kind == "node.progress" and is_log_time(reached := message.get("log_time")):
-                self._log_time.advance(reached)
-            self._core.on_message(peer, message)
-            if kind == "node.progress" and message.get("paused"):
-                self._preference.adopt_pause(message["paused"])
-            if kind == "node.progress" and any(map(message.get, ("paused", "stuck", "suspect"))):
-                self._name_heirs()  # at once: this node may be about to lead
+            self._on_core_message(peer, kind, message)
+
+    def _on_core_message(self, peer: str, kind: str, message: Message) -> None:
+        if kind == "node.submit":
+            # What no node could decode must not get into the log: it would stop them all, for good.
+            check_item(ItemKind(message["kind"]), message["data"], message["id"], message.get("solo"))
+            if not message.get("budget", 0.0) >= 0:  # NaN is neither more nor less
+                raise ValueError("a request has so many seconds")
+        elif kind == "node.progress" and is_log_time(reached := message.get("log_time")):
+            self._log_time.advance(reached)
+        self._core.on_message(peer, message)
+        if kind == "node.progress" and message.get("paused"):
+            self._preference.adopt_pause(message["paused"])
+        if kind == "node.progress" and any(map(message.get, ("paused", "stuck", "suspect"))):
+            self._name_heirs()  # at once: this node may be about to lead
 
     def on_view(self, view: RaftView) -> None:
         if view.role == "failed":

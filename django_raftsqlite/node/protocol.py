@@ -22,6 +22,8 @@ CLAIM_BACKUP = 3
 """Databases that know which backups are theirs."""
 SHARED_CLOCK = 4
 """Members that tell each other their log time."""
+RECEIPTS = 4
+"""Members that tell the author of a cache write when they have applied it."""
 LOCKS = 3
 """Locks of the group."""
 LEAVE_ARCHIVE = 3

@@ -112,6 +112,7 @@ class Report:
             "unlike": self._agreement.unlike(view.connected),
             "leader": view.leader,
             "leader_reachable": view.leader == self._config.address or view.leader in view.connected,
+            "leader_silent": self._driver.leader_silent,
             "term": view.term,
             "election_timeout": round(view.election_timeout, 3),
             "commit_index": view.commit_index,

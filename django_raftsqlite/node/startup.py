@@ -131,7 +131,7 @@ def raft_config(config: NodeConfig, protocol: int, *, unlogged: int) -> RaftConf
         join=config.join,
         learner=config.learner,
         readmit=config.readmit,
-        linger=LINGER if config.lingers else 0.0,
+        linger=0.0 if config.holds_cache else LINGER,
         seeks=config.discovery is not None,
         second_secret=config.second_secret,
         # Nobody can dial a closed node, and a database that is being taken over is not a lost disk.

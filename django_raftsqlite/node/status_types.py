@@ -230,6 +230,7 @@ class NodeStatus(NodeMeasures):
     unlike: dict[str, str]
     leader: str | None
     leader_reachable: bool
+    leader_silent: bool
     term: int
     election_timeout: float
     commit_index: int

@@ -77,7 +77,7 @@ class RaftDriver:
         self._replica: Replica | None = None
         self._transport: Transport | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._due = 0.0
+        self._due, self._stalled = 0.0, -inf
         self._delivery = Delivery(listener)
         self._settle_wanted = self._settling = self._lingers = False
         self._stopping = False
@@ -406,6 +406,13 @@ class RaftDriver:
         self._with_replica(lambda replica: replica.installation.hinder(index))
 
     @property
+    def leader_silent(self) -> bool:
+        """Whether the leader, or a leader's quorum, was not heard for an election timeout in which this loop ran."""
+        now, replica = self.loop.time(), self._replica
+        stalled = now - self._due > self.config.heartbeat or now - self._stalled < self.config.election_timeout
+        return replica is not None and not (stalled or replica.leader_alive)
+
+    @property
     def hears_a_quorum(self) -> bool:
         """Whether this member leads and heard of a quorum so lately that hardly another one has been elected (Raft
         thesis section 4.2.3). No proof: nothing is safe because of it. Loop thread."""
@@ -633,7 +640,7 @@ class RaftDriver:
         """Audit R15: a loop that stood still says so before anything else looks at the time."""
         now = self.loop.time()
         if now - self._due > self.config.heartbeat:
-            self._due = now
+            self._due = self._stalled = now
             self._with_replica(lambda replica: replica.tick(late=True))
 
     def _want_settle(self) -> None:

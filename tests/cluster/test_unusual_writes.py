@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from contextlib import closing
 from pathlib import Path
 
@@ -9,6 +10,7 @@ import pytest
 
 from django_raftsqlite import dbapi
 from django_raftsqlite.exceptions import OperationalError
+from django_raftsqlite.node.protocol import Protocol
 from tests.support.nodes import DEADLINE, group, read, write
 
 SCHEMA = f"""
@@ -18,6 +20,23 @@ PRAGMA foreign_keys = OFF;
 INSERT INTO book VALUES (1, 7), (2, 7), ({2**63 - 1}, 7);
 PRAGMA foreign_keys = ON;
 """
+
+
+def test_the_first_writes_of_a_new_cluster_are_applied_by_the_newest_rules(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    asked, lacking, tick = threading.Event(), Protocol.lacking, Protocol.tick
+    # The leader is slow to raise the protocol: it does so only when a writer has begun to wait for it.
+    monkeypatch.setattr(Protocol, "tick", lambda self, view: asked.is_set() and tick(self, view))
+    with (
+        group(tmp_path, 3, durable=False) as three,
+        closing(dbapi.connect(three.configs[0], node=three.nodes[0], timeout=DEADLINE)) as connection,
+    ):
+        monkeypatch.setattr(Protocol, "lacking", lambda self, version: asked.set() or lacking(self, version))
+        connection.execute("CREATE TABLE tag(id INTEGER PRIMARY KEY)")
+        connection.execute(f"INSERT INTO tag VALUES ({2**63 - 1})")
+        with pytest.raises(OperationalError, match="largest rowid"):
+            connection.execute("INSERT INTO tag VALUES (NULL), (5)")
 
 
 def test_orphans_can_be_mended_and_a_random_rowid_fails_for_its_author(tmp_path: Path) -> None:

@@ -68,15 +68,11 @@ def sees(machine: Client, code: str, expected: Any) -> Callable[[], bool]:
     return lambda: machine(code) == expected
 
 
-def test_a_throttle_of_ten_lets_at_most_eleven_through(site: Site) -> None:
-    """A machine that gets no processor for a while reads an older count, so the best of five visitors is judged."""
-    passed = []
-    for visitor in range(5):
-        statuses = [site.machines[number % 3](f"throttled('192.0.2.{visitor}')") for number in range(45)]
-        assert set(statuses) == {200, 429}
-        passed.append(statuses.count(200))
-    print("let through:", passed)
-    assert 10 <= min(passed) <= 11
+@pytest.mark.parametrize("visitor", range(3))
+def test_a_throttle_of_ten_lets_at_most_eleven_through(site: Site, visitor: int) -> None:
+    statuses = [site.machines[number % 3](f"throttled('192.0.2.{visitor}')") for number in range(45)]
+    assert set(statuses) == {200, 429}
+    assert 10 <= statuses.count(200) <= 11
 
 
 def test_no_miss_after_an_invalidation_stores_the_old_row(site: Site) -> None:
@@ -175,3 +171,13 @@ def test_without_a_leader_a_page_goes_on_and_the_host_makes_up_for_a_worker_that
         worker.close()
         first = site.start(0, BOTH)
         wait_until("the keys are deleted", sees(first, "cache.keys('key*')", ["key20"]))
+
+
+def test_a_page_goes_on_while_the_other_machines_are_silent_but_still_connected(tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        site = Site(tmp_path, stack)
+        first, *others = site.machines
+        for machine in others:
+            machine.process.send_signal(signal.SIGSTOP)
+            stack.callback(machine.process.send_signal, signal.SIGCONT)
+        assert first("[cache.set(f'key{n}', 'late') for n in range(20)], cache.get('key0')") == ([None] * 20, None)
