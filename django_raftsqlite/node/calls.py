@@ -316,6 +316,9 @@ class Calls:
             base = self._applier.state.base
             return base.lineage == lineage and base.version >= version
 
+        if reached():
+            return True
+        self._driver.call(self._core.refresh)  # so that the leader does not let the entries linger
         deadline = self._patience.now() + timeout
         left = self._patience.until(deadline)
         grace = time.monotonic() + APPLY_GRACE

@@ -12,6 +12,7 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from ..exceptions import OperationalError
+from ..raft.clock import next_multiple
 from ..raft.config import RaftView
 from ..raft.driver import RaftDriver
 from ..raft.handshake import Difference, Facts, Hello
@@ -401,7 +402,9 @@ class HostedNode(Calls):
         self._rests = seconds > TICK
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = self._driver.loop.call_later(seconds, self._tick)
+        loop = self._driver.loop
+        now = loop.time()
+        self._timer = loop.call_at(next_multiple(now, seconds) if self._rests else now + seconds, self._tick)
 
     def _somebody_waits(self) -> bool:
         """For what only a look around may bring about."""

@@ -122,7 +122,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         self._room = room
         self._pace = Pace(linger)
         self._address = config.address
-        self.may_campaign = False
+        self.may_campaign = self._quiet_beat = False
         self.members = Members.none()
         self.nodes: dict[str, MemberNode] = {}
         self._progress: dict[str, Progress] = {}  # of all members but this one
@@ -547,9 +547,18 @@ class Consensus(SyncObj):  # type: ignore[misc]
         self.log.sync()
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802, RUF100
-        self._SyncObj__newAppendEntriesTime = clock.now() + self.conf.appendEntriesPeriod
+        """Send heartbeats. In an idle group they come half as often, and only every other one wants an answer."""
+        now = clock.now()
+        idle = self._pace.idle(now) and all(map(self._is_current, self._progress))
+        self._quiet_beat = idle and not self._quiet_beat
+        period = self.conf.appendEntriesPeriod
+        slow = min(2 * period, self.least_timeout / 4)
+        self._SyncObj__newAppendEntriesTime = clock.next_multiple(now, slow) if idle else now + period
         for peer in self._progress:
-            self._send_entries(peer)
+            self._send_entries(peer, quiet=self._quiet_beat)
+
+    def _is_current(self, peer: str) -> bool:
+        return self.match(peer) == self.last_index and not self._progress[peer].probing
 
     def _resume(self, peer: str) -> None:
         """Start again from what was on the peer's disk, which it has to confirm: people put old disks back."""

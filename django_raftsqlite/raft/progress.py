@@ -11,6 +11,8 @@ BATCH_BYTES = 1024 * 1024
 BATCH_ENTRIES = 4096
 WINDOW_BYTES = 4 * BATCH_BYTES
 """What is under way to one peer and not acknowledged at most."""
+IDLE_AFTER = 1.0
+"""Seconds without a new entry after which a group is idle."""
 
 
 class Progress:
@@ -87,6 +89,10 @@ class Pace:
     def appended(self, now: float) -> None:
         """The log has grown."""
         self._burst, self._appended = now - self._appended < self._linger, now
+
+    def idle(self, now: float) -> bool:
+        """Whether the log has not grown for a while."""
+        return now - self._appended > IDLE_AFTER
 
     def due(self, peer: str, progress: Progress, *, entries: bool) -> float:
         """When a peer must be sent the ``entries`` that it lacks, or else the commit index."""

@@ -35,9 +35,11 @@ def test_time_passes_with_the_heartbeats_of_a_leader_and_now_and_then_elsewhere(
     group.run(10)
     leader = group.leader()
     heartbeats = Counter(peer for _, peer, message in group.trace if message["type"] == "append_entries")
-    assert all(180 <= count <= 201 for count in heartbeats.values()), heartbeats
+    answers = sum(message["type"] == "next_node_idx" for _, _, message in group.trace)
+    assert len(heartbeats) == 2 and all(95 <= count <= 101 for count in heartbeats.values()), heartbeats
+    assert 95 <= answers <= 102
     for address in "abc":
-        assert ticks[group[address]] <= (210 if address == leader else 60)
+        assert ticks[group[address]] <= (110 if address == leader else 60)
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -381,7 +381,7 @@ class LeaderClient:
         if claim is not None and claim.deferred is not None and self._applied.index >= claim.deferred:
             claim.sent_to = None
             self._send_claim()
-        if now - self._gossiped >= GOSSIP_INTERVAL:
+        if now - self._gossiped >= GOSSIP_INTERVAL * 0.9:  # ticks come at whole fractions of it, give or take
             self.announce()
 
     def announce(self) -> None:
