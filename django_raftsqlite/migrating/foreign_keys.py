@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from itertools import dropwhile, islice
 
 from ..dbapi import Connection
@@ -34,8 +34,9 @@ class WrittenTables:
         self.driver = driver
         self.names: set[str] = set()
         self.recorded_migration = False
-        # Read now, because a rebuild drops triggers that may have fired; and on the side, to take no lease yet.
-        with borrowed(driver.node.readers) as reader:
+        # Read now, because a rebuild drops triggers that may have fired; in a transaction on the side, to take no
+        # lease yet. Otherwise not, because each connection that is used parses the whole schema after each change.
+        with borrowed(driver.node.readers) if driver.in_transaction else nullcontext(driver) as reader:
             found = reader.execute("SELECT lower(tbl_name) FROM sqlite_schema WHERE type = 'trigger'").fetchall()
         self._with_triggers = {name for (name,) in found}
         self._created_trigger = False

@@ -206,13 +206,22 @@ def local_time() -> str:
     return _digest(str(offsets).encode())
 
 
+DEFINITIONS_KEPT: Final = 16_384
+"""How many definitions are remembered. Each change of the schema goes through all, so they must fit together."""
+
+
 def borrowed(connection: apsw.Connection) -> frozenset[str]:
     """Return what the schema leaves to the C library: names as in :func:`mathematics`, and :data:`LOCAL_TIME`.
 
     It looks at columns, defaults, constraints, indexes, triggers and views.
     """
     rows: Any = connection.execute("SELECT sql FROM sqlite_schema WHERE sql IS NOT NULL").fetchall()
-    return frozenset(name for (sql,) in rows for name in borrowed_by(sql, ()))
+    return frozenset(name for (sql,) in rows for name in _borrowed_by_definition(sql))
+
+
+@lru_cache(maxsize=DEFINITIONS_KEPT)
+def _borrowed_by_definition(sql: str) -> frozenset[str]:
+    return borrowed_by(sql, ())
 
 
 def borrowed_by(sql: str, parameters: Parameters) -> frozenset[str]:

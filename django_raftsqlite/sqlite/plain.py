@@ -8,6 +8,7 @@ first. What is known about the schema holds only for one number of it, which the
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import lru_cache
@@ -15,7 +16,7 @@ from itertools import pairwise
 from typing import Any, Final
 
 from .classify import Classified, may_count
-from .computing import borrowed_by
+from .computing import DEFINITIONS_KEPT, borrowed_by
 from .connections import Connection
 from .entry import DEFINITIONS_SINCE
 from .expressions import COSTLY, SEARCHING, any_long, is_bounded
@@ -106,12 +107,13 @@ class KnownSchema:
 
     def __init__(self) -> None:
         self._schema: Schema | None = None
+        self._references = _References()
 
     def get(self, reader: Callable[[], Connection]) -> Schema:
         """Return the schema. Apply checks its number; before there is one, SQLite's own is read each time."""
         schema = self._schema
         if schema is None or (schema.definitions is None and schema.cookie != _cookie(reader())):
-            schema = self._schema = _read(reader())
+            schema = self._schema = _read(reader(), self._references)
         return schema
 
     def forget(self) -> None:
@@ -119,18 +121,40 @@ class KnownSchema:
         self._schema = None
 
 
+class _References:
+    """The foreign keys of each table. They are read again only for tables whose definitions have changed."""
+
+    def __init__(self) -> None:
+        self._known: dict[tuple[str, ...], list[Any]] = {}
+
+    def get(self, connection: Connection, stored: list[Any], cookie: int) -> list[Any]:
+        """Return the rows of :data:`_FOREIGN_KEYS` for the definitions that were ``stored`` at this cookie."""
+        definitions: dict[str, tuple[str, ...]] = {}
+        for _, table, sql in stored:
+            definitions[table] = (*definitions.get(table, ()), sql)
+        known = self._known
+        found = {key: known.get(key, []) for key in definitions.values()}
+        changed = json.dumps([table for table, key in definitions.items() if key not in known])
+        rows: Any = connection.execute(_FOREIGN_KEYS, (changed,)).fetchall()
+        for table, *reference in rows:
+            found[definitions[table]].append(reference)
+        if _cookie(connection) == cookie:  # otherwise the rows may belong to newer definitions
+            self._known = found
+        return [reference for references in found.values() for reference in references]
+
+
 def _cookie(connection: Connection) -> int:
     cookie: Any = connection.pragma("schema_version")
     return int(cookie)
 
 
-def _read(connection: Connection) -> Schema:
+def _read(connection: Connection, known: _References) -> Schema:
     # The numbers first: an old one for a new schema is found out, a new one for an old schema is not.
     counted = read_protocol(connection) >= DEFINITIONS_SINCE
     definitions = load_definitions(connection) if counted else None
     cookie = _cookie(connection)
     plain = _PLAIN - connection.registry.foreign
-    stored: Any = connection.execute("SELECT type, tbl_name, sql FROM sqlite_schema WHERE sql IS NOT NULL")
+    stored: Any = connection.execute("SELECT type, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL").fetchall()
     rows = [(kind, table.lower(), sql) for kind, table, sql in stored]
     running, computing = set(), set()
     counting = False
@@ -144,7 +168,7 @@ def _read(connection: Connection) -> Schema:
         counting = counting or counts
         if borrowed:
             borrowing[table] = borrowed.union(borrowing.get(table, ()))
-    references: Any = connection.execute(_FOREIGN_KEYS).fetchall()
+    references = known.get(connection, stored, cookie)
     acting = [(parent, child) for parent, child, acts, _ in references if acts]
     searched = _with_parents({parent for parent, _, _, indexed in references if not indexed}, acting)
     # With ON CONFLICT REPLACE in its definition, any write to a table may delete rows.
@@ -173,7 +197,7 @@ WHERE child.type = 'table' AND child.sql NOT LIKE 'CREATE VIRTUAL%' AND lower(ke
 
 
 _FOREIGN_KEYS: Final = """
-SELECT lower(key."table"), lower(child.name),
+SELECT child.tbl_name, lower(key."table"), lower(child.name),
     key.on_update NOT IN ('NO ACTION', 'RESTRICT') OR key.on_delete NOT IN ('NO ACTION', 'RESTRICT'),
     EXISTS (SELECT 1 FROM pragma_table_info(child.name) WHERE pk = 1 AND name = key."from" COLLATE NOCASE)
     OR EXISTS (
@@ -182,8 +206,10 @@ SELECT lower(key."table"), lower(child.name),
     )
 FROM sqlite_schema AS child, pragma_foreign_key_list(child.name) AS key
 WHERE child.type = 'table' AND child.sql NOT LIKE 'CREATE VIRTUAL%' AND key.seq = 0
+AND child.tbl_name IN (SELECT value FROM json_each(?))
 """
-"""Of each foreign key: the table that it names, the one that has it, whether it acts, and whether it has an index."""
+"""For each foreign key of some tables: its table as stored, then the table that it names, the one that has it,
+whether it acts, and whether it has an index."""
 
 
 def _calls(sql: str) -> Iterator[str]:
@@ -203,7 +229,7 @@ def _calls(sql: str) -> Iterator[str]:
             yield (following if upper == "COLLATE" else word).name.lower()
 
 
-@lru_cache(maxsize=4096)
+@lru_cache(maxsize=DEFINITIONS_KEPT)
 def _examine(sql: str) -> tuple[frozenset[str], bool, bool, frozenset[str]]:
     """Return a definition's calls, whether they are bounded, whether it counts, and what it borrows."""
     return frozenset(_calls(sql)), is_bounded(sql), may_count(sql), borrowed_by(sql, ())

@@ -229,3 +229,22 @@ def test_a_name_with_the_letters_of_a_counting_function_is_no_call(make_replica:
     assert not classify(reader, "SELECT changes FROM exchanges").counting
     assert classify(reader, 'SELECT "Changes" /* of the last one */ ( )').counting
     reader.close()
+
+
+def test_what_is_remembered_of_foreign_keys_is_what_a_fresh_reading_finds(make_replica: Make) -> None:
+    replica = make_replica("CREATE TABLE Parent(id INTEGER PRIMARY KEY)", "CREATE TABLE Child(a REFERENCES parent)")
+    reader, known, searched = open_reader(Path(replica.machine.path), ()), KnownSchema(), []
+    for change in [
+        "CREATE TABLE other(x)",
+        "CREATE INDEX by_a ON CHILD(a)",
+        "ALTER TABLE child ADD b REFERENCES other(x) ON DELETE CASCADE",
+        "ALTER TABLE other RENAME TO renamed",
+        "DROP INDEX by_a",
+        "DROP TABLE child",
+    ]:
+        replica.done(change)
+        known.forget()
+        assert known.get(lambda: reader) == KnownSchema().get(lambda: reader)
+        searched.append(sorted(known.get(lambda: reader).searched))
+    assert searched == [["parent"], [], ["other"], ["renamed"], ["parent", "renamed"], []]
+    reader.close()
