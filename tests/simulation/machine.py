@@ -187,6 +187,7 @@ class Machine:
             lease_timeout=scenario.lease_timeout,
             log_entries=scenario.log_entries,
             reluctant=self.reluctant,
+            holds_cache=scenario.holds_cache,
             protocols=OLD if self.old else NEW,
             archive=ArchiveConfig(lambda: self.simulation.storage, 0.1, 10**6) if scenario.archive else None,
         )

@@ -35,6 +35,7 @@ class Scenario:
     taken and put in the place of the content. ``archive``: the log is archived. ``locks``: clients take a lock.
     ``services``: clients queue batches, and use keys and the log's clock.
     ``small_cache``: apply writes to the WAL before COMMIT, as it does in a large transaction.
+    ``holds_cache``: nothing lingers, and authors wait for receipts.
     """
 
     seed: int
@@ -67,6 +68,7 @@ class Scenario:
     locks: bool = False
     services: bool = False
     small_cache: bool = False
+    holds_cache: bool = False
 
     def without(self, faults: set[int]) -> Scenario:
         """The same with fewer faults."""
@@ -217,6 +219,7 @@ def make(seed: int, *, kinds: dict[str, int] | None = None) -> Scenario:
         restores=restores,
         archive=archive,
         locks=random.Random(f"locks {seed}").random() < 0.15,
+        holds_cache=random.Random(f"cache {seed}").random() < 0.15,
         services=random.Random(f"services {seed}").random() < 0.3,
         small_cache=poisoned and poisons.random() < 0.5,
         damaged=nodes > 2 and apart.random() < 0.5,
