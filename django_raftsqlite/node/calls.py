@@ -316,9 +316,7 @@ class Calls:
             base = self._applier.state.base
             return base.lineage == lineage and base.version >= version
 
-        if reached():
-            return True
-        self._driver.call(self._core.refresh)  # so that the leader does not let the entries linger
+        self._apply_collected()
         deadline = self._patience.now() + timeout
         left = self._patience.until(deadline)
         grace = time.monotonic() + APPLY_GRACE
@@ -340,8 +338,14 @@ class Calls:
     def wait_for_entry(self, index: int, *, timeout: float) -> int:
         """See Backend."""
         deadline = time.monotonic() + timeout
+        self._apply_collected()
         self._applied.wait(index + 1, lambda: deadline - time.monotonic())
         return self._applied.index
+
+    def _apply_collected(self) -> None:
+        """Have the entries applied that were left to collect while nobody waited."""
+        if self._applier.collected:
+            self._driver.call(self._applier.wake)
 
     def verify(self, *, timeout: float) -> str:
         """See Backend."""

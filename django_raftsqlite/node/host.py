@@ -81,6 +81,8 @@ TICK = 0.05
 """Seconds between two looks around while somebody waits, or the group is settling."""
 REST = 0.25
 """At all other times."""
+APPLY_EVERY = 0.025
+"""Seconds for which committed entries collect on a node where nobody waits, so that they share a transaction."""
 SETTLES = 3.0
 """Seconds after a change of roles or sessions: members hear of each other, agree on a protocol, and get ready."""
 EXPIRE_EVERY = 60.0
@@ -306,11 +308,11 @@ class HostedNode(Calls):
             self._core.open_origin(PendingItem(os.urandom(16), deadline, ItemKind.VERIFY))
 
     def on_told(self) -> None:
-        """Have committed entries applied: at once if somebody here may wait for them, else after the linger."""
+        """Have committed entries applied: at once if somebody here may wait for them, else in a group."""
         if not self._applier.collected:
             return
         now = time.monotonic()
-        left = self._woken + self._driver.config.linger - now
+        left = self._woken + (APPLY_EVERY if self._driver.config.linger else 0.0) - now
         if left <= 0 or now - self._waited < TICK or self._applied.awaited:
             self._woken = now
             self._applier.wake()

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from .members import Members
 
-LINGER = 0.025
+LINGER = 0.008
 
 
 @dataclass(frozen=True, slots=True)
