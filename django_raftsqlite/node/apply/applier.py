@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 import apsw
 
+from ...common.heap import HeapTrimmer
 from ...common.priority import PRIORITY
 from ...raft.motions import Verdict
 from ...sqlite.aborts import Abort, Cause, RequestFault, Work, aborts_in
@@ -180,6 +181,7 @@ class Applier:
         self._counted = time.monotonic()
         self._present: tuple[int, float] | None = None
         self._pauses = Backoff()
+        self._heap = HeapTrimmer()
         self.stuck: Stuck | None = None
         self.whole: Whole | None = None
         self.applied = Applied(machine.applied_index)
@@ -559,6 +561,7 @@ class Applier:
         while not self.guard.halted and (self._tending or self._put_off):
             if not self._put_off:
                 self._tend(self._checkpoints.tend)
+                self._heap.after(self._entries_out)
             try:
                 return self._wait(self._rest())
             except queue.Empty:

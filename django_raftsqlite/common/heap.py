@@ -1,0 +1,43 @@
+"""Gives the free pages of the C heap back to the system.
+
+glibc keeps an arena for each of several threads, and only shrinks an arena at its end (malloc_trim(3)). So the
+resident memory of a busy node would keep growing, although what it uses does not.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from functools import cache
+
+PAUSE = 5.0
+"""The fewest seconds between two trims."""
+SHARE = 0.001
+"""The part of the time that trims may take, since they hold up allocations."""
+
+
+@cache
+def _malloc_trim() -> Callable[[int], int] | None:
+    try:
+        import ctypes  # noqa: PLC0415 - some builds of Python lack it
+
+        function = ctypes.CDLL(None).malloc_trim
+    except (ImportError, OSError, AttributeError):  # another C library
+        return None
+    function.argtypes = [ctypes.c_size_t]
+    return function
+
+
+class HeapTrimmer:
+    """Trims the heap now and then, while work is being done. Owned by one thread."""
+
+    def __init__(self) -> None:
+        self._due = time.monotonic() + PAUSE
+        self._done = 0
+
+    def after(self, done: int) -> None:
+        """Trim the heap if that is due, and the count of work ``done`` has changed since the last time."""
+        if done != self._done and time.monotonic() >= self._due and (trim := _malloc_trim()) is not None:
+            began = time.monotonic()
+            trim(0)
+            self._done, self._due = done, began + max(PAUSE, (time.monotonic() - began) / SHARE)
