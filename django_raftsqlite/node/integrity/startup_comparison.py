@@ -17,6 +17,8 @@ logger = logging.getLogger("django_raftsqlite.node")
 
 ORDER_EVERY = 60.0
 """Seconds after which a verification is ordered again that has not begun."""
+PATIENCE = 5.0
+"""Seconds for which the other members' results are waited for, when this node differs from fewer than a majority."""
 
 
 class StartupComparison:
@@ -39,6 +41,7 @@ class StartupComparison:
         self._told = False
         self._warned = False
         self._next = 0.0
+        self._differs: tuple[bytes, float] | None = None
 
     def tick(self, view: RaftView, heard: Mapping[str, Message]) -> None:
         """Time passes; ``heard`` is what the others say of themselves."""
@@ -64,6 +67,9 @@ class StartupComparison:
         if mine["digest"] == right or any(digests[peer] == mine["digest"] for peer in sure):
             self._note.compared()
         elif right is not None or sure:
+            pending = not view.members.voters.isdisjoint(heard.keys() - digests.keys())
+            if right is None and pending and self._is_patient(mine["id"]):
+                return  # the file of the member that answered first may be the damaged one
             than = ", ".join(sorted(sure or digests))
             self._host.distrust(f"{touched}, and its content differs from that of {than}", mine["index"])
         elif view.members.voters <= {*digests, self._address} and not self._told:
@@ -74,3 +80,9 @@ class StartupComparison:
                 "which copy is correct"
             )
             self._trust.undecided(other, reason, mine["index"])
+
+    def _is_patient(self, verification: bytes) -> bool:
+        now = time.monotonic()
+        if self._differs is None or self._differs[0] != verification:
+            self._differs = verification, now
+        return now - self._differs[1] < PATIENCE

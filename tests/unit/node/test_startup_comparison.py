@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.node.integrity.startup_comparison import ORDER_EVERY, StartupComparison
+from django_raftsqlite.node.integrity.startup_comparison import ORDER_EVERY, PATIENCE, StartupComparison
 from django_raftsqlite.raft.config import RaftView
 from django_raftsqlite.raft.members import Members
 from tests.support.clocks import set_time
@@ -106,3 +106,13 @@ def test_two_that_were_both_touched_and_differ_say_so_once() -> None:
     for _ in range(3):
         node.tick(also_touched="ab", a="one", b="another")
     assert node.undecided == ["b"] and not node.accused
+
+
+@pytest.mark.parametrize("answers", [True, False])
+def test_one_members_word_does_not_count_before_the_others_have_had_time_to_answer(answers: bool) -> None:
+    node = Node("abc")
+    node.tick(a="right", b="damaged", c="")
+    assert not node.accused
+    node.now += PATIENCE
+    node.tick(a="right", b="damaged", c="right" if answers else "")
+    assert (node.touched is None, bool(node.accused)) == (answers, not answers)
