@@ -84,11 +84,19 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         """The word that follows BEGIN, or None: known before the first query. A mode that is assigned to it holds."""
         return configure(self.alias, self.settings_dict).transaction_mode
 
-    def ensure_connection(self) -> None:
+    def _notice_fork(self) -> None:
+        # Not in ensure_connection(): tests replace that method of Django's base class, and call the original.
         if forking.inherited():
             with self.wrap_database_errors:
                 forking.notice()
-        super().ensure_connection()
+
+    def _cursor(self, name: str | None = None) -> Any:
+        self._notice_fork()
+        return super()._cursor(name)  # type: ignore[misc]  # the stubs lack it
+
+    def get_autocommit(self) -> bool:
+        self._notice_fork()
+        return super().get_autocommit()
 
     def get_connection_params(self) -> dict[str, Any]:
         return {"configuration": configure(self.alias, self.settings_dict)}

@@ -22,6 +22,7 @@ from ..node.api import NodeConfig
 from ..node.process import ProcessNode
 from ..node.registry import attach_node, find_node, open_node
 from ..node.status_types import NodeStatus
+from ..sqlite import forking
 from ..sqlite.connections import Connection as SQLiteConnection
 from ..sqlite.copying import copy_database
 from ..sqlite.entry import GROUPS_SINCE
@@ -79,6 +80,7 @@ class Gateway:
     @classmethod
     def behind(cls, connection: Any) -> Gateway:
         """Connect a Django connection, and return the gateway to its node without reading the settings again."""
+        forking.notice()
         connection.ensure_connection()
         return cls(connection.connection.node)
 

@@ -13,6 +13,7 @@ from typing import Any
 from django.db import connections
 
 from .. import dbapi
+from ..sqlite import forking
 from ..sqlite.entry import Fence, Result
 from .locks import Held
 
@@ -145,6 +146,7 @@ def knows_entry_time(connection: Any) -> bool:
     Only a write in autocommit knows its entry, and only if all members have that function.
     """
     require_node(connection)
+    forking.notice()
     connection.ensure_connection()
     alone = connection.autocommit and not connection.in_atomic_block
     return alone and connection.connection.schema().definitions is not None
@@ -174,6 +176,7 @@ def check_at_commit(connection: Any, held: Held) -> None:
 @contextmanager
 def fenced(connection: Any, held: Held) -> Iterator[None]:
     """Let the connection write within the block only while the lock is still held."""
+    forking.notice()
     connection.ensure_connection()
     driver = connection.connection
     before, driver.fences = driver.fences, (held.fence,)

@@ -15,7 +15,7 @@ from .verdict import Baseline, compare, describe
 LABELS = """
 backends basic bulk_create constraints custom_pk delete fixtures force_insert_update get_or_create inspectdb
 introspection m2m_through_regress many_to_many multiple_database raw_query schema select_for_update transaction_hooks
-transactions update update_only_fields
+transactions update update_only_fields test_utils.tests.AssertNumQueriesUponConnectionTests
 cache.tests.CacheHandlerTest raftsuite.cache_tests.GroupCacheTests raftsuite.cache_tests.LastTests
 """
 MORE_LABELS = "aggregation db_functions expressions lookup migrations model_fields queries"
