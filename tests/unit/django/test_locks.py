@@ -128,6 +128,8 @@ def test_the_lock_of_who_died_goes_to_the_next_and_he_cannot_write_any_more(shor
 
 def test_a_dead_holders_lock_ends_in_an_idle_group_which_then_rests(short: None) -> None:
     node = gateway("default")
+    for left in node.status()["locks"]:  # other tests have used this node, with longer leases
+        take_away(left["name"])
     with lock("a", lease=0.4) as held:
         die(held)
     eventually(lambda: not node.status()["locks"], "the lock is free although nobody asks for it")
