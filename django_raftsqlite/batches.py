@@ -8,7 +8,6 @@ from __future__ import annotations
 import functools
 import inspect
 import logging
-import time
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from copy import copy
@@ -21,6 +20,7 @@ from django.utils.asyncio import async_unsafe
 
 from . import exceptions as driver
 from .base import driver_style
+from .common.clock import monotonic
 from .configuration import configure
 from .consistency import AliasUsage
 from .gateway import Fence, Gateway, Result, batches, gateway
@@ -248,7 +248,7 @@ class _Dropped:
     def add(self, why: Exception) -> None:
         """One more."""
         self._count += 1
-        now = time.monotonic()
+        now = monotonic()
         if now - self._told >= TOLD_EVERY:
             count, self._count, self._told = self._count, 0, now
             logger.warning("writes that nobody waited for were dropped (%d): %s", count, why)

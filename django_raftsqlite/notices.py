@@ -23,6 +23,7 @@ from asgiref.sync import sync_to_async
 from django.core.serializers.json import DjangoJSONEncoder
 from django.db import DEFAULT_DB_ALIAS, connections
 
+from .common.clock import monotonic
 from .gateway import Gateway, OwnTable, SQLiteConnection, gateway
 
 logger = logging.getLogger("django_raftsqlite.notices")
@@ -108,7 +109,7 @@ class Listener:
 
     def wait(self, timeout: float | None = None) -> Notice | None:
         """Return the next notice; None when ``timeout`` seconds have passed."""
-        deadline = inf if timeout is None else time.monotonic() + timeout
+        deadline = inf if timeout is None else monotonic() + timeout
         while True:
             notifier = _notifier(self._using)
             wakeups = notifier.wakeups
@@ -226,7 +227,7 @@ class Notifier:
         with self._changed:
             while self.wakeups == wakeups:
                 self._need_thread()
-                left = deadline - time.monotonic()
+                left = deadline - monotonic()
                 if left <= 0:
                     return False
                 self._changed.wait(min(left, PATIENCE))
@@ -254,7 +255,7 @@ class Notifier:
                         self._tasks.remove(entry)
 
     def _need_thread(self) -> None:
-        self._waited = time.monotonic()
+        self._waited = monotonic()
         if not self._running:
             self._running = True
             threading.Thread(target=self._watch, name="raftsqlite-notices", daemon=True).start()
@@ -274,7 +275,7 @@ class Notifier:
                 logger.warning("cannot read notices from the database %r, retrying: %s", self._using, error)
                 time.sleep(1.0)
             with self._changed:
-                if time.monotonic() - self._waited > 3 * PATIENCE:
+                if monotonic() - self._waited > 3 * PATIENCE:
                     self._running = False
                     return
 

@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from ..common import files, wording
+from ..common.clock import monotonic
 from ..node.api import NodeConfig
 from ..sqlite.connections import open_plainly
 from ..sqlite.tables import State, load_state
@@ -60,9 +61,9 @@ class Drill:
                     raise RestoreFailed(f"{each.name} in {self.place} cannot be restored: {each.problem}")
             get = partial(fetch_backup, self.place, newest, self.progress)
             if self.archive is None:
-                began = time.monotonic()
+                began = monotonic()
                 export(self.config, get, Path(folder, "newest.sqlite3"), self.progress)
-                return Passed(newest, None, time.monotonic() - began)
+                return Passed(newest, None, monotonic() - began)
             name, held = self._present(newest)
             wanted = max(newest.index, 0 if held is None else held.applied_index)
             end = self._wait_for(Log(self.archive, name), wanted)
@@ -70,7 +71,7 @@ class Drill:
             earlier = [each for each in own if each.archive == newest.archive and each.index < newest.index]
             if earlier and end >= newest.index:
                 self._compare(earlier[-1], newest, Path(folder))
-            began = time.monotonic()
+            began = monotonic()
             reached, state = self._restore(newest, max(end, newest.index), Path(folder))
             # A node that stops writes a last entry, which changes no content and is archived after its next start.
             if end < wanted and (end < newest.index or held is None or held.base != state.base):
@@ -78,7 +79,7 @@ class Drill:
                     f"the archive in {self.archive} has stopped at log index {end}, and lacks the entries up to "
                     f"{wanted}. `manage.py raft status` says what is wrong with it"
                 )
-            return Passed(newest, reached, time.monotonic() - began)
+            return Passed(newest, reached, monotonic() - began)
 
     def _scratch(self) -> AbstractContextManager[Path | str]:
         if self.config.folder.is_dir():
@@ -108,8 +109,8 @@ class Drill:
 
     def _wait_for(self, log: Log, index: int) -> int:
         """Return the archive's last index, as soon as it has ``index`` or should have had it."""
-        deadline = time.monotonic() + UPLOAD + (2 * self.config.archive.interval if self.config.archive else 0)
-        while (end := max((each.last for each in log.segments()), default=0)) < index and time.monotonic() < deadline:
+        deadline = monotonic() + UPLOAD + (2 * self.config.archive.interval if self.config.archive else 0)
+        while (end := max((each.last for each in log.segments()), default=0)) < index and monotonic() < deadline:
             time.sleep(LOOK_EVERY)
         return end
 

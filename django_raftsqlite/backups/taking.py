@@ -20,6 +20,7 @@ import apsw
 
 from .. import __version__
 from ..common import files
+from ..common.clock import monotonic
 from ..exceptions import Error, LeaseTimeout, NotSupportedError, Unavailable
 from ..node.api import NodeConfig
 from ..node.integrity.suspect import SuspectMarker
@@ -63,7 +64,7 @@ def take_backup(
     even while another one hosts it, and it blocks nobody. The manifest is written last, after the stored file was
     read back and compared. Sends :data:`~..signals.backup_finished`. Raises BackupFailed.
     """
-    began = time.monotonic()
+    began = monotonic()
 
     def tell(manifest: Manifest | None, error: Exception | None) -> None:
         send_backup_finished(
@@ -71,7 +72,7 @@ def take_backup(
             node=config.address,
             place=str(place),
             manifest=manifest,
-            seconds=time.monotonic() - began,
+            seconds=monotonic() - began,
             error=error,
         )
 
@@ -150,9 +151,9 @@ class _Taking:
 
     def _wait_for_archive(self) -> None:
         """A new archive begins a moment after its leader has started, and continues no backup from before."""
-        node, deadline = open_node(self.config), time.monotonic() + self.config.timeout
+        node, deadline = open_node(self.config), monotonic() + self.config.timeout
         while not ((archive := (status := node.status())["archive"]) and archive["name"]):
-            if (left := deadline - time.monotonic()) <= 0:
+            if (left := deadline - monotonic()) <= 0:
                 self.progress.say(
                     "the archive has not started, so `raft restore --to` cannot start from this backup: restart all "
                     'nodes with OPTIONS["archive"], and take another one'

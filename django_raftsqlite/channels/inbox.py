@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
 
+from ..common.clock import monotonic
 from ..gateway import Gateway
 from .outbox import Outbox
 from .table import AFTER, NEWEST, TABLE, Kind, Row
@@ -93,12 +94,12 @@ class Inbox:
     def is_full(self, channel: str) -> bool:
         """Return whether a channel of this process has no room."""
         with self._mutex:
-            return channel in self._queues and self._queues[channel].is_full(time.monotonic())
+            return channel in self._queues and self._queues[channel].is_full(monotonic())
 
     def put(self, channel: str, seconds: float, body: bytes) -> None:
         """Keep a message that was taken from a named channel until a task asks for it."""
         with self._mutex:
-            self._queue(channel).messages.append((time.monotonic() + seconds, body))
+            self._queue(channel).messages.append((monotonic() + seconds, body))
             self._due.add(channel)
         self._wake()
 
@@ -106,7 +107,7 @@ class Inbox:
         """Remove and return a channel's next message, if it has one."""
         with self._mutex:
             queue = self._queue(channel)
-            queue.read = time.monotonic()
+            queue.read = monotonic()
             queue.expire(queue.read)
             return queue.messages.popleft()[1] if queue.messages else None
 
@@ -125,13 +126,13 @@ class Inbox:
         finally:
             with self._mutex:
                 queue.waiters.remove(waiter)
-                queue.read = time.monotonic()
+                queue.read = monotonic()
 
     def join(self, group: str, channel: str, seconds: float) -> None:
         """Add a channel of this process to a group. The channel gets none of the rows that the node has already."""
         self.catch_up()
         with self._mutex:
-            self._join(group, channel, time.monotonic() + seconds, next(self._outbox.numbers))
+            self._join(group, channel, monotonic() + seconds, next(self._outbox.numbers))
             self._queue(channel)
 
     def leave(self, group: str, channel: str, seconds: float) -> None:
@@ -140,7 +141,7 @@ class Inbox:
             member = self._groups.get(group, {}).get(channel)
             if member is not None and member.left == inf:
                 member.left = next(self._outbox.numbers)
-                member.expires = min(member.expires, time.monotonic() + seconds)
+                member.expires = min(member.expires, monotonic() + seconds)
 
     def catch_up(self, *, start: bool = False) -> None:
         """Deliver the rows that are new in this node's file. Nothing is read before a call with ``start``."""
@@ -163,7 +164,7 @@ class Inbox:
         self._wake()
 
     def _deliver(self, row: Row, seconds: float) -> None:
-        now = time.monotonic()
+        now = monotonic()
         if row.kind == Kind.DIRECT and self.owns(row.target):
             if not self._offer(row.target, now, seconds, row.body):
                 logger.info("a message was dropped: the channel %s is over capacity", row.target)
@@ -223,7 +224,7 @@ class Inbox:
                 loop.call_soon_threadsafe(_resolve, waiters)
 
     def _follow(self) -> None:
-        index, swept = 0, time.monotonic()
+        index, swept = 0, monotonic()
         while not self._node.closed:
             try:
                 self.catch_up(start=True)
@@ -233,8 +234,8 @@ class Inbox:
                 if not self._node.closed:
                     logger.warning("cannot read the channel layer's messages, retrying: %s", error)
                     time.sleep(LOOK)
-            if time.monotonic() - swept >= LOOK:
-                swept = time.monotonic()
+            if monotonic() - swept >= LOOK:
+                swept = monotonic()
                 if not self._sweep(swept):
                     return
 

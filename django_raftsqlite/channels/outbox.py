@@ -7,13 +7,13 @@ import functools
 import logging
 import secrets
 import threading
-import time
 from concurrent.futures import Future
 from contextlib import suppress
 from itertools import count, islice
 from typing import Any
 
 from ..batches import OUTAGES, count_dropped
+from ..common.clock import monotonic
 from ..gateway import Gateway
 from ..gateway.batches import Answer, Asked
 from .table import PRUNE, TABLE
@@ -53,9 +53,9 @@ class Outbox:
         """Return the statements with the upkeep that is due: creating the table, and removing expired rows."""
         if not self._node.rows(TABLE.lookup):
             return [*TABLE.statements, *asked]
-        if time.monotonic() - self._pruned < PRUNE_EVERY:
+        if monotonic() - self._pruned < PRUNE_EVERY:
             return [*asked]
-        self._pruned = time.monotonic()
+        self._pruned = monotonic()
         return [(PRUNE, ()), *asked]
 
     def write(self, sql: str, values: tuple[Any, ...]) -> None:
@@ -64,7 +64,7 @@ class Outbox:
         settled: Future[None] = Future()
         settled.set_running_or_notify_cancel()  # so that a task which gives up waiting cannot cancel it
         with self._mutex:
-            self._pending[settled] = time.monotonic(), values
+            self._pending[settled] = monotonic(), values
         answers.add_done_callback(functools.partial(self._settle, settled))
 
     def under_way(self, kind: int, target: str) -> set[str]:
@@ -79,7 +79,7 @@ class Outbox:
                 return False
             oldest, _ = next(iter(self._pending.values()))
             settled = next(islice(reversed(self._pending), most, None))
-        left = oldest + STALLED - time.monotonic()
+        left = oldest + STALLED - monotonic()
         if left > 0:
             with suppress(TimeoutError):
                 await asyncio.wait_for(asyncio.wrap_future(settled), left)

@@ -6,9 +6,10 @@ resident memory of a busy node would keep growing, although what it uses does no
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from functools import cache
+
+from .clock import monotonic
 
 PAUSE = 5.0
 """The fewest seconds between two trims."""
@@ -32,12 +33,12 @@ class HeapTrimmer:
     """Trims the heap now and then, while work is being done. Owned by one thread."""
 
     def __init__(self) -> None:
-        self._due = time.monotonic() + PAUSE
+        self._due = monotonic() + PAUSE
         self._done = 0
 
     def after(self, done: int) -> None:
         """Trim the heap if that is due, and the count of work ``done`` has changed since the last time."""
-        if done != self._done and time.monotonic() >= self._due and (trim := _malloc_trim()) is not None:
-            began = time.monotonic()
+        if done != self._done and monotonic() >= self._due and (trim := _malloc_trim()) is not None:
+            began = monotonic()
             trim(0)
-            self._done, self._due = done, began + max(PAUSE, (time.monotonic() - began) / SHARE)
+            self._done, self._due = done, began + max(PAUSE, (monotonic() - began) / SHARE)

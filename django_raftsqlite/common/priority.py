@@ -18,6 +18,8 @@ from collections import deque
 from contextlib import suppress
 from math import inf
 
+from .clock import monotonic
+
 LONGEST_WAIT = 0.01
 """Seconds that one read waits at most."""
 PAUSE = 0.05
@@ -59,14 +61,14 @@ class Priority:
 
     def expect_writes(self) -> None:
         """Note that a Raft log was written."""
-        self._written = time.monotonic()
+        self._written = monotonic()
 
     def hold_back(self, now: float, seconds: float) -> bool:
         """Let the nodes' threads run, for ``seconds`` at most. Returns whether the calling thread has waited."""
         naps = now - self._written < WRITES_LAST and min(seconds, now - self._napped) >= NAP_EVERY
         if naps:
             time.sleep(NAP)
-            self._napped = time.monotonic()
+            self._napped = monotonic()
         if not self._working:
             return naps
         wake = threading.Lock()
@@ -103,9 +105,9 @@ class ReadThrottle:
 
     def give_way(self) -> None:
         """Wait before a read, if a node's thread may need the interpreter lock."""
-        now = time.monotonic()
+        now = monotonic()
         ran, self._last_read = now - self._last_read, now
         self._credit = min(self._credit + ran, LONGEST_WAIT) if ran < PAUSE else 0.0
         if self._credit > 0 and PRIORITY.hold_back(now, self._credit):
-            self._last_read = time.monotonic()
+            self._last_read = monotonic()
             self._credit -= self._last_read - now

@@ -6,6 +6,7 @@ import time
 import weakref
 from typing import Final
 
+from ..common.clock import monotonic
 from ..exceptions import NotSupportedError
 from ..node.api import Node
 from ..node.status_types import NodeStatus
@@ -31,11 +32,11 @@ def refuse_unlike(node: Node, names: frozenset[str], timeout: float, *, in_schem
     if not names:
         return
     until = _valid_until.get(node)
-    if in_schema and until is not None and time.monotonic() < until:
+    if in_schema and until is not None and monotonic() < until:
         return
     status = node.status() if until is not None else _status_when_connected(node, timeout)
     unlike = status.get("unlike") or {}
-    _valid_until[node] = time.monotonic() + (_VALID if not unlike and _all_connected(status) else 0.0)
+    _valid_until[node] = monotonic() + (_VALID if not unlike and _all_connected(status) else 0.0)
     for name in sorted(names & unlike.keys()):
         what = "'localtime'" if name == LOCAL_TIME else f"{name}()"
         where = " (the schema uses it for this write)" if in_schema else ""
@@ -49,8 +50,8 @@ def _status_when_connected(node: Node, timeout: float) -> NodeStatus:
     status = node.status()
     if not _all_connected(status):
         node.read_barrier(timeout=timeout)  # without a majority, the write would wait as well
-        deadline = time.monotonic() + min(CONNECTING, timeout)
-        while not _all_connected(status := node.status()) and time.monotonic() < deadline:
+        deadline = monotonic() + min(CONNECTING, timeout)
+        while not _all_connected(status := node.status()) and monotonic() < deadline:
             time.sleep(_LOOK_EVERY)
     return status
 

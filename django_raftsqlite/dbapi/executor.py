@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Any
 
 import apsw
 
+from ..common.clock import monotonic
 from ..common.priority import ReadThrottle
 from ..exceptions import (
     CommitOutcomeUnknown,
@@ -254,7 +254,7 @@ class Executor:
         """A write in autocommit. It cannot conflict, so it is run again until it is known what became of it."""
         pragmas, changes = dict(self._pragmas), self.counting.changes
         self._end_deferral()
-        deadline = time.monotonic() + self.timeout
+        deadline = monotonic() + self.timeout
         while True:
             schema = self._readers.schema()
             refuse_unlike(self._node, schema.borrowed_for(classified), self.timeout, in_schema=True)
@@ -266,7 +266,7 @@ class Executor:
             except (LeaseLost, TransactionConflict) as error:
                 self._readers.forget_schema()
                 self.counting.changes = changes
-                if time.monotonic() >= deadline:
+                if monotonic() >= deadline:
                     raise LeaseTimeout(
                         f"database is locked: the write had to start over too often: {error}"
                     ) from error

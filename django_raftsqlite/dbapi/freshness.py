@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import time
 from typing import Literal, NamedTuple, get_args
 
+from ..common.clock import monotonic
 from ..exceptions import OperationalError
 from ..node.api import Node
 from ..sqlite.tables import read_base
@@ -62,7 +62,7 @@ def ensure(freshness: Freshness, node: Node, readers: Readers, timeout: float) -
     level, max_staleness, seen = freshness
     if level == "local":
         return
-    deadline = time.monotonic() + timeout
+    deadline = monotonic() + timeout
     if level == "leader":
         node.read_barrier(timeout=timeout)
     elif level == "bounded":
@@ -76,7 +76,7 @@ def ensure(freshness: Freshness, node: Node, readers: Readers, timeout: float) -
         seen.reached = False
     else:
         try:
-            left = max(deadline - time.monotonic(), SHORTEST_WAIT)
+            left = max(deadline - monotonic(), SHORTEST_WAIT)
             seen.reached = node.reach(seen.lineage, seen.version, timeout=left)
         except OperationalError:
             seen.missed = True

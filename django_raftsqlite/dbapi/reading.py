@@ -13,6 +13,7 @@ from typing import Any, Protocol
 
 import apsw
 
+from ..common.clock import monotonic
 from ..sqlite import clock, forking
 from ..sqlite.connections import Connection, Snapshot
 from ..sqlite.entry import Row
@@ -78,7 +79,7 @@ class Reader:
     def reads(self, what: str) -> None:
         """A statement or a transaction begins to read; the first one has the snapshot of all that follow."""
         if not self.open:
-            self.connection.snapshot = Snapshot(time.monotonic(), what)
+            self.connection.snapshot = Snapshot(monotonic(), what)
 
     def ended(self) -> None:
         """A statement or a transaction has ended; ``open`` is right."""
@@ -469,7 +470,7 @@ class Readers:
                 continue
             if snapshot.since < end_before:
                 stream.end(
-                    f"the SELECT was ended: it was half read for {time.monotonic() - snapshot.since:.0f} s"
+                    f"the SELECT was ended: it was half read for {monotonic() - snapshot.since:.0f} s"
                     ' and kept the WAL from being reset, which is above its limit (OPTIONS["wal_limit"]); read it'
                     " faster, or read it in parts"
                 )
@@ -486,7 +487,7 @@ class Readers:
         if snapshot is None or snapshot.since >= end_before:
             return []
         why = (
-            f"a transaction that had not written was open for {time.monotonic() - snapshot.since:.0f} s and kept the"
+            f"a transaction that had not written was open for {monotonic() - snapshot.since:.0f} s and kept the"
             ' WAL from being reset, which is far above its limit (OPTIONS["wal_limit"]); read less in one transaction'
         )
         for stream in list(self._streams):

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import logging
 import reprlib
-import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, cast
 
+from ..common.clock import monotonic
 from ..node.api import Node
 from ..sqlite.entry import Row
 from .executor import Executor
@@ -111,11 +111,11 @@ class _Watched:
 
     @contextmanager
     def at_work(self) -> Iterator[None]:
-        began = time.monotonic()
+        began = monotonic()
         try:
             yield
         finally:
-            self.seconds += time.monotonic() - began
+            self.seconds += monotonic() - began
 
 
 class _Waits:
@@ -133,11 +133,11 @@ class _Waits:
             return found
 
         def timed(*arguments: Any, **options: Any) -> Any:
-            began = time.monotonic()
+            began = monotonic()
             try:
                 result = found(*arguments, **options)
             finally:
-                self._waited(what, time.monotonic() - began)
+                self._waited(what, monotonic() - began)
             return _Waits(result, _SESSION_WAITS, self._waited) if name == "begin" else result
 
         return timed

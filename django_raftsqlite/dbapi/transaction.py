@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import apsw
 
+from ..common.clock import monotonic
 from ..exceptions import HostLost, LeaseTimeout, TransactionConflict
 from ..node.api import Allowance, Author, Ended, LeaseLost, Moved, Node, WriteSession
 from ..sqlite.entry import Base, Counts, Fence, Parameters, Result, Statement, result_digest
@@ -79,7 +80,7 @@ class Transaction:
         self._allowance = Allowance(wanted=timeout) if allowance is None else allowance
         self._seed = secrets.randbits(63)
         self._id = f"{self._seed & 0xFFFFFFFF:08x}"
-        self._began = time.monotonic()
+        self._began = monotonic()
         self.immediate = immediate
         self._fences = fences
         self.reader: Reader | None = None
@@ -188,7 +189,7 @@ class Transaction:
             return
         self._readers.drain()
         self._pragmas, self._reason = dict(pragmas), reason
-        deadline = time.monotonic() + self._timeout
+        deadline = monotonic() + self._timeout
         if unless_empty is None:
             session = self._begin(deadline, nowait=nowait)
         else:
@@ -216,7 +217,7 @@ class Transaction:
             self.execute("PRAGMA defer_foreign_keys = 1", None, writes=True, undone=False)
 
     def _begin(self, deadline: float, *, nowait: bool = False) -> WriteSession:
-        now = time.monotonic()
+        now = monotonic()
         timeout = max(deadline - now, 0.0)
         author = Author(self._id, os.getpid(), threading.current_thread().name, now - self._began)
         while True:
@@ -233,7 +234,7 @@ class Transaction:
                 self._lose(error)
                 raise
             except LeaseLost:
-                if time.monotonic() >= deadline:
+                if monotonic() >= deadline:
                     raise LeaseTimeout(
                         "database is locked: the transaction repeatedly lost the write lease"
                     ) from None
@@ -278,7 +279,7 @@ class Transaction:
                 self._script.check(session)
             except (Moved, LeaseLost, HostLost) as error:
                 cause = error
-                if time.monotonic() < deadline:
+                if monotonic() < deadline:
                     continue
                 session.rollback()
                 raise _not_in_time(error) from error
@@ -302,7 +303,7 @@ class Transaction:
         assert self.session is not None
         session, self.session = self.session, None
         try:
-            self.session = self._run_again(session, time.monotonic() + self._timeout, cause)
+            self.session = self._run_again(session, monotonic() + self._timeout, cause)
         except BaseException as error:
             self._lose(error)
             raise
@@ -441,13 +442,13 @@ class Transaction:
         return self.session.base == read_base(self._readers.idle().connection)
 
     def _commit(self, statements: list[Statement]) -> None:
-        deadline = time.monotonic() + self._timeout
+        deadline = monotonic() + self._timeout
         while True:
             assert self.session is not None
             try:
                 self.session.commit(statements, timeout=self._timeout, fences=self._fences)
             except (Moved, LeaseLost, HostLost) as error:
-                if time.monotonic() >= deadline:
+                if monotonic() >= deadline:
                     raise _not_in_time(error) from error
                 self._rebase(error)
             else:
@@ -487,7 +488,7 @@ def _is_empty(session: WriteSession, select: Statement, deadline: float) -> bool
         try:
             (found,) = session.repeat([select])
         except Moved:
-            if time.monotonic() >= deadline:
+            if monotonic() >= deadline:
                 raise LeaseTimeout("database is locked: other transactions repeatedly committed first") from None
             session.resume()
         else:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import multiprocessing
 import os
 import threading
-import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, wait
@@ -13,6 +12,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from multiprocessing.util import Finalize
 from typing import Any, NamedTuple
 
+from ..common.clock import monotonic
 from ..dbapi import reading
 from ..dbapi.connection import Connection
 from ..dbapi.errors import from_statement
@@ -130,7 +130,7 @@ class Sender:
         """
         check(statements)
         seconds = self._timeout if timeout is None else timeout
-        deadline = time.monotonic() + seconds
+        deadline = monotonic() + seconds
         batch = Batch(tuple(statements), atomic, deadline, _size(statements), Future(), limit, fences)
         with self._changed:
             if not self._has_room(batch) and not (
@@ -181,7 +181,7 @@ class Sender:
         with self._changed:
             fenced = [batch for batch in (*self._at_work, *self._waiting) if fence in batch.fences]
         if fenced:
-            left = max(batch.deadline for batch in fenced) - time.monotonic()
+            left = max(batch.deadline for batch in fenced) - monotonic()
             wait([batch.answers for batch in fenced], max(left, 0.0) + GRACE)
 
     @property
@@ -256,7 +256,7 @@ class Sender:
         """Give each batch its answers."""
         rest = deque(batches)
         while rest:
-            if time.monotonic() >= rest[0].deadline:
+            if monotonic() >= rest[0].deadline:
                 rest.popleft().answers.set_exception(_too_late())
                 continue
             together: list[tuple[Batch, list[Statement]]] = []
@@ -285,7 +285,7 @@ class Sender:
                 self._ordered.submit_groups(
                     [statement for _, statements in together for statement in statements],
                     [size for batch in batches for size in batch.groups],
-                    timeout=max(max(batch.deadline for batch in batches) - time.monotonic(), SHORTEST),
+                    timeout=max(max(batch.deadline for batch in batches) - monotonic(), SHORTEST),
                     definitions=definitions,
                     fences=batches[0].fences,
                 )
@@ -300,7 +300,7 @@ class Sender:
             return True
         except Error as error:
             for batch in batches:
-                if isinstance(error, WriteAborted) and len(batches) > 1 and time.monotonic() < batch.deadline:
+                if isinstance(error, WriteAborted) and len(batches) > 1 and monotonic() < batch.deadline:
                     self._run_alone(_tried_first(batch))  # nobody knows which of them is to blame
                 else:
                     batch.answers.set_exception(error)
@@ -328,7 +328,7 @@ class Sender:
 
 def _tried_first(batch: Batch) -> Batch:
     """Return the batch with its statements in transactions, so that none goes into the log untried."""
-    seconds = batch.deadline - time.monotonic()
+    seconds = batch.deadline - monotonic()
     texts = frozenset(sql for sql, _ in batch.statements)
     return batch._replace(limit=Limit(texts, lambda connection: ended_after(connection, seconds, "its timeout")))
 
@@ -340,11 +340,11 @@ def _too_late() -> Unavailable:
 def _run_each(connection: Connection, batch: Batch) -> list[Answer]:
     answers: list[Answer] = []
     for asked in batch.statements:
-        if answers and (isinstance(answers[-1], _OUTAGES) or time.monotonic() >= batch.deadline):
+        if answers and (isinstance(answers[-1], _OUTAGES) or monotonic() >= batch.deadline):
             answers.append(_too_late())
             continue
         try:
-            connection.timeout = max(batch.deadline - time.monotonic(), SHORTEST)
+            connection.timeout = max(batch.deadline - monotonic(), SHORTEST)
             if batch.limit and asked[0] in batch.limit.texts:
                 answers += _run_all(connection, batch._replace(statements=[asked]))
             else:
@@ -365,7 +365,7 @@ def _run_all(connection: Connection, batch: Batch) -> list[Answer]:
         answers.clear()
         with batch.limit.within(connection) if batch.limit else nullcontext():
             for asked in batch.statements:
-                connection.timeout = max(batch.deadline - time.monotonic(), SHORTEST)
+                connection.timeout = max(batch.deadline - monotonic(), SHORTEST)
                 answers.append(_run(connection, asked))
 
     try:
@@ -390,7 +390,7 @@ def run_together(connection: Connection, work: Callable[[], object], deadline: f
             connection.commit()
         except TransactionConflict:
             connection.rollback()
-            if time.monotonic() >= deadline:
+            if monotonic() >= deadline:
                 raise
         except BaseException:
             connection.rollback()

@@ -12,11 +12,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+from ..common.clock import boottime
 from ..exceptions import Error
 from ..node.api import NodeConfig
 from ..node.registry import open_node
 from ..sqlite.errors import StatementError
-from .locks import RENEWALS, Held, clock
+from .locks import RENEWALS, Held
 
 LATE = 1.25 / RENEWALS
 """Part of a lease after which the keeper renews a lock in its holder's place."""
@@ -68,7 +69,7 @@ def main() -> None:
     holder, config, renewal, renewed = pickle.load(sys.stdin.buffer)  # noqa: S301 - from the parent process
     os.write(sys.stdout.fileno(), b".")
     while True:
-        left = renewed + renewal.lease / 1000 * LATE - clock()
+        left = renewed + renewal.lease / 1000 * LATE - boottime()
         if select.select([sys.stdin], [], [], max(left, 0.0))[0]:
             if not (told := os.read(sys.stdin.fileno(), 512 * _RENEWED.size)):
                 return
@@ -76,7 +77,7 @@ def main() -> None:
             continue
         if os.getppid() != holder:  # its forked children may keep the pipe open
             return
-        renewed = clock()
+        renewed = boottime()
         if not _is_stopped(holder):
             with contextlib.suppress(Error, StatementError):
                 token, _ = open_node(config).ask_lock(renewal, timeout=config.timeout)

@@ -6,10 +6,10 @@ import contextlib
 import logging
 import os
 import threading
-import time
 from collections.abc import Callable
 from typing import NoReturn
 
+from ..common.clock import boottime, monotonic
 from ..dbapi.errors import borrowed, from_statement
 from ..exceptions import CommitOutcomeUnknown, Error, LeaseTimeout, LockLost, LockTimeout, Unavailable
 from ..node.api import Node
@@ -39,17 +39,12 @@ FAREWELL = 2.0
 """Seconds for which a claim is given back that nobody wants any more. After that, it ends with its lease."""
 
 
-def clock() -> float:
-    """Seconds, which also pass while the machine sleeps, where the system has such a clock."""
-    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
-
-
 class Held:
     """A lock that this process has. A thread renews it until :meth:`release`, until it is lost, or until the node is
     closed, which gives it back.
 
-    Nobody else can have the lock within ``lease`` seconds from ``renewed`` (:func:`clock`). That is when the newest
-    renewal that got through was sent; or later, if a transaction keeps renewals out of the log, and the leader
+    Nobody else can have the lock within ``lease`` seconds from ``renewed`` (:func:`boottime`). That is when the
+    newest renewal that got through was sent; or later, if a transaction keeps renewals out of the log, and the leader
     confirms that this stands still. ``tell`` is called with it whenever it changes. ``lost`` says why the lock is not
     held any more. All methods may be called from any thread.
     """
@@ -86,7 +81,7 @@ class Held:
         Raises LockLost, and as :meth:`Node.read_barrier` does where nobody can tell.
         """
         if self.lost is None:
-            sent = clock()
+            sent = boottime()
             self._node.read_barrier(timeout=self._node.config.timeout)
             with borrowed(self._node.readers) as reader:
                 reader.execute("BEGIN")
@@ -99,7 +94,7 @@ class Held:
 
     def _renew(self) -> None:
         """Raises LockLost, and as :meth:`Node.ask_lock`."""
-        sent = clock()
+        sent = boottime()
         patience = max(self.lease / 10, min(self.lease / RENEWALS, 1.0))
         token, who = _ask(self._node, self._wish, min(self._node.config.timeout, patience))
         if token != self.fence.token:
@@ -136,7 +131,7 @@ class Held:
             _leave(self._node, self._wish, FAREWELL, claim)
 
     def _until_due(self) -> float:
-        return max(self.renewed + self.lease / RENEWALS - clock(), 0.0)
+        return max(self.renewed + self.lease / RENEWALS - boottime(), 0.0)
 
     def _keep(self) -> None:
         pause = self._until_due()
@@ -180,10 +175,10 @@ def take(
     wish = LockRequest(
         LockAction.TAKE if wait > 0 else LockAction.TRY, name, os.urandom(16), round(lease * 1000), who
     )
-    line = _Line(node, wish, time.monotonic() + wait, given_up or threading.Event())
+    line = _Line(node, wish, monotonic() + wait, given_up or threading.Event())
     try:
         while True:
-            sent = clock()
+            sent = boottime()
             try:
                 timeout = min(max(line.left, node.config.timeout), LONGEST_QUESTION)
                 token, holder = _ask(node, wish, timeout, claim)
@@ -218,14 +213,14 @@ class _Line:
     @property
     def left(self) -> float:
         """Seconds until the time is up."""
-        return 0.0 if self._given_up.is_set() else self._deadline - time.monotonic()
+        return 0.0 if self._given_up.is_set() else self._deadline - monotonic()
 
     def wait(self) -> bool:
         """Return when there is a reason to ask again; False when the time is up."""
-        asked, pause = time.monotonic(), SHORTEST_LOOK
+        asked, pause = monotonic(), SHORTEST_LOOK
         while self.left > 0:
             ahead = self._look()
-            now = time.monotonic()
+            now = monotonic()
             if ahead is None:
                 return True
             if ahead != self._ahead:

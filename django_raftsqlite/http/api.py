@@ -22,6 +22,7 @@ from django.http.response import HttpResponseBase
 
 from ..backups.restoring import RestoreFailed
 from ..backups.taking import BackupFailed
+from ..common.clock import monotonic
 from ..exceptions import CommitOutcomeUnknown, OperationalError, Unavailable
 from ..gateway import Gateway, NodeConfig
 from ..sqlite.copying import NoSpace
@@ -58,7 +59,7 @@ class ApiRequest:
     path: str
     query: Mapping[str, str]
     options: Options
-    began: float = field(default_factory=time.monotonic)
+    began: float = field(default_factory=monotonic)
 
     @property
     def url(self) -> str:
@@ -343,7 +344,7 @@ def _tell(asking: ApiRequest, told: list[StatementOutcome]) -> HttpResponse:
 def _answer_of(asking: ApiRequest, told: list[StatementOutcome]) -> dict[str, Any]:
     answer: dict[str, Any] = {"results": results_of(told, asking.options)}
     if asking.options.timings:
-        answer["time"] = max(time.monotonic() - asking.began, 1e-9)
+        answer["time"] = max(monotonic() - asking.began, 1e-9)
     return answer
 
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import os
 import sys
-import time
 from collections.abc import Mapping
 from typing import Any
 
 import apsw
 
 from .. import __version__
+from ..common.clock import monotonic
 from ..exceptions import Error
 from ..gateway import Gateway, NodeStatus
 from ..status import Demands, obstacles, votes
@@ -19,7 +19,7 @@ VERSION = f"v10.0.0+django-raftsqlite.{__version__}"
 """The version that is reported in place of rqlite's. Clients look at its first number."""
 
 
-STARTED = time.monotonic()
+STARTED = monotonic()
 
 
 def members_of(status: NodeStatus, url: str, urls: Mapping[str, str]) -> list[dict[str, Any]]:
@@ -53,7 +53,7 @@ def status_of(status: NodeStatus, url: str, urls: Mapping[str, str], *, users: b
     return {
         "build": {"version": VERSION},
         "os": {"pid": os.getpid()},
-        "node": {"uptime": f"{time.monotonic() - STARTED:.0f}s"},
+        "node": {"uptime": f"{monotonic() - STARTED:.0f}s"},
         "runtime": {"version": sys.version.split()[0]},
         "http": {
             "bind_addr": url.partition("://")[2],

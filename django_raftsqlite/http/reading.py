@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import time
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing
 from itertools import chain, islice
@@ -11,6 +10,7 @@ from typing import Any, NamedTuple
 
 import apsw
 
+from ..common.clock import monotonic
 from ..gateway import DatabaseFile, Gateway, SQLiteConnection, from_reader
 from ..sqlite.text import quoted, renamed
 from .answers import Piece, StatementOutcome, Table, encode_rows, is_of_the_statement, kept, types_of
@@ -76,7 +76,7 @@ def _read(
         connection.execute("SELECT 1 FROM sqlite_schema").fetchone()
         yield Allowed(seconds)
         for unit in units:
-            began = time.monotonic()
+            began = monotonic()
             found: Table | Exception
             try:
                 for sql in unit.parts[:-1]:  # of several statements in one text, only the last one answers
@@ -85,7 +85,7 @@ def _read(
                 found = yield from _select(connection, unit.parts[-1], unit.values, request)
             except Exception as error:
                 found = Refused(str(error)) if is_of_the_statement(error) else RuntimeError(repr(error))
-            yield StatementOutcome(found, time.monotonic() - began, reads=True), request.room
+            yield StatementOutcome(found, monotonic() - began, reads=True), request.room
 
 
 def _select(connection: SQLiteConnection, sql: str, values: Any, request: _Request) -> Generator[bytes, None, Table]:

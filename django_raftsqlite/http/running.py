@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, nullcontext, suppress
@@ -11,6 +10,7 @@ from functools import partial
 from itertools import groupby
 
 from ..batches import count_dropped
+from ..common.clock import monotonic
 from ..exceptions import CommitOutcomeUnknown, WriteAborted
 from ..gateway import Connection, Gateway, Result
 from ..gateway import Ended as EndedByNode
@@ -146,15 +146,15 @@ class RequestRunner:
                 for unit, refusal in zip(units, refusals, strict=True):
                     if refusal is not None:
                         raise refusal
-                    began = time.monotonic()
+                    began = monotonic()
                     found = self._found(unit, self._run_in(connection, unit))
-                    told.append(StatementOutcome(found, time.monotonic() - began, unit.reads))
+                    told.append(StatementOutcome(found, monotonic() - began, unit.reads))
             after(connection, told)
 
         try:
             if not foreign_keys:
                 connection.execute("PRAGMA foreign_keys = OFF")
-            run_together(connection, work, time.monotonic() + self._timeout)
+            run_together(connection, work, monotonic() + self._timeout)
             self._fresh = True
         except (*OUTAGES, Ended):
             raise
@@ -301,14 +301,14 @@ class RequestRunner:
 
     def _send(self, units: Sequence[Unit], *, atomic: bool) -> list[StatementOutcome]:
         """Write. Those of one text belong together, and so do all if it is ``atomic``."""
-        began = time.monotonic()
+        began = monotonic()
         asked = [(part, unit.values) for unit in units for part in unit.parts]
         try:
             answers = iter(self._node.batches.execute(asked, atomic=atomic, timeout=self._timeout))
         except WriteAborted as error:  # nothing of them was kept
             answers = iter([error] * len(asked))
         self._fresh = True
-        seconds = (time.monotonic() - began) / len(units)
+        seconds = (monotonic() - began) / len(units)
         told = []
         for unit in units:
             found = [answer for _, answer in zip(unit.parts, answers, strict=False)]

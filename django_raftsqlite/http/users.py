@@ -12,13 +12,14 @@ import math
 import re
 import secrets
 import threading
-import time
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from django.contrib.auth.hashers import BCryptPasswordHasher, check_password, identify_hasher
+
+from ..common.clock import monotonic
 
 logger = logging.getLogger("django_raftsqlite.http")
 
@@ -140,7 +141,7 @@ class Users:
                     finally:
                         self._turns.release()
             finally:
-                check.until = 0.0 if check.right is None else time.monotonic() + REMEMBERED
+                check.until = 0.0 if check.right is None else monotonic() + REMEMBERED
                 check.done.set()
         if not check.done.wait(2 * LONGEST_TURN) or check.right is None:
             raise TooManyChecks
@@ -149,7 +150,7 @@ class Users:
     def _check_of(self, mark: bytes) -> tuple[_Check, bool]:
         """Return the check of a password, and whether the caller is to make it. Raises TooManyChecks."""
         with self._mutex:
-            now, known = time.monotonic(), self._checks.get(mark)
+            now, known = monotonic(), self._checks.get(mark)
             if known is not None and known.until > now:
                 return known, False
             checks = self._checks = {each: check for each, check in self._checks.items() if check.until > now}

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from django.core.management.base import BaseCommand, CommandError
 from django.db import connections
 
+from django_raftsqlite.common.clock import monotonic
 from django_raftsqlite.common.wording import seconds
 from django_raftsqlite.errors import CommitOutcomeUnknown, LeaseTimeout, LockLost, TransactionConflict, Unavailable
 from django_raftsqlite.gateway import ENTRY_TIME, NodeConfig, OwnTable
@@ -101,13 +102,13 @@ def run(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) ->
         raise CommandError("--attempts must be at least 1")
     verbose = options["verbosity"] >= 2  # cron mails all output
     runner = make_runner(command, config, options, verbose=verbose)
-    began = time.monotonic()
+    began = monotonic()
     lock = runner.wait(options["every"])
     if lock is None:
         return runner.stop_status
     try:
         held = Held(lock, alias)
-        waited = time.monotonic() - began
+        waited = monotonic() - began
         before, log_time = _look(alias, name)
         attempt = 1
         if before is not None:
@@ -160,12 +161,12 @@ def _note(held: Held, alias: str, name: str, run: Run) -> None:
                 _TABLE.create(cursor)
             cursor.execute(f"INSERT OR REPLACE INTO {TABLE} VALUES (%s, %s, %s, %s, %s, %s, %s, %s)", [name, *run])
 
-    give_up = time.monotonic() + GIVE_UP
+    give_up = monotonic() + GIVE_UP
     while True:
         try:
             write()
         except (CommitOutcomeUnknown, LeaseTimeout, TransactionConflict, Unavailable) as error:
-            if time.monotonic() > give_up:
+            if monotonic() > give_up:
                 raise CommandError(f"{name}: the run could not be recorded: {error}", returncode=1) from error
             time.sleep(PAUSE)
         else:

@@ -18,9 +18,10 @@ from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
 
+from django_raftsqlite.common.clock import boottime, monotonic
 from django_raftsqlite.exceptions import Error, LockTimeout, NotSupportedError
 from django_raftsqlite.gateway import LONGEST_LEASE, LONGEST_NAME, Gateway, NodeConfig
-from django_raftsqlite.gateway.locks import RENEWALS, Held, clock
+from django_raftsqlite.gateway.locks import RENEWALS, Held
 from django_raftsqlite.locks import SHORTEST_LEASE
 
 from .leased import FORWARDED, LOOK_EVERY
@@ -121,18 +122,18 @@ class CommandRunner:
 
     def wait(self, seconds: float = FOR_EVER) -> Held | None:
         """Return the lock when it is this process's turn; None when it is stopped before. Raises CommandError."""
-        deadline = time.monotonic() + seconds
+        deadline = monotonic() + seconds
         trouble = ""
         self._waits = True
         try:
             while not self.stopped:
-                left = max(deadline - time.monotonic(), 0.0)
+                left = max(deadline - monotonic(), 0.0)
                 try:
                     return self._node.lock(self._name, lease=self._lease, wait=left, tell=self._pass_on)
                 except (LockTimeout, NotSupportedError) as error:
                     raise CommandError(str(error), returncode=1) from error
                 except Error as error:
-                    if time.monotonic() >= deadline:
+                    if monotonic() >= deadline:
                         raise CommandError(f"{self._name}: gave up waiting for the cluster: {error}") from error
                     if str(error) != trouble:
                         trouble = str(error)
@@ -151,8 +152,8 @@ class CommandRunner:
         """
         token = held.fence.token
         # A lease counts from when it was asked for, which may have been before a long transaction.
-        deadline = clock() + held.lease
-        while held.lost is None and held.renewed + held.lease / RENEWALS < clock() < deadline and not self.stopped:
+        deadline = boottime() + held.lease
+        while held.lost is None and held.renewed + held.lease / RENEWALS < boottime() < deadline and not self.stopped:
             time.sleep(LOOK_EVERY)
         read, write = os.pipe()
         try:

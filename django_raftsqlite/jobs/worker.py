@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import random
-import time
 import uuid
 from argparse import ArgumentParser
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -19,6 +18,7 @@ from django.db.models import Q
 from django.db.transaction import TransactionManagementError
 from django.utils import timezone
 
+from ..common.clock import monotonic
 from ..errors import LockLost, WriteAborted
 from ..gateway import gateway
 from ..gateway.keeper import Keeper
@@ -206,7 +206,7 @@ class Worker:
         while not self._stopped(0) and self._left != 0:
             close_old_connections()
             index = node.wait_for_entry(0, timeout=LOOK)  # at once, unless another process takes over the node
-            if time.monotonic() - self._looked > self._lease:
+            if monotonic() - self._looked > self._lease:
                 self._take_up(name, held)
             task = self._claim(name, held)
             if task is not None:
@@ -238,7 +238,7 @@ class Worker:
 
     def _take_up(self, name: str, held: Held) -> None:
         """Make ready again what nobody runs: its worker was lost, or did not hear that it had claimed it."""
-        self._looked = time.monotonic()
+        self._looked = monotonic()
         running = [task for task in self._tasks.running() if task.worker_ids]
         if not running:
             return

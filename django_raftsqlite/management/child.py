@@ -6,12 +6,13 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO
+
+from ..common.clock import monotonic
 
 GUARD = Path(__file__).with_name("guard.py")
 
@@ -54,7 +55,7 @@ class Child:
 
     def __init__(self, program: Program) -> None:
         self.program = program
-        self.started = time.monotonic()
+        self.started = monotonic()
         self.stopping = False
         self._unfinished = b""
         self._process = self._spawn()

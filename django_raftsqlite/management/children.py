@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import os
 import selectors
-import time
 from collections.abc import Callable
 from contextlib import suppress
 
+from ..common.clock import monotonic
 from .child import Child, Program, describe_exit
 
 SETTLED = 10.0
@@ -53,7 +53,7 @@ class Children:
 
     def restart_later(self, child: Child, status: int) -> None:
         """Start an ended child's program again, after a delay that doubles while the program ends early."""
-        if time.monotonic() - child.started > SETTLED:
+        if monotonic() - child.started > SETTLED:
             self._delay.pop(child.program.name, None)
         self._postpone(child.program, f"(pid {child.pid}) {describe_exit(status)}")
 
@@ -70,7 +70,7 @@ class Children:
             self._forget(child)
         self._reap_orphans()
         for due, program in list(self._due.values()):
-            if due <= time.monotonic():
+            if due <= monotonic():
                 self._start_or_postpone(program)
         return ended
 
@@ -84,9 +84,9 @@ class Children:
         self._due.clear()
         for child in self.running.values():
             child.interrupt()
-        deadline = time.monotonic() + grace
+        deadline = monotonic() + grace
         while self.running:
-            if hurry() or time.monotonic() > deadline:
+            if hurry() or monotonic() > deadline:
                 for child in self.running.values():
                     child.kill()
             self.wait(0.05)
@@ -104,7 +104,7 @@ class Children:
     def _postpone(self, program: Program, what: str) -> None:
         delay = self._delay.get(program.name, FIRST_DELAY)
         self._delay[program.name] = min(delay * 2, LONGEST_DELAY)
-        self._due[program.name] = time.monotonic() + delay, program
+        self._due[program.name] = monotonic() + delay, program
         self._announce(f"{program.name} {what}; it is restarted in {delay:g} s")
 
     def _pass_on(self, child: Child) -> None:

@@ -12,6 +12,7 @@ from typing import Any
 
 from django.core.management.base import CommandError
 
+from ..common.clock import monotonic
 from ..node.api import NodeConfig
 
 NAME = "serve.json"
@@ -55,7 +56,7 @@ class ControlFile:
 
 def reload_running(config: NodeConfig, timeout: float) -> None:
     """Send SIGHUP to the running ``raft serve``, and wait for the outcome. Raises CommandError unless it reloads."""
-    path, asked, deadline = config.folder / NAME, time.time(), time.monotonic() + timeout
+    path, asked, deadline = config.folder / NAME, time.time(), monotonic() + timeout
     pid = _read(path).get("pid")
     if pid is None or not _is_locked(path):
         raise CommandError(f"raft serve is not running for {config.name}, or this user may not read {path}")
@@ -66,7 +67,7 @@ def reload_running(config: NodeConfig, timeout: float) -> None:
     while (state := _read(path)).get("began", 0.0) < asked:
         if not _is_locked(path) or state.get("pid", pid) != pid:
             raise CommandError("raft serve has ended during the reload")
-        if time.monotonic() > deadline:
+        if monotonic() > deadline:
             raise CommandError(f"raft serve has not finished the reload after {timeout:g} s")
         time.sleep(POLL)
     if state["problem"] is not None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from types import TracebackType
@@ -11,6 +10,7 @@ from types import TracebackType
 from django.core.management.base import CommandError
 
 from ..checks.following import wrong_offset
+from ..common.clock import monotonic
 from ..configuration.following import followed_by
 from ..exceptions import OperationalError
 from ..node.api import NodeConfig
@@ -84,7 +84,7 @@ class Hosting:
         removed, and if any node cannot be opened at the first call.
         """
         for each in self._hosted:
-            if time.monotonic() >= each.due:
+            if monotonic() >= each.due:
                 self._check(each)
         self._started = True
 
@@ -112,7 +112,7 @@ class Hosting:
             self._tell(each, f"process {status['host']['pid']} hosts {address}: waiting to take over")
         elif status["role"] != "failed":
             self._tell(each, f"hosting {address} ({each.config.name})")
-            if time.monotonic() > each.due + LONGEST_PAUSE:
+            if monotonic() > each.due + LONGEST_PAUSE:
                 each.pause = FIRST_PAUSE
         elif each.essential:
             self._tell(each, f"hosting {address} ({each.config.name})")
@@ -129,7 +129,7 @@ class Hosting:
         # Whoever in this process uses the alias meanwhile must find a node that may host.
         each.node = open_node(each.config)
         self._tell(each, f"the node of {each.alias!r} failed, and will be reopened in {each.pause:g} s: {reason}")
-        each.due = time.monotonic() + each.pause
+        each.due = monotonic() + each.pause
         each.pause = min(2 * each.pause, LONGEST_PAUSE)
 
     def _tell(self, each: _Hosted, state: str) -> None:

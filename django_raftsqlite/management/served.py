@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from ..common.clock import monotonic
 from .child import Child, Service, describe_exit
 from .children import Children
 
@@ -84,7 +85,7 @@ class Services:
             else:
                 self._children.restart_later(child, status)
         for child, deadline in list(self._deadlines.items()):
-            if time.monotonic() > deadline:
+            if monotonic() > deadline:
                 self._announce(f"{child.program.name} (pid {child.pid}) did not end in time, and is killed")
                 child.kill()
                 self._deadlines[child] = float("inf")
@@ -106,7 +107,7 @@ class Services:
         except OSError as error:
             self._end_reload(f"the new code cannot be started ({error})")
         else:
-            self._deadlines[self._children.running[self._check.name]] = time.monotonic() + CHECK_TIMEOUT
+            self._deadlines[self._children.running[self._check.name]] = monotonic() + CHECK_TIMEOUT
 
     def _on_checked(self, status: int) -> None:
         if status == RESTART:
@@ -120,7 +121,7 @@ class Services:
                     self._children.start_afresh(service)
                 else:
                     child.interrupt()
-                    self._deadlines[child] = time.monotonic() + self._grace
+                    self._deadlines[child] = monotonic() + self._grace
 
     def _end_reload(self, problem: str | None) -> None:
         assert self._reload_began is not None

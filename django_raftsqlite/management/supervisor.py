@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from ..common.clock import monotonic
 from .child import Child, Program, describe_exit
 from .children import Children
 
@@ -17,7 +17,7 @@ RETURN_GRACE = 60.0
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """A node's report about itself. ``asked`` is time.monotonic() before it was asked.
+    """A node's report about itself. ``asked`` is monotonic() before it was asked.
 
     ``leader`` is the *name* of the leader's program, or None; ``serving`` is whether its pages are served.
     """
@@ -99,7 +99,7 @@ class Supervisor:
         for child, status in self._children.wait(self._poll):
             self._on_exit(child, status)
         self._announce_leader()
-        self._advance_roll(time.monotonic())
+        self._advance_roll(monotonic())
 
     def _on_exit(self, child: Child, status: int) -> None:
         name = child.program.name

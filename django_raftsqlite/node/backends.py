@@ -15,6 +15,7 @@ from typing import TypeVar
 import apsw
 
 from ..common import files
+from ..common.clock import monotonic
 from ..exceptions import HostLost, OperationalError, Unavailable
 from ..sqlite import forking
 from ..sqlite.connections import Snapshot
@@ -95,8 +96,8 @@ class Backends:
         if not self.mine:
             raise OperationalError(f"the node of {self.config.name} was opened before this process forked")
         if deadline is None:
-            deadline = time.monotonic() + self.config.timeout
-        if not self._mutex.acquire(timeout=max(deadline - time.monotonic(), SHORTEST_WAIT)):
+            deadline = monotonic() + self.config.timeout
+        if not self._mutex.acquire(timeout=max(deadline - monotonic(), SHORTEST_WAIT)):
             why = self._trouble or f"the node of {self.config.name} was not opened in time by another thread"
             raise Unavailable(why, "too slow")
         try:
@@ -119,7 +120,7 @@ class Backends:
             try:
                 return self.told(question(self.current(deadline), left(deadline)))
             except HostLost:
-                if time.monotonic() >= deadline:
+                if monotonic() >= deadline:
                     raise
 
     def told(self, answer: T) -> T:
@@ -135,7 +136,7 @@ class Backends:
             server = self._server
             return backend.status() if server is None else server.status()
 
-        return self.ask(status, time.monotonic() + timeout)
+        return self.ask(status, monotonic() + timeout)
 
     def note(self, what: str, count: int = 1) -> None:
         """Count this for the host, which gets it within seconds."""
@@ -202,10 +203,10 @@ class Backends:
                 problem = str(error)
             except OperationalError as error:
                 # A process that was killed gives its lock up a moment before its port.
-                if not _port_in_use(error) or self.closed or time.monotonic() > deadline:
+                if not _port_in_use(error) or self.closed or monotonic() > deadline:
                     raise
             self._trouble = text = self._nobody(problem, None if lock is None else lock.holder)
-            if self.closed or time.monotonic() > deadline:
+            if self.closed or monotonic() > deadline:
                 if lock is None and self._readers is None:  # never yet: rather a mistake than a fault
                     raise OperationalError(text)
                 raise Unavailable(text, "too slow")
@@ -256,7 +257,7 @@ class Backends:
 
         def permit_first() -> int:
             generation = mark.permit()
-            deadline = time.monotonic() + self.config.timeout
+            deadline = monotonic() + self.config.timeout
             self.ask(lambda backend, left: backend.permit_reads(timeout=left), deadline)
             pool.permit = mark.permit
             return generation
@@ -312,7 +313,7 @@ class Backends:
 
 def left(deadline: float) -> float:
     """Seconds until ``deadline``, and always enough for an answer that is there."""
-    return max(deadline - time.monotonic(), SHORTEST_WAIT)
+    return max(deadline - monotonic(), SHORTEST_WAIT)
 
 
 def _port_in_use(error: OperationalError) -> bool:

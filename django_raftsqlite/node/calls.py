@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from math import inf
 from typing import Any, TypeVar
 
+from ..common.clock import monotonic
 from ..exceptions import Error, HostLost, NotSupportedError, OperationalError, Unavailable
 from ..raft.config import RaftView
 from ..raft.driver import RaftDriver
@@ -102,10 +103,10 @@ class Calls:
         item = PendingItem(origin, self._patience.now() + timeout)
         self._order(item, self._open, "this process could not register with the cluster for its first write")
         # A new cluster is about to raise its protocol, and a write before that would be applied by the oldest rules.
-        now = time.monotonic()
+        now = monotonic()
         self._raised_by = min(self._raised_by, now + RAISE_GRACE)
         until = min(self._raised_by, now + (item.deadline - self._patience.now()) / 2)
-        self._await_protocol(self.config.protocols[1], lambda: until - time.monotonic())
+        self._await_protocol(self.config.protocols[1], lambda: until - monotonic())
 
     def close_origin(self, origin: bytes) -> None:
         """See Backend."""
@@ -143,7 +144,7 @@ class Calls:
         return self._execute(attempt, lambda: self._group_commit.send(attempt, sent))
 
     def _execute(self, attempt: PendingRequest, send: Callable[[], object]) -> Outcome:
-        began = time.monotonic()
+        began = monotonic()
         result: Outcome | BaseException | None = None
         try:
             result = outcome = self._bring(attempt, send)
@@ -154,7 +155,7 @@ class Calls:
             counts = attempt.request.kind not in {ItemKind.PART, ItemKind.LOCK}
             how = end_of(result) if counts and result is not None else None
             if how is not None:
-                self._measures.figures.ended(how, time.monotonic() - began)
+                self._measures.figures.ended(how, monotonic() - began)
         return outcome
 
     def _bring(self, attempt: PendingRequest, send: Callable[[], object]) -> Outcome:
@@ -221,11 +222,11 @@ class Calls:
         """:meth:`begin`, also on behalf of an attached process; the ``turn`` was not asked for yet."""
         turn.who = f"node {self.config.address}, {turn.who}"
         left = self._patience.until(self._patience.now() + timeout)
-        began = time.monotonic()
+        began = monotonic()
         try:
             self._transactions.begin(turn)
             granted = take_turn(self._turns, turn, self._applied, left)
-            self._measures.figures.waited(time.monotonic() - began)
+            self._measures.figures.waited(monotonic() - began)
             if granted is None:
                 raise self._not_granted(turn)
             if isinstance(granted, TurnDenied):
@@ -278,7 +279,7 @@ class Calls:
             raise suspect_node(self._trust.suspect)
         if self._applier.stuck is not None:
             raise stuck(self._applier.stuck)
-        began = time.monotonic()
+        began = monotonic()
         deadline = self._patience.now() + timeout
         answer: Latch[int] = Latch()
 
@@ -297,7 +298,7 @@ class Calls:
                 f"this node has not applied up to log index {index} within {timeout:g} s; it is at "
                 f"{self._applied.index}"
             )
-        self._measures.figures.confirmed(time.monotonic() - began)
+        self._measures.figures.confirmed(monotonic() - began)
 
     def staleness(self, limit: float, *, timeout: float) -> float:
         """See Backend."""
@@ -319,8 +320,8 @@ class Calls:
         self._apply_collected()
         deadline = self._patience.now() + timeout
         left = self._patience.until(deadline)
-        grace = time.monotonic() + APPLY_GRACE
-        if self._applied.wait_for(reached, lambda: min(left(), grace - time.monotonic())):
+        grace = monotonic() + APPLY_GRACE
+        if self._applied.wait_for(reached, lambda: min(left(), grace - monotonic())):
             return True
         try:
             # What is not there when all that is committed anywhere is there belongs to another history.
@@ -337,9 +338,9 @@ class Calls:
 
     def wait_for_entry(self, index: int, *, timeout: float) -> int:
         """See Backend."""
-        deadline = time.monotonic() + timeout
+        deadline = monotonic() + timeout
         self._apply_collected()
-        self._applied.wait(index + 1, lambda: deadline - time.monotonic())
+        self._applied.wait(index + 1, lambda: deadline - monotonic())
         return self._applied.index
 
     def _apply_collected(self) -> None:
@@ -404,7 +405,7 @@ class Calls:
 
     def abort(self, index: int, position: int, by: str, *, timeout: float) -> str:
         """See Backend."""
-        deadline = time.monotonic() + timeout
+        deadline = monotonic() + timeout
         self._driver.call(self._aborts.order, (index, position, by))
         try:
             while True:
@@ -413,7 +414,7 @@ class Calls:
                     return f"the request in log entry {index} is aborted"
                 if applied:
                     raise OperationalError(f"nothing was aborted: log entry {index} was applied in the meantime")
-                if time.monotonic() > deadline:
+                if monotonic() > deadline:
                     raise Unavailable(
                         f"the request was not aborted within {timeout:g} s. That needs a leader, and a majority of "
                         "the voters that are healthy and have not applied it: see `manage.py raft status`",

@@ -5,9 +5,10 @@ from __future__ import annotations
 import logging
 import queue
 import threading
-import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+
+from ..common.clock import monotonic
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -89,10 +90,10 @@ class Events:
     def _run(self) -> None:
         while (event := self._queue.get()) is not None:
             for observer in self._observers:
-                began = time.monotonic()
+                began = monotonic()
                 try:
                     observer(event)
                 except Exception:
                     logger.exception("an observer of %s failed", self._name)
-                if time.monotonic() - began > 10.0:
-                    logger.warning("an observer of %s took %.0f s", self._name, time.monotonic() - began)
+                if monotonic() - began > 10.0:
+                    logger.warning("an observer of %s took %.0f s", self._name, monotonic() - began)

@@ -11,6 +11,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 
+from ..common.clock import monotonic
 from ..exceptions import (
     CommitOutcomeUnknown,
     DataError,
@@ -53,7 +54,7 @@ class Origin:
     def _begin(self) -> None:
         self._open: dict[int, Request] = {}
         self._sequence = 0
-        self._used = time.monotonic()
+        self._used = monotonic()
         self.opened = False
         self.id = secrets.token_bytes(16)
 
@@ -72,7 +73,7 @@ class Origin:
     def renew_if_idle(self) -> bytes | None:
         """Go on under a new id after a long time without a request; the old one, which the group may forget."""
         with self._mutex:
-            if self._open or time.monotonic() - self._used <= IDLE:
+            if self._open or monotonic() - self._used <= IDLE:
                 return None
             old, opened = self.id, self.opened
             self._begin()
@@ -107,7 +108,7 @@ class Origin:
             self._sequence += 1
             sequence = self._sequence
             low_water = next(iter(self._open), sequence)
-            self._used = time.monotonic()
+            self._used = monotonic()
             request = Request(RequestId(self.id, sequence), b"", solo=solo, lease=lease)
             self._open[sequence] = request
         try:
@@ -215,7 +216,7 @@ class RequestSender:
                     if session is not None and not self._seal(session):
                         session = None
                     self._send_parts(request, patience)
-                    deadline = time.monotonic() + patience
+                    deadline = monotonic() + patience
                 outcome = self._execute(request, deadline, session)
             except OriginClosed:  # surely not executed, so it may have another number
                 self.origin.renew(request.id.origin)
@@ -247,7 +248,7 @@ class RequestSender:
             part = self.origin.part(request, number)
             request.pieces[number] = b""
             try:
-                outcome = self._execute(part, time.monotonic() + patience, None)
+                outcome = self._execute(part, monotonic() + patience, None)
             except CommitOutcomeUnknown as error:
                 raise Unavailable(
                     f"the transaction was not executed, because a part of it was not replicated: {error}",
@@ -271,7 +272,7 @@ class RequestSender:
                 )
             except HostLost as error:
                 session = None
-                if time.monotonic() < deadline:
+                if monotonic() < deadline:
                     continue
                 if request.sent:
                     raise unknown(error) from error
@@ -285,7 +286,7 @@ class RequestSender:
             except OperationalError as error:
                 if not request.sent:
                     raise
-                if self._backends.closed or time.monotonic() >= deadline:
+                if self._backends.closed or monotonic() >= deadline:
                     raise unknown(error) from error
                 time.sleep(RETRY)
 
@@ -305,7 +306,7 @@ class RequestSender:
                 self._backends.ask(open_origin, deadline)
             except LeaseTimeout as error:
                 # Another thread of this process, which asked first, may have had less time.
-                if deadline - time.monotonic() < SHORTEST_WAIT:
+                if deadline - monotonic() < SHORTEST_WAIT:
                     raise
                 held = error
             except Unavailable as error:

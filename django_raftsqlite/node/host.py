@@ -11,6 +11,7 @@ from dataclasses import replace
 from math import inf
 from typing import TYPE_CHECKING
 
+from ..common.clock import monotonic
 from ..exceptions import OperationalError
 from ..raft.clock import next_multiple
 from ..raft.config import RaftView
@@ -125,7 +126,7 @@ class HostedNode(Calls):
         self.view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
         self._noted: Members | None = None
         self._woken = self._waited = -inf
-        self._expired = self._placed = time.monotonic()
+        self._expired = self._placed = monotonic()
         self._timer: asyncio.TimerHandle | None = None
         address, name = config.address, config.name.name
         self._events = Events(config.observers, name=name)
@@ -282,7 +283,7 @@ class HostedNode(Calls):
     def on_events(self) -> None:
         self._core.on_events()
         if self._somebody_waits():
-            self._waited = time.monotonic()
+            self._waited = monotonic()
             if self._rests:
                 self._look_in(TICK)
 
@@ -311,7 +312,7 @@ class HostedNode(Calls):
         """Have committed entries applied: at once if somebody here may wait for them, else in a group."""
         if not self._applier.collected:
             return
-        now = time.monotonic()
+        now = monotonic()
         left = self._woken + (APPLY_EVERY if self._driver.config.linger else 0.0) - now
         if left <= 0 or now - self._waited < TICK or self._applied.awaited:
             self._woken = now
@@ -323,7 +324,7 @@ class HostedNode(Calls):
     def _lingered(self) -> None:
         self._lingers = False
         if self._applier.collected:
-            self._woken = time.monotonic()
+            self._woken = monotonic()
             self._applier.wake()
 
     def on_message(self, peer: str, message: Message) -> None:
@@ -366,7 +367,7 @@ class HostedNode(Calls):
                 self._trust.belongs(self._driver.removed)
         if self.failed is None:
             self.view = view
-        self._placed = time.monotonic()
+        self._placed = monotonic()
         self._measures.on_view(view)
         self._core.on_view(view)
 
@@ -397,7 +398,7 @@ class HostedNode(Calls):
         try:
             self._look_around()
         finally:  # whatever went wrong is logged by the loop, and must not be the last thing that is done
-            settles = time.monotonic() - self._placed < SETTLES
+            settles = monotonic() - self._placed < SETTLES
             self._look_in(TICK if settles or self._somebody_waits() else REST)
 
     def _look_in(self, seconds: float) -> None:
@@ -438,7 +439,7 @@ class HostedNode(Calls):
         self._verification.tick(view, heard)
         self._doubt.tick(view, heard)
         self._clock_file.tick()
-        now = time.monotonic()
+        now = monotonic()
         in_the_way = self._lane.limit(wanted=self._turns.wanted)
         holder = self._turns.holder
         if in_the_way is not None and holder is not None:

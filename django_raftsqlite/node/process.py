@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Callable, Mapping, Sequence
 from math import inf
 from pathlib import Path
 from typing import Any
 
+from ..common.clock import boottime, monotonic
 from ..exceptions import OperationalError
 from ..sqlite.entry import Answer, Base, Fence, Result, Statement
 from ..sqlite.errors import StatementError
@@ -20,7 +20,7 @@ from .api import NOBODY, UNLIMITED, Allowance, Author, Backend, BackendSession, 
 from .backends import Backends
 from .clock_file import host_time
 from .exactly_once import Origin, RequestSender
-from .group.staleness import ASK_AT, moment
+from .group.staleness import ASK_AT
 from .status_types import NodeStatus
 from .telemetry import tracing
 from .telemetry.clocks import LogTime, uptime
@@ -96,7 +96,7 @@ class ProcessNode:
     ) -> Result:
         """See Node."""
         encode = self.settling.encoder((statement,), None, pragmas, solo=solo, definitions=definitions, fences=fences)
-        outcome = self.settling.settle(encode, solo=solo, deadline=time.monotonic() + timeout)
+        outcome = self.settling.settle(encode, solo=solo, deadline=monotonic() + timeout)
         if outcome.result is None:
             raise OperationalError(LOST)
         return outcome.result
@@ -114,14 +114,14 @@ class ProcessNode:
         encode = self.settling.encoder(
             statements, None, {}, solo=False, definitions=definitions, groups=groups, fences=fences
         )
-        outcome = self.settling.settle(encode, solo=False, deadline=time.monotonic() + timeout)
+        outcome = self.settling.settle(encode, solo=False, deadline=monotonic() + timeout)
         if outcome.groups is None:
             raise OperationalError(LOST)
         return outcome.groups
 
     def ask_lock(self, wish: LockRequest, *, timeout: float, claim: bytes | None = None) -> tuple[int, str]:
         """See Node."""
-        sent, deadline = SentLockRequest(wish), time.monotonic() + timeout
+        sent, deadline = SentLockRequest(wish), monotonic() + timeout
         outcome = self.settling.settle(lambda _id, _low_water: sent, solo=False, deadline=deadline, lease=claim)
         assert outcome.result is not None
         token, who = outcome.result.rows[0]
@@ -138,7 +138,7 @@ class ProcessNode:
         author: Author = NOBODY,
     ) -> Session:
         """See Node."""
-        deadline = time.monotonic() + timeout
+        deadline = monotonic() + timeout
 
         def begin(backend: Backend, left: float) -> BackendSession:
             return backend.begin(
@@ -165,29 +165,29 @@ class ProcessNode:
 
     def read_barrier(self, *, timeout: float) -> None:
         """See Node."""
-        self._backends.ask(lambda backend, left: backend.read_barrier(timeout=left), time.monotonic() + timeout)
+        self._backends.ask(lambda backend, left: backend.read_barrier(timeout=left), monotonic() + timeout)
 
     def limit_staleness(self, limit: float, *, timeout: float) -> None:
         """See Node. The backend's last answer is kept, so that most reads ask nobody."""
-        asked = moment()
+        asked = boottime()
         if asked - self._as_of > limit * ASK_AT:
-            deadline = time.monotonic() + timeout
+            deadline = monotonic() + timeout
             age = self._backends.ask(lambda backend, left: backend.staleness(limit, timeout=left), deadline)
             self._as_of = max(self._as_of, asked - age)
 
     def reach(self, lineage: bytes, version: int, *, timeout: float) -> bool:
         """See Node."""
-        deadline = time.monotonic() + timeout
+        deadline = monotonic() + timeout
         return self._backends.ask(lambda backend, left: backend.reach(lineage, version, timeout=left), deadline)
 
     def wait_for_entry(self, index: int, *, timeout: float) -> int:
         """See Backend."""
-        deadline = time.monotonic() + timeout
+        deadline = monotonic() + timeout
         return self._backends.ask(lambda backend, left: backend.wait_for_entry(index, timeout=left), deadline)
 
     def claim_backup(self, name: bytes, *, timeout: float) -> None:
         """See Backend."""
-        deadline = time.monotonic() + timeout
+        deadline = monotonic() + timeout
         self._backends.ask(lambda backend, left: backend.claim_backup(name, timeout=left), deadline)
 
     def restore(self, path: Path, *, timeout: float, told: Callable[[int], object] = lambda _: None) -> bytes:
@@ -200,7 +200,7 @@ class ProcessNode:
         lineage = os.urandom(16)
         sent = send_file(path, lineage, told)
         try:
-            self.settling.settle(lambda _id, _low_water: sent, solo=True, deadline=time.monotonic() + timeout)
+            self.settling.settle(lambda _id, _low_water: sent, solo=True, deadline=monotonic() + timeout)
         except StatementError as error:
             raise OperationalError(f"nothing was restored: {error}") from error
         return lineage
@@ -216,7 +216,7 @@ class ProcessNode:
         the group's time until it hears from another member.
         """
         if writes:
-            self.settling.need_origin(time.monotonic() + self.config.timeout)
+            self.settling.need_origin(monotonic() + self.config.timeout)
         clock = self._log_time
         if clock is None:
             begun = int(self.status().get("log_time", 0))  # a host of an older release does not tell it
@@ -236,7 +236,7 @@ class ProcessNode:
     def figures(self) -> dict[str, Any]:
         """See Node; this process's own counts are reported first."""
         self._backends.tell_notes()
-        return self._backends.ask(lambda backend, _left: backend.figures(), time.monotonic() + self.config.timeout)
+        return self._backends.ask(lambda backend, _left: backend.figures(), monotonic() + self.config.timeout)
 
     def note(self, what: str, count: int = 1) -> None:
         """See Node. The host gets it within seconds."""
@@ -302,7 +302,7 @@ class Session:
         solo = pragmas.get("foreign_keys", 1) == 0
         encode = self._settling.encoder(statements, session.base, pragmas, solo=solo, fences=fences)
         try:
-            self._settling.settle(encode, solo=solo, deadline=time.monotonic() + timeout, session=session)
+            self._settling.settle(encode, solo=solo, deadline=monotonic() + timeout, session=session)
         except (StatementError, Moved):
             raise
         except BaseException:

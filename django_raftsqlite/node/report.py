@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Sequence
 from typing import Any
 
+from ..common.clock import monotonic
 from ..raft.config import RaftView
 from ..raft.driver import RaftDriver
 from ..raft.members import Member, Role
@@ -160,7 +160,7 @@ class Report:
     def _snapshot_age(self) -> float | None:
         """Return the age in seconds of the oldest state that this process still reads."""
         oldest = self._host.oldest_snapshot()
-        return None if oldest is None else round(time.monotonic() - oldest.since, 3)
+        return None if oldest is None else round(monotonic() - oldest.since, 3)
 
     def at_work(self) -> str | None:
         """Return the transaction that holds the write lease. Other members' reports are up to half a second old."""
@@ -195,7 +195,7 @@ class Report:
         """Return a member as this node knows it. The member's own report is up to half a second old."""
         address = member.address
         own = address == self._config.address
-        told = {**self.progress(), "heard": time.monotonic()} if own else self._core.peers.get(address, {})
+        told = {**self.progress(), "heard": monotonic()} if own else self._core.peers.get(address, {})
         applied = told.get("applied")
         role = "leader" if address == view.leader else "unknown" if view.leader is None else "follower"
         if member.role is not Role.VOTER:
@@ -218,7 +218,7 @@ class Report:
             "priority": priority_of(told) if told else None,
             "zone": told.get("zone") or None,
             "applying": told.get("applying"),
-            "heard": round(time.monotonic() - told["heard"], 3) if told else None,
+            "heard": round(monotonic() - told["heard"], 3) if told else None,
             **self._measures.of_member(address, told),
         }
 
@@ -254,14 +254,14 @@ class Report:
         if self._trust.wants_copy() and self._driver.halted:
             return self._upkeep.useful_from
         stuck = self._applier.stuck
-        if stuck is not None and time.monotonic() - stuck.since > COPY_AFTER:
+        if stuck is not None and monotonic() - stuck.since > COPY_AFTER:
             return self._driver.installable_from
         return None
 
 
 def _commit_index(told: Message, view: RaftView) -> int:
     """Return the commit index at the time of a member's last report, or the current one if that report is old."""
-    lately = time.monotonic() - float(told["heard"]) < LATELY
+    lately = monotonic() - float(told["heard"]) < LATELY
     return int(told["commit"]) if lately and "commit" in told else view.commit_index
 
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import socket
 import ssl
-import time
 from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 from ..common.addresses import split_address
+from ..common.clock import monotonic
 from .certificates import tls_context
 from .config import RaftConfig
 from .frames import FrameDecoder, FrameEncoder, FrameError
@@ -41,7 +41,7 @@ def _ask(config: RaftConfig, address: str) -> tuple[int | None] | None:
         tls=config.certificate is not None,
         fresh=True,
     )
-    deadline = time.monotonic() + _PATIENCE
+    deadline = monotonic() + _PATIENCE
     try:
         with ExitStack() as stack:
             host, port = split_address(address)
@@ -52,7 +52,7 @@ def _ask(config: RaftConfig, address: str) -> tuple[int | None] | None:
             sock.sendall(FrameEncoder().encode(asks.hello(address).wire()))
             decoder = FrameDecoder()
             while (message := decoder.read()) is None:
-                sock.settimeout(max(deadline - time.monotonic(), 0.001))
+                sock.settimeout(max(deadline - monotonic(), 0.001))
                 data = sock.recv(4096)
                 if not data:
                     return None

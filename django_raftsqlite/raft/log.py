@@ -6,7 +6,6 @@ import errno
 import os
 import secrets
 import struct
-import time
 import zlib
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -18,6 +17,7 @@ import msgpack
 from pysyncobj.journal import Journal
 
 from ..common import files
+from ..common.clock import monotonic
 from ..common.priority import PRIORITY
 from ..common.unhooked import UnhookedConnection
 from . import flatfile
@@ -408,7 +408,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         self._check()
         if not self.dirty:
             return
-        began = time.monotonic()
+        began = monotonic()
         PRIORITY.expect_writes()
         had_work = PRIORITY.end_work()  # readers are not to wait for the disk
         if self._must_commit or not self._append_record():
@@ -422,7 +422,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         self._unsynced = []
         self.dirty = self._must_commit = False
         self.durable_index = self.last_index
-        self.synced(time.monotonic() - began)
+        self.synced(monotonic() - began)
 
     def _keep_headroom(self) -> None:
         """Append zeros to the -wal, if the disk has room. SQLite ignores what is behind the last valid frame."""

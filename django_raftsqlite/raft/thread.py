@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from typing import Any, Protocol
 
+from ..common.clock import monotonic
 from ..common.priority import PRIORITY
 
 logger = logging.getLogger("django_raftsqlite.raft")
@@ -49,6 +50,13 @@ class _Selector(selectors.DefaultSelector):
         return ready
 
 
+class _Loop(asyncio.SelectorEventLoop):
+    """Keeps its timers by this package's clock."""
+
+    def time(self) -> float:
+        return monotonic()
+
+
 class LoopThread:
     """One thread that runs one loop, from :meth:`start` to :meth:`stop`.
 
@@ -79,7 +87,7 @@ class LoopThread:
         if self._thread is not None:
             raise RuntimeError("a thread starts once")
         self._selector = _Selector()
-        self._loop = asyncio.SelectorEventLoop(self._selector)
+        self._loop = _Loop(self._selector)
         _threads.add(self)
         started: Future[None] = Future()
         self._thread = threading.Thread(target=self._main, args=(self._loop, started), name=self._name, daemon=True)

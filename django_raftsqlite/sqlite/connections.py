@@ -6,7 +6,6 @@ import ctypes
 import logging
 import os
 import stat
-import time
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -15,6 +14,7 @@ from typing import Any, NamedTuple
 import apsw
 
 from ..common import files
+from ..common.clock import monotonic
 from ..common.unhooked import UnhookedConnection
 from . import forking, vfs
 from .functions import FunctionRegistry, Registrar, StatementCounters, register
@@ -31,7 +31,7 @@ _STATEMENT_CACHE = 256
 
 
 class Snapshot(NamedTuple):
-    """A state of the database that somebody reads: since when (`time.monotonic()`), and the text of the statement."""
+    """A state of the database that somebody reads: since when (`monotonic()`), and the text of the statement."""
 
     since: float
     reader: str
@@ -190,7 +190,7 @@ class TimeLimit:
 
     def __init__(self, connection: apsw.Connection, seconds: float) -> None:
         self._connection = connection
-        self._deadline = time.monotonic() + seconds
+        self._deadline = monotonic() + seconds
         self._over = False
 
     def __enter__(self) -> None:
@@ -198,7 +198,7 @@ class TimeLimit:
         self._connection.set_progress_handler(self._is_over, self.STEPS, id=TimeLimit)
 
     def _is_over(self) -> bool:
-        self._over = time.monotonic() > self._deadline
+        self._over = monotonic() > self._deadline
         return self._over
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:

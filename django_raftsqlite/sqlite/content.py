@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 import apsw
 import msgpack
 
+from ..common.clock import monotonic
 from .connections import Connection, open_reader
 from .entry import decode_outcome, new_packer, pack
 from .functions import Registrar
@@ -154,14 +155,14 @@ class _Hashing:
     def _feed(self, rows: apsw.Cursor) -> None:
         packer = new_packer(autoreset=False)
         pack, packed = packer.pack, packer.getbuffer
-        began = time.monotonic()
+        began = monotonic()
         for row in rows:
             pack(row)
             if len(packed()) > BYTES_AT_ONCE:
                 self._take(packer)
                 self._go_on()
-                time.sleep(min(time.monotonic() - began, LONGEST_PAUSE))
-                began = time.monotonic()
+                time.sleep(min(monotonic() - began, LONGEST_PAUSE))
+                began = monotonic()
         self._take(packer)
 
     def _take(self, packer: msgpack.Packer) -> None:

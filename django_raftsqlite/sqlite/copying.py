@@ -14,6 +14,7 @@ from typing import Any
 import apsw
 
 from ..common import files
+from ..common.clock import monotonic
 from . import forking
 from .connections import Connection, open_reader
 from .tables import load_state
@@ -115,9 +116,9 @@ def _copy(
 
 def pace(sync: Callable[[], object]) -> None:
     """Sync, and leave the disk to others for as long as that took."""
-    began = time.monotonic()
+    began = monotonic()
     sync()
-    time.sleep(min(time.monotonic() - began, LONGEST_PAUSE))
+    time.sleep(min(monotonic() - began, LONGEST_PAUSE))
 
 
 def put_in_place(copy: Path, path: Path, mode: int, go_on: Callable[[], object]) -> Callable[[], None]:

@@ -96,7 +96,7 @@ class ReaderPool:
     def free_snapshots(self, *, drain_before: float, end_before: float, far_above: bool = False) -> list[Snapshot]:
         """Free the snapshots of SELECTs that are half read in autocommit; any thread, and waits for no other.
 
-        Those begun before ``drain_before`` (`time.monotonic()`) are read to their end at their next fetch; those
+        Those begun before ``drain_before`` (`monotonic()`) are read to their end at their next fetch; those
         begun before ``end_before`` are ended, and returned: their next fetch fails. ``far_above``: so are those of
         transactions that have not written, whose next read fails.
         """

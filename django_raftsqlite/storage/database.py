@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import threading
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from types import SimpleNamespace
@@ -15,6 +14,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import OperationalError, connections
 
 from .. import exceptions
+from ..common.clock import monotonic
 from ..configuration import TEST
 from ..consistency import AliasUsage
 from ..errors import ErrorWrapper
@@ -102,7 +102,7 @@ class NodeDatabase:
     def _free_space(self) -> dict[str, int]:
         """Return the bytes that each member will have free once its database is as large as the largest."""
         until, free = self._reports
-        if time.monotonic() >= until:
+        if monotonic() >= until:
             with _django_errors:
                 spaces = {member["address"]: member["space"] for member in self._node.status()["members"]}
             largest = max((space.get("database", 0) for space in spaces.values()), default=0)
@@ -111,7 +111,7 @@ class NodeDatabase:
                 for address, space in spaces.items()
                 if "free" in space
             }
-            self._reports = time.monotonic() + REPORT_SECONDS, free
+            self._reports = monotonic() + REPORT_SECONDS, free
         return free
 
 

@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 from django.core.exceptions import SuspiciousFileOperation
 from django.db import DatabaseError, DataError, IntegrityError, OperationalError
 
+from ..common.clock import monotonic
 from ..errors import CommitOutcomeUnknown
 from ..gateway import OwnTable
 from ..gateway.batches import Asked
@@ -283,8 +284,8 @@ class Store:
 
     def _sweep_if_due(self) -> None:
         """Look for expired files once an hour, and remove them in a thread, which ends when the node is closed."""
-        if time.monotonic() >= self.database.next_sweep:
-            self.database.next_sweep = time.monotonic() + SWEEP_EVERY
+        if monotonic() >= self.database.next_sweep:
+            self.database.next_sweep = monotonic() + SWEEP_EVERY
             if self._rows("SELECT 1 FROM raftsqlite_files WHERE expires <= ? LIMIT 1", time.time()):
                 threading.Thread(target=self._sweep_quietly, name="raftsqlite-sweep", daemon=True).start()
 

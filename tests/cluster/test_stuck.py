@@ -19,6 +19,7 @@ from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.sqlite.entry import decode_entry
 from django_raftsqlite.sqlite.errors import NodeFault
 from django_raftsqlite.sqlite.machine import StateMachine
+from tests.support.clocks import set_time
 from tests.support.nodes import DEADLINE, Group, eventually, group, read, write
 
 COUNT = "SELECT count(*) FROM t"
@@ -284,9 +285,9 @@ def test_a_member_that_is_stuck_for_long_asks_for_a_copy(
     write(nodes.nodes[victim], "INSERT INTO other VALUES (2)")
 
 
-def test_pauses_grow_and_end_at_once_when_they_are_told_to(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pauses_grow_and_end_at_once_when_they_are_told_to() -> None:
     now = [100.0]
-    monkeypatch.setattr(pauses.time, "monotonic", lambda: now[0])
+    set_time(pauses.Backoff, monotonic=lambda: now[0])
     rule = pauses.Backoff()
     assert rule.left() == 0
     seen = []

@@ -157,6 +157,8 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
             for name in ("time", "threading", "queue", "secrets"):
                 if getattr(module, name, None) is sys.modules[name]:
                     put(module, name, getattr(threads, name))
+            for name in vars(module).keys() & {"monotonic", "boottime"}:
+                put(module, name, threads.time.monotonic)
         for each in (host, calls):
             put(each, "os", Substitute(each.os, getpid=lambda: 4711, urandom=chance.randbytes))
         put(archive, "os", Substitute(archive.os, urandom=chance.randbytes))

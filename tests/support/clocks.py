@@ -10,23 +10,29 @@ from typing import Any
 
 import pytest
 
+from django_raftsqlite.common import clock
+
 patches = pytest.MonkeyPatch()
 """Undone after each test by tests/conftest.py."""
+_OURS = {"monotonic", "boottime"}
 
 
 class _Time(threading.local):
-    """The module ``time``. Other threads, such as those of a node that an earlier test started, get the real one."""
+    """The real clocks. Other threads, such as those of a node that an earlier test started, keep them."""
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(time, name)
+        return getattr(clock if name in _OURS else time, name)
 
 
 def set_time(*classes: type, **functions: Callable[..., float]) -> None:
-    """Replace these functions of ``time`` in the modules of these classes."""
+    """Replace these functions of ``time`` and of the package's clock in the modules of these classes."""
     replaced = _Time()
     vars(replaced).update(functions)
     for each in classes:
-        patches.setattr(sys.modules[each.__module__], "time", replaced)
+        module = sys.modules[each.__module__]
+        patches.setattr(module, "time", replaced, raising=False)
+        for name in vars(module).keys() & _OURS:
+            patches.setattr(module, name, lambda name=name: getattr(replaced, name)())
 
 
 class Clock:
@@ -34,4 +40,4 @@ class Clock:
 
     def __init__(self, *classes: type, now: float = 1000.0) -> None:
         self.now = now
-        set_time(*classes, monotonic=lambda: self.now, clock_gettime=lambda _: self.now)
+        set_time(*classes, monotonic=lambda: self.now, boottime=lambda: self.now)

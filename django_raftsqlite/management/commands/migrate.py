@@ -15,6 +15,7 @@ from django.core.management.base import CommandError
 from django.core.management.commands.migrate import Command as DjangoCommand
 from django.db import DEFAULT_DB_ALIAS, Error, NotSupportedError, connections, transaction
 
+from ...common.clock import monotonic
 from ...configuration import TEST
 from ...errors import CommitOutcomeUnknown, HostLost, LeaseTimeout, LockTimeout, Unavailable
 from ...gateway import gateway
@@ -102,7 +103,7 @@ class Command(Overridden):
         It asks repeatedly instead of queueing, to notice if the quorum is lost: the other machines' nodes may have
         been hosted by their own ``migrate``.
         """
-        connection, deadline = self._connection, time.monotonic() + wait
+        connection, deadline = self._connection, monotonic() + wait
         while True:
             try:
                 with connection.wrap_database_errors:
@@ -113,7 +114,7 @@ class Command(Overridden):
                 if isinstance(error, Unavailable) and error.reason != "too slow":
                     self._no_leader = str(error)
                     return
-                if not time.monotonic() < deadline:
+                if not monotonic() < deadline:
                     raise CommandError(
                         f"Nothing was migrated after a wait of {wait:g} s: {error}. Try again, or raise --lock-wait."
                     ) from error

@@ -9,7 +9,6 @@ import shlex
 import signal
 import socket
 import sys
-import time
 from argparse import ArgumentParser
 from contextlib import suppress
 from pathlib import Path
@@ -23,6 +22,7 @@ from django.db import connections
 from django.utils.autoreload import get_child_arguments
 from django.utils.termcolors import colorize
 
+from django_raftsqlite.common.clock import monotonic
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.configuration.environment import MERGED, environment_variable, merge, read_environment
 from django_raftsqlite.configuration.following import followed_by
@@ -139,7 +139,7 @@ class Command(BaseCommand):
         return [dataclasses.replace(program, name=line[0]) for program, line in zip(programs, lines, strict=True)]
 
     def _probe(self, name: str) -> Report | None:
-        asked = time.monotonic()
+        asked = monotonic()
         reports = []
         for config in self._configs[name].values():
             try:

@@ -8,7 +8,6 @@ import os
 import shutil
 import signal
 import sys
-import time
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, closing
 from datetime import UTC, datetime
@@ -22,6 +21,7 @@ from django.core.management.base import CommandError
 from django.core.servers.basehttp import get_internal_wsgi_application
 from django.utils.autoreload import get_child_arguments
 
+from ...common.clock import monotonic
 from ...configuration.environment import environment_variable, merge, read_environment
 from ...status import aliases
 from .. import nightly
@@ -139,12 +139,12 @@ def _serve(context: Context) -> None:
         try:
             services.start()
             context.notify(f"READY=1\nSTATUS={hosting.summary}")
-            due = time.monotonic() + POLL
+            due = monotonic() + POLL
             while not signals.stops:
-                services.step(max(due - time.monotonic(), 0.0))
-                if time.monotonic() >= due:
+                services.step(max(due - monotonic(), 0.0))
+                if monotonic() >= due:
                     hosting.check()
-                    due = time.monotonic() + POLL
+                    due = monotonic() + POLL
         finally:
             context.notify("STOPPING=1")
             services.close(signals.hurry)

@@ -10,6 +10,7 @@ from contextlib import suppress
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import CommandError
 
+from ...common.clock import monotonic
 from ...configuration.following import with_followers
 from ...node.status_types import NodeStatus
 from ...status import Demands, aliases, awaits_founders, has_leader, obstacles
@@ -47,7 +48,7 @@ def run(context: Context) -> None:
     """Show the status. The exit status is 1 if the group, or one that follows it, has no reachable leader."""
     context.check_database()  # waiting does not help against a wrong alias
     if context.options["wait"] is not None:
-        deadline = time.monotonic() + context.options["wait"]
+        deadline = monotonic() + context.options["wait"]
         for group in context.groups():
             if group is context or not group.is_idle():
                 _wait(group, deadline, excused=group is not context)
@@ -105,7 +106,7 @@ def _wait(context: Context, deadline: float, *, excused: bool) -> None:
     ``excused``: a follower that waits for its other founders is waited for only as long as they usually take.
     """
     timeout = context.options["wait"]
-    patience = min(time.monotonic() + FOUNDING, deadline)
+    patience = min(monotonic() + FOUNDING, deadline)
     sought: int | None = None
     while True:
         try:
@@ -113,14 +114,14 @@ def _wait(context: Context, deadline: float, *, excused: bool) -> None:
         except CommandError as error:
             missing: str | None = str(error)
         else:
-            if excused and awaits_founders(context.alias, status) and time.monotonic() >= patience:
+            if excused and awaits_founders(context.alias, status) and monotonic() >= patience:
                 return
             if sought is None and has_leader(status):
                 sought = status["commit_index"]
             missing = _missing(status, sought)
         if missing is None:
             return
-        if time.monotonic() > deadline:
+        if monotonic() > deadline:
             raise CommandError(f"{context.config.address} is not ready after {timeout:g} s: {missing}")
         time.sleep(WAIT_POLL)
 

@@ -9,6 +9,7 @@ import time
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import CommandError
 
+from ...common.clock import monotonic
 from ...node.status_types import VerificationStatus
 from ..arguments import Verbs, add_database, add_format, add_timeout
 from ..context import Context
@@ -63,10 +64,10 @@ def _show(context: Context, found: dict[str, Found], *, several: bool) -> None:
 def _verify(context: Context) -> Found:
     with context.attach() as node:
         verification = node.verify(timeout=context.config.timeout)
-        deadline = time.monotonic() + context.options["timeout"]
+        deadline = monotonic() + context.options["timeout"]
         seen: dict[str, VerificationStatus] = {}
         while True:
             found = outcome_of(verification, node.status()["members"], seen)
-            if found.complete or time.monotonic() > deadline:
+            if found.complete or monotonic() > deadline:
                 return found
             time.sleep(POLL)

@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 import apsw
 
+from ...common.clock import monotonic
 from ...common.heap import HeapTrimmer
 from ...common.priority import PRIORITY
 from ...raft.motions import Verdict
@@ -178,7 +179,7 @@ class Applier:
         self._bytes_out = self._entries_out = 0
         self.closing = False
         self._tending = True
-        self._counted = time.monotonic()
+        self._counted = monotonic()
         self._present: tuple[int, float] | None = None
         self._pauses = Backoff()
         self._heap = HeapTrimmer()
@@ -280,7 +281,7 @@ class Applier:
     def applying(self) -> Applying | None:
         """The entry that is being applied, if that takes long."""
         present = self._present
-        if present is None or (seconds := time.monotonic() - present[1]) < LONG:
+        if present is None or (seconds := monotonic() - present[1]) < LONG:
             return None
         return Applying(present[0], seconds, self.statement())
 
@@ -412,14 +413,14 @@ class Applier:
 
     def _applied_group(self, entries: deque[Committed], *, brief: bool = False) -> bool:
         """Apply the first entries in one SQLite transaction; False if the next one has to be applied alone."""
-        machine, first, index = self._machine, time.monotonic(), 0
+        machine, first, index = self._machine, monotonic(), 0
         outcomes: Outcomes = []
         steps: list[tuple[int, bytes, float, int, int]] = []
         try:
             with self._lane.apply() as settled:
                 with machine.group(brief=brief), suppress(NotInGroup):
                     for index, term, payload in islice(entries, GROUP_ENTRIES):
-                        began = time.monotonic()
+                        began = monotonic()
                         if (
                             not payload
                             or began - first > GROUP_SECONDS
@@ -431,9 +432,7 @@ class Applier:
                         self._attempts.begin(index)
                         found = machine.apply(index, term, payload)
                         outcomes += found
-                        steps.append(
-                            (index, machine.latest.digest, time.monotonic() - began, len(found), len(payload))
-                        )
+                        steps.append((index, machine.latest.digest, monotonic() - began, len(found), len(payload)))
                 settled(outcomes)
             for applied, digest, seconds, transactions, size in steps:
                 self.digests.add(applied, digest)
@@ -459,7 +458,7 @@ class Applier:
 
     def _applied_it(self, index: int, term: int, payload: bytes, verdicts: Mapping[int, Verdict]) -> bool:
         """Apply the entry; False where that is not possible."""
-        began = time.monotonic()
+        began = monotonic()
         verdict = verdicts.get(index) if index > self._machine.applied_index else None
         if verdict is not None and verdict.held:
             self.promised = verdict.proposal
@@ -486,7 +485,7 @@ class Applier:
             if isinstance(error, RequestFault) and error.cause is Cause.NO_ROOM:
                 self._checkpoints.give_back()
             if self.closing or self.verdicts.get(index) == verdicts.get(index):
-                self._pauses.failed(time.monotonic() - began)
+                self._pauses.failed(monotonic() - began)
                 if not self.closing:
                     self._get_stuck(index, error, began)
             return False
@@ -500,7 +499,7 @@ class Applier:
         texts = {asked.position: asked.text for asked in requests_in(payload)}
         if position not in texts:
             error = NodeFault(str(error))
-        self._get_stuck(index, error, time.monotonic(), statement=texts.get(position, ""))
+        self._get_stuck(index, error, monotonic(), statement=texts.get(position, ""))
 
     def _get_stuck(self, index: int, error: Exception, began: float, statement: str | None = None) -> None:
         before = self.stuck
@@ -527,7 +526,7 @@ class Applier:
     @contextmanager
     def working_on(self, index: int) -> Iterator[None]:
         """Let :meth:`applying` report this index while the block runs. Apply thread."""
-        self._present = index, time.monotonic()
+        self._present = index, monotonic()
         try:
             yield
         finally:
@@ -605,14 +604,14 @@ class Applier:
             self._go_on()
             self.applied.advance(index)
             return
-        began = time.monotonic()
+        began = monotonic()
         self._present = index, began
         self._attempts.begin(index)
         try:
             outcomes = self._until_it_works(index, term, payload, aborts)
         finally:
             self._present = None
-        self._figures.applied(time.monotonic() - began, len(outcomes), len(payload))
+        self._figures.applied(monotonic() - began, len(outcomes), len(payload))
         # That of a later entry, if this one's group was committed although an error was reported.
         self.digests.add(self._machine.applied_index, self._machine.digest)
         for abort in aborts.values():
@@ -624,8 +623,8 @@ class Applier:
     def _publish(self, index: int, outcomes: Outcomes) -> None:
         """The file holds the entries up to ``index``: let everybody know."""
         machine, counts = self._machine, self.state.counts
-        if time.monotonic() - self._counted > COUNT_EVERY:
-            self._counted, counts = time.monotonic(), machine.counts()
+        if monotonic() - self._counted > COUNT_EVERY:
+            self._counted, counts = monotonic(), machine.counts()
         elif counts["parted"] != machine.parted:
             counts = {**counts, "parted": machine.parted}
         if machine.protocol != self.state.protocol:
@@ -639,7 +638,7 @@ class Applier:
 
     def _until_it_works(self, index: int, term: int, payload: bytes, aborts: Mapping[int, Abort]) -> Outcomes:
         apply = partial(self._machine.apply, aborts=aborts) if aborts else self._machine.apply
-        give_up = time.monotonic() + RETRY_FOR
+        give_up = monotonic() + RETRY_FOR
         while True:
             try:
                 with self._lane.apply() as settled:
@@ -651,6 +650,6 @@ class Applier:
                     return outcomes
             except NodeFault as fault:
                 overruled = self.verdicts.get(index) != self._verdict
-                if not fault.retry or time.monotonic() > give_up or self.closing or overruled:
+                if not fault.retry or monotonic() > give_up or self.closing or overruled:
                     raise
                 time.sleep(0.01)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import apsw
 
+from ...common.clock import monotonic
 from ...sqlite.database_file import DatabaseFile
 from ...sqlite.errors import ForeignWrite, LostWrite
 from ..group.lease import Turn
@@ -78,7 +79,7 @@ class Checkpoints:
 
     def left(self) -> float | None:
         """Seconds until :meth:`tend` is to be called; None when the WAL need not be emptied."""
-        return None if self._since is None else max(self._next - time.monotonic(), 0.0)
+        return None if self._since is None else max(self._next - monotonic(), 0.0)
 
     def look(self) -> None:
         """Nothing is being applied: see whether the file is longer than it has to be, and whether it has everything.
@@ -87,7 +88,7 @@ class Checkpoints:
         """
         self._shrinks = self._file.will_shrink()
         frames, written = self._file.wal.frames()
-        now = time.monotonic()
+        now = monotonic()
         if frames != self._frames:
             self._frames, self._quiet_since = frames, now
         elif written < frames and now - self._quiet_since >= QUIET:
@@ -99,7 +100,7 @@ class Checkpoints:
 
         Never raises for a fault of the disk.
         """
-        size, now = self._file.wal_seen, time.monotonic()
+        size, now = self._file.wal_seen, monotonic()
         if size <= self._limit and not self._shrinks:
             if self._since is not None:
                 self._below(size)
@@ -143,11 +144,11 @@ class Checkpoints:
         most = FAR_PATIENCE if size > FAR_ABOVE * self._limit else MOST_PATIENCE
         self._patience = min(2 * patience, most)
         with self._lane.apply():
-            began = time.monotonic()
+            began = monotonic()
 
             def keep_waiting() -> bool:
                 time.sleep(ASK_EVERY)
-                waited = time.monotonic() - began
+                waited = monotonic() - began
                 return waited < (patience if self._applier.busy else max(patience, IDLE_PATIENCE))
 
             return self._file.empty_wal(keep_waiting)
@@ -157,7 +158,7 @@ class Checkpoints:
         return self._interrupted is not None and self._interrupted is self._lane.turn
 
     def _failed(self, since: float, size: int, problem: str | None) -> None:
-        now = time.monotonic()
+        now = monotonic()
         self._next = now + self._pause
         self._pause = min(2 * self._pause, max(PAUSES * self._patience, FIRST_PAUSE))
         if self._warned or size <= self._limit or (problem is None and now - since < WARN_AFTER):
@@ -176,7 +177,7 @@ class Checkpoints:
             assert self._interrupted is not None
             return f"the current transaction changes more than that: {self._interrupted.what}"
         oldest = self._host.oldest_snapshot()
-        if oldest is not None and (age := time.monotonic() - oldest.since) >= WARN_AFTER:
+        if oldest is not None and (age := monotonic() - oldest.since) >= WARN_AFTER:
             return f"this process reads a state that is {age:.0f} s old: {shown(oldest.reader)}"
         return (
             "another process that reads the file (attached to this node, or any tool) keeps an old state of it, or "

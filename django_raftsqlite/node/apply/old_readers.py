@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import logging
 import threading
-import time
 from collections.abc import Callable
 from pathlib import Path
 
+from ...common.clock import monotonic
 from ...sqlite.readers import ReaderPool
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -70,7 +70,7 @@ class SnapshotWatch:
             return
         if size <= self._limit:
             return
-        now = time.monotonic()
+        now = monotonic()
         for ended in self._pool.free_snapshots(
             drain_before=now - self._old, end_before=now - 2 * self._old, far_above=size > FAR_ABOVE * self._limit
         ):

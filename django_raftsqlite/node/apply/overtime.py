@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
-import time
 from math import isinf
 
+from ...common.clock import monotonic
 from ..group.lease import Turn
 
 _ASK_AFTER = 1.0
@@ -27,19 +27,19 @@ class Running:
 
     def __init__(self, sql: str, *, meant: bool) -> None:
         self._sql = sql
-        self._since = time.monotonic()
+        self._since = monotonic()
         self.meant = meant
         self.stopped: str | None = None
         self._interrupted: float | None = None
 
     def goes_on(self) -> bool:
         """Return whether it continues in spite of an interrupt. One thread."""
-        self._interrupted = self._interrupted or time.monotonic()
-        return time.monotonic() - self._interrupted > _LET_GO_AFTER
+        self._interrupted = self._interrupted or monotonic()
+        return monotonic() - self._interrupted > _LET_GO_AFTER
 
     def overtime(self, turn: Turn, *, wanted: bool) -> str | None:
         """Why it is to be stopped now, if it is; ``wanted``: others wait for the write lease. Any thread."""
-        seconds = time.monotonic() - self._since
+        seconds = monotonic() - self._since
         if seconds > _ASK_AFTER and turn.gone():
             return "the process that ran it has ended"
         allowance = turn.allowance

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import NamedTuple
 
 import apsw
 
+from ...common.clock import monotonic
 from ...sqlite.entry import (
     Base,
     Outcome,
@@ -367,13 +367,13 @@ class _Busy:
         self._began = 0.0
 
     def __enter__(self) -> None:
-        self._began = time.monotonic()
+        self._began = monotonic()
         self._turn.busy = True
 
     def __exit__(self, *_: object) -> None:
         turn = self._turn
         turn.busy = False
-        turn.used = time.monotonic()
+        turn.used = monotonic()
         turn.worked += turn.used - self._began
 
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import time
 from dataclasses import dataclass
 
+from ...common.clock import monotonic
 from ...sqlite.aborts import Cause, Work
 
 FIRST_PAUSE = 0.5
@@ -49,7 +49,7 @@ class Backoff:
 
     def failed(self, took: float) -> None:
         """A try is over that took so many seconds."""
-        self._next = time.monotonic() + max(self._pause, took)
+        self._next = monotonic() + max(self._pause, took)
         self._pause = min(2 * self._pause, LONGEST_PAUSE)
 
     def end(self) -> None:
@@ -58,4 +58,4 @@ class Backoff:
 
     def left(self) -> float:
         """Seconds until the next try."""
-        return max(self._next - time.monotonic(), 0.0)
+        return max(self._next - monotonic(), 0.0)

@@ -6,11 +6,11 @@ import contextlib
 import os
 import socket
 import threading
-import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from ... import __version__
+from ...common.clock import monotonic
 from ...exceptions import HostLost, OperationalError
 from ...sqlite.entry import Base, Outcome, Result, Statement, decode_outcome, plain
 from ...sqlite.errors import StatementError
@@ -163,7 +163,7 @@ class AttachedNode:
     def _hello(self, sock: socket.socket) -> int:
         try:
             wire.send(sock, ["hello", wire.PROTOCOL, __version__, self._pid])
-            answer = wire.receive(sock, time.monotonic() + CONNECT_TIMEOUT)
+            answer = wire.receive(sock, monotonic() + CONNECT_TIMEOUT)
         except (wire.Closed, TimeoutError) as error:
             sock.close()
             raise self._gone(error) from error
@@ -188,7 +188,7 @@ class AttachedNode:
         try:
             wire.send(sock, message, wire.SEND_TIMEOUT if timeout is None else timeout + CONNECT_TIMEOUT)
             self._await(sock, timeout)
-            answer = wire.receive_begun(sock, time.monotonic() + wire.SEND_TIMEOUT)
+            answer = wire.receive_begun(sock, monotonic() + wire.SEND_TIMEOUT)
         except BaseException as error:
             sock.close()  # an answer that comes later must not meet another request
             if not isinstance(error, wire.Closed | TimeoutError):
@@ -207,13 +207,13 @@ class AttachedNode:
         ``timeout`` (seconds) is the one that the host was told; None where it was told none: a statement on scratch
         may take as long as it likes. Both while the host shows signs of life.
         """
-        deadline = time.monotonic() + (self.config.timeout if timeout is None else timeout)
+        deadline = monotonic() + (self.config.timeout if timeout is None else timeout)
         while not wire.readable(sock, ALIVE_EVERY):
-            patience = max(deadline - time.monotonic(), CONNECT_TIMEOUT)
+            patience = max(deadline - monotonic(), CONNECT_TIMEOUT)
             other = self._take()
             try:
                 wire.send(other, ["ping"], patience)
-                wire.receive(other, time.monotonic() + patience)
+                wire.receive(other, monotonic() + patience)
             except BaseException:
                 other.close()
                 raise

@@ -7,11 +7,11 @@ import logging
 import os
 import socket
 import threading
-import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ... import __version__
+from ...common.clock import monotonic
 from ...sqlite.entry import ItemKind, encode_outcome, make_statement
 from ...sqlite.errors import StatementError
 from ...sqlite.wellformed import check_item
@@ -76,11 +76,11 @@ class AttachServer:
 
     def join(self, timeout: float) -> None:
         """Wait (``timeout`` seconds at most) until the connections' threads have ended; after the host was closed."""
-        deadline = time.monotonic() + timeout
+        deadline = monotonic() + timeout
         with self._mutex:
             threads = list(self._connections.values())
         for thread in threads:
-            thread.join(max(deadline - time.monotonic(), 0.0))
+            thread.join(max(deadline - monotonic(), 0.0))
 
     def status(self) -> NodeStatus:
         """The host's, with the ids of the processes that are attached."""
@@ -168,7 +168,7 @@ class _Connection:
             self._socket.shutdown(socket.SHUT_RDWR)
 
     def _hello(self) -> bool:
-        hello = wire.receive(self._socket, time.monotonic() + HELLO_TIMEOUT, wire.MAX_HELLO)
+        hello = wire.receive(self._socket, monotonic() + HELLO_TIMEOUT, wire.MAX_HELLO)
         match hello:
             case ["hello", protocol, str(version), int(pid)]:
                 pass

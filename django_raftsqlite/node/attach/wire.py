@@ -12,7 +12,6 @@ import select
 import socket
 import struct
 import tempfile
-import time
 import weakref
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -20,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from ... import exceptions
+from ...common.clock import monotonic
 from ...sqlite.entry import ItemKind, RequestId, Result, decode_result, encode_result, pack, unpack
 from ...sqlite.errors import StatementError
 from ..api import Ended, LeaseLost, Moved
@@ -219,7 +219,7 @@ def _readable(sockets: list[socket.socket], timeout: float | None) -> list[int]:
 
 def _receive(sock: socket.socket, most: int, deadline: float | None) -> bytes:
     try:
-        _set_timeout(sock, None if deadline is None else max(deadline - time.monotonic(), 0.001))
+        _set_timeout(sock, None if deadline is None else max(deadline - monotonic(), 0.001))
         data = sock.recv(most)
     except TimeoutError:
         raise

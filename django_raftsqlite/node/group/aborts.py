@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
+from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ...raft.motions import SINCE, Motion, Step
@@ -92,7 +92,7 @@ class Aborts:
         self._report = report
         self._work: tuple[int, Work] | None = None
         self._worked = 0.0
-        self._ticked = time.monotonic()
+        self._ticked = monotonic()
         self._vacuum = 0, False
         self._waits = 0, 0.0
         self._order: tuple[int, int, str] | None = None
@@ -130,7 +130,7 @@ class Aborts:
         return timed is not None and timed[1].request == request and self._worked > self._budget - LONGEST_TICK
 
     def _count_time(self) -> None:
-        now, work = time.monotonic(), self._applier.working()
+        now, work = monotonic(), self._applier.working()
         passed, self._ticked = min(now - self._ticked, LONGEST_TICK), now
         if work is None or self._work is None or work[1] is not self._work[1]:
             self._work, self._worked = work, 0.0
@@ -250,7 +250,7 @@ class Aborts:
                 return Step.CARRIED
             if awaited - reports.keys() or awaited & promised.keys():
                 return Step.WITHDRAWN
-        now = time.monotonic()
+        now = monotonic()
         at_work = all((reports[member].get("applying") or {}).get("index") == entry for member in awaited)
         if self._waits[0] != proposal.index or at_work:
             self._waits = proposal.index, now

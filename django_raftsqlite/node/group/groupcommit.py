@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable
 
+from ...common.clock import monotonic
 from ...raft.driver import RaftDriver
 from ..requests import PendingRequest
 from .leader_client import LeaderClient
@@ -53,7 +53,7 @@ class GroupCommit:
         try:
             sent()
             if first:
-                attempt.comes_within(max(self._until - time.monotonic(), 0.0))
+                attempt.comes_within(max(self._until - monotonic(), 0.0))
         finally:
             if first:
                 self.end(attempt)
@@ -62,7 +62,7 @@ class GroupCommit:
         """Send it, or hold it back; true for the first that is held: its author calls :meth:`end` when
         its time is over."""
         with self._mutex:
-            now = time.monotonic()
+            now = monotonic()
             if not self._held:
                 wait = BEHIND if self._before is not None and not self._before.decided else COMPANY
                 self._until = now + (2 * wait if len(self._turns) >= CROWD else wait)

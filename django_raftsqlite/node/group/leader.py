@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import msgpack
 
+from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...sqlite.entry import CLOCK_SINCE, Entry, Item, ItemKind, encode_entry
 from ..messages import Host, Message, RaftPort
@@ -95,7 +96,7 @@ class Leader:
 
     def _wait_for(self, members: set[str]) -> None:
         self._untold |= members
-        self._wait_until = time.monotonic() + RECLAIM
+        self._wait_until = monotonic() + RECLAIM
 
     def on_events(self) -> None:
         """Several requests that came at once share an entry: they wait until all of them are here."""
@@ -111,7 +112,7 @@ class Leader:
     def tick(self) -> None:
         """Deadlines."""
         if self.view.role == "leader":
-            for refusal in self.sequencer.expire(time.monotonic(), self._patience.now(), self._blocked):
+            for refusal in self.sequencer.expire(monotonic(), self._patience.now(), self._blocked):
                 self._refuse(refusal)
             self.pump()
         else:
@@ -180,7 +181,7 @@ class Leader:
     def long_commit(self) -> tuple[float, str] | None:
         """As the leader: since how many seconds the holder of the lease has been sending a large transaction, and who
         that is."""
-        holder, sending, now = self.sequencer.holder, self._sending, time.monotonic()
+        holder, sending, now = self.sequencer.holder, self._sending, monotonic()
         if holder is None or sending is None or sending[0] != holder.id or now - sending[2] > SENDING:
             return None
         return now - sending[1], holder.who
@@ -190,7 +191,7 @@ class Leader:
         self._arrived = False
         if self.view.role != "leader" or not self.view.established or self.stopped or not self.sequencer:
             return
-        waits = bool(self._untold) and time.monotonic() < self._wait_until
+        waits = bool(self._untold) and monotonic() < self._wait_until
         while not self._in_flight and self.stuck is None and self._host.may_propose():
             batch, solo = self.sequencer.next_batch(commits_alone=waits)
             if not batch:
@@ -213,7 +214,7 @@ class Leader:
     def _pass_lease(self, *, grants: bool) -> None:
         # A leader that stood still may have been deposed meanwhile, and would grant what is another's to grant.
         grants = grants and self.sequencer.lease_is_next and self._raft.hears_a_quorum
-        while grants and (lease := self.sequencer.next_grant(time.monotonic())) is not None:
+        while grants and (lease := self.sequencer.next_grant(monotonic())) is not None:
             message = {"type": "node.granted", "lease": lease.id, "index": self._raft.view.last_index}
             self._raft.awaited_by(lease.source)
             if not self._core.answer(lease.source, message):
@@ -227,9 +228,9 @@ class Leader:
         return False
 
     def _ask_back(self) -> None:
-        holder = self.sequencer.wanted(time.monotonic())
+        holder = self.sequencer.wanted(monotonic())
         if holder is not None:
-            run = holder.run(time.monotonic())
+            run = holder.run(monotonic())
             nowait = any(waiting.nowait for waiting in self.sequencer.waiting())
             self._core.answer(
                 holder.source, {"type": "node.wanted", "lease": holder.id, "run": run, "nowait": nowait}
@@ -281,7 +282,7 @@ class Leader:
         self._arrived = True
 
     def _on_part(self, lease: bytes) -> None:
-        now = time.monotonic()
+        now = monotonic()
         first = self._sending[1] if self._sending is not None and self._sending[0] == lease else now
         self._sending = lease, first, now
 
@@ -316,7 +317,7 @@ class Leader:
 
     def on_touch(self, _peer: str, message: Message) -> None:
         """The holder's node is alive."""
-        if not self.sequencer.touch(message["lease"], message["who"], time.monotonic()):
+        if not self.sequencer.touch(message["lease"], message["who"], monotonic()):
             return
         if message["busy"]:
             for refusal in self.sequencer.busy():

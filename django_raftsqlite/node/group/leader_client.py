@@ -7,11 +7,11 @@ node's loop thread.
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...sqlite.entry import ItemKind, RequestId
 from ..messages import Host, Message, RaftPort
@@ -372,7 +372,7 @@ class LeaderClient:
 
     def tick(self) -> None:
         """Deadlines and repetitions; call it every 50 ms or so while somebody :attr:`waits`."""
-        now = time.monotonic()
+        now = monotonic()
         self.leader.tick()
         if now - self._resent >= RESEND_INTERVAL:
             self._resend()
@@ -386,7 +386,7 @@ class LeaderClient:
 
     def announce(self) -> None:
         """Send this node's report to the members in reach."""
-        self._gossiped = time.monotonic()
+        self._gossiped = monotonic()
         progress = {"type": "node.progress", **self._host.progress()}
         self._lacking = progress.get("lacking") or ()
         for peer in self._view.connected:
@@ -414,7 +414,7 @@ class LeaderClient:
 
     def heard(self) -> dict[str, Message]:
         """The latest reports of the members in reach."""
-        now = time.monotonic()
+        now = monotonic()
         return {
             peer: told
             for peer in self._view.connected
@@ -424,7 +424,7 @@ class LeaderClient:
     def told_by_leader(self, key: str) -> Any:
         """Return the leader's latest report, if it is another node; None if there is none."""
         told = self.peers.get(self._view.leader or "")
-        return told.get(key) if told is not None and time.monotonic() - told["heard"] < 3 * GOSSIP_INTERVAL else None
+        return told.get(key) if told is not None and monotonic() - told["heard"] < 3 * GOSSIP_INTERVAL else None
 
     def lacking(self) -> Collection[str]:
         """Return the members that need a copy of the database before anything can be committed.
@@ -509,7 +509,7 @@ class LeaderClient:
             return
         self._flying_barriers, self._waiting_barriers = self._waiting_barriers, []
         self._barrier_number += 1
-        self._barrier_sent = time.monotonic()
+        self._barrier_sent = monotonic()
         self.staleness.asked()
         if not self._to_leader({"type": "node.barrier", "number": self._barrier_number}):
             self._land_barriers(None)
@@ -525,7 +525,7 @@ class LeaderClient:
         self._send_barriers()
 
     def _resend(self) -> None:
-        self._resent = time.monotonic()
+        self._resent = monotonic()
         # The leader refuses at the deadline: whoever waits a moment longer is still to hear of it.
         self._openings = [opening for opening in self._openings if not opening.decided]
         for opening in self._openings:
@@ -534,7 +534,7 @@ class LeaderClient:
         for attempt in self._requests.open():
             self._send_request(attempt)
         self._send_claim()
-        if self._flying_barriers and time.monotonic() - self._barrier_sent >= RESEND_INTERVAL:
+        if self._flying_barriers and monotonic() - self._barrier_sent >= RESEND_INTERVAL:
             self._land_barriers(None)
         self._send_barriers()
 
@@ -594,7 +594,7 @@ class LeaderClient:
     def _on_progress(self, peer: str, message: Message) -> None:
         _check_progress(message)
         self.clocks.receive(peer, message)
-        self.peers[peer] = {**message, "heard": time.monotonic(), "commit": self._raft.view.commit_index}
+        self.peers[peer] = {**message, "heard": monotonic(), "commit": self._raft.view.commit_index}
 
 
 _TOLD: dict[str, tuple[type, ...]] = {

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import secrets
 import threading
-import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from math import inf
 
+from ...common.clock import monotonic
 from ...exceptions import LeaseTimeout
 from ..api import NOBODY, UNLIMITED, Allowance, Author, Ended
 from ..messages import Host
@@ -89,7 +89,7 @@ class Turn(Latch[int | TurnDenied]):
         self.moved = False
         self.busy = False
         self.worked = 0.0
-        self.began = self.used = time.monotonic()
+        self.began = self.used = monotonic()
         self.since = self.began - author.age
 
     @property
@@ -109,7 +109,7 @@ class Turn(Latch[int | TurnDenied]):
         return " ".join(self.last[:500].split())[:200]
 
     def __str__(self) -> str:
-        return f"{self.who}, for {time.monotonic() - self.began:.1f} s: {self.what}"
+        return f"{self.who}, for {monotonic() - self.began:.1f} s: {self.what}"
 
 
 class LeaseQueue:
@@ -192,7 +192,7 @@ class LeaseQueue:
         """The turn is over: its COMMIT was sent, or it was rolled back. Harmless when it is over already."""
         with self._mutex:
             if self._holder is turn:
-                self._held(time.monotonic() - turn.began)
+                self._held(monotonic() - turn.began)
                 self._holder = None
                 self._next()
 
@@ -269,16 +269,12 @@ class LeaseQueue:
     def _next(self) -> None:
         if self._holder is not None:
             return
-        if (
-            self._index is not None
-            and self._ends is not None
-            and (not self._waiting or time.monotonic() >= self._ends)
-        ):
+        if self._index is not None and self._ends is not None and (not self._waiting or monotonic() >= self._ends):
             self._return()
         while self._index is not None and self._waiting:
             turn = self._waiting.popleft()
             turn.claim = self._claim or b""
-            turn.began = turn.used = time.monotonic()
+            turn.began = turn.used = monotonic()
             self._holder = turn
             if turn.set(self._index):
                 return
@@ -333,7 +329,7 @@ class LeaseQueue:
         with self._mutex:
             if self._claim != claim or self._index is None:
                 return True
-            self._ends = time.monotonic() + run
+            self._ends = monotonic() + run
             if self._holder is not None or self._waiting:
                 return True
             self._return()
@@ -406,5 +402,5 @@ def take_turn(turns: LeaseQueue, turn: Turn, applied: Applied, left: Callable[[]
 
 def _at_most(seconds: float, left: Callable[[], float]) -> Callable[[], float]:
     """Return the time left of ``seconds`` from now, limited by ``left``."""
-    end = time.monotonic() + seconds
-    return lambda: min(left(), end - time.monotonic())
+    end = monotonic() + seconds
+    return lambda: min(left(), end - monotonic())

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
+from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.members import ChangeRefused, Members, Role
 from ..messages import Message
@@ -95,7 +95,7 @@ class MemberChangeSender:
         """Time passes; to be called every 50 ms or so while somebody :attr:`waits`."""
         if not self.waits:
             return
-        view, now = self._raft.view, time.monotonic()
+        view, now = self._raft.view, monotonic()
         for pending in list(self._pending.values()):
             if view.role != "leader" or view.term != pending.term:
                 del self._pending[pending.token]  # It is asked for again, from whoever leads then.

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import time
-
+from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ..api import Discovery, Named
@@ -31,7 +30,7 @@ class MemberLookup:
         self._driver = driver
         self._worker = Worker(f"raftsqlite look-ups {address}", driver)
         self._looking = False
-        self._due = time.monotonic()
+        self._due = monotonic()
         self._named: frozenset[str] = frozenset()
 
     def start(self) -> None:
@@ -44,13 +43,13 @@ class MemberLookup:
 
     def tick(self, view: RaftView) -> None:
         """Begin a look-up where one is due."""
-        if view.waiting and not self._looking and time.monotonic() >= self._due:
+        if view.waiting and not self._looking and monotonic() >= self._due:
             self._looking = True
             self._worker.run(self._discovery.look, self._on_answer)
 
     def _on_answer(self, answer: frozenset[str] | Named | Exception) -> None:
         self._looking = False
-        self._due = time.monotonic() + INTERVAL
+        self._due = monotonic() + INTERVAL
         if isinstance(answer, Exception):
             # Whoever was named before may still be there.
             problem = str(answer) or type(answer).__name__

@@ -7,12 +7,12 @@ leader or its data.
 from __future__ import annotations
 
 import logging
-import time
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from math import inf
 
+from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ..api import NodeConfig
 from ..messages import Message
@@ -75,17 +75,17 @@ class Preference:
     @property
     def paused(self) -> float | None:
         """The seconds for which priorities are still ignored, or None."""
-        left = self._paused_until - time.monotonic()
+        left = self._paused_until - monotonic()
         return left if left > 0 else None
 
     def pause(self) -> None:
         """Ignore priorities for a while, since an operator chooses the leader."""
-        self._paused_until = time.monotonic() + PAUSE
+        self._paused_until = monotonic() + PAUSE
         self._announce()
 
     def adopt_pause(self, seconds: float) -> None:
         """Take over the pause that another member reports."""
-        until = time.monotonic() + min(seconds, PAUSE)
+        until = monotonic() + min(seconds, PAUSE)
         if until > self._paused_until + _IN_TRANSIT:
             self._paused_until = until
 
@@ -102,7 +102,7 @@ class Preference:
 
     def tick(self, view: RaftView, heard: Mapping[str, Message], *, protocol: int, at_work: bool) -> None:
         """Read the latest reports, and hand over if it is time. ``at_work``: a transaction has the write lease."""
-        now = time.monotonic()
+        now = monotonic()
         self._watch_health(now, {peer: told for peer, told in heard.items() if peer in view.members.voters})
         self._watch_reign(now, view, heard)
         may_hand_over = view.role == "leader" and view.established and protocol >= SINCE and self.paused is None

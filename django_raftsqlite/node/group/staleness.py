@@ -3,22 +3,15 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections import deque
 from math import inf
 
+from ...common.clock import boottime
 from ..threads import Applied
 
 KEPT = 64
 ASK_AT = 0.5
 """The share of what a reader allows at which the leader is asked again, ahead of need."""
-
-_CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-
-
-def moment() -> float:
-    """Return monotonic seconds, which on Linux and macOS also pass while the machine is suspended."""
-    return time.clock_gettime(_CLOCK)
 
 
 class Staleness:
@@ -41,7 +34,7 @@ class Staleness:
 
     def asked(self) -> None:
         """The question is about to be sent."""
-        self._question = moment()
+        self._question = boottime()
 
     def answered(self, index: int) -> None:
         """The leader was confirmed as such after the question, and had committed up to ``index`` then."""
@@ -59,4 +52,4 @@ class Staleness:
             applied = self._applied.index
             while self._answers and self._answers[0][0] <= applied:
                 self._as_of = self._answers.popleft()[1]
-            return moment() - self._as_of
+            return boottime() - self._as_of

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import os
 import threading
-import time
 from collections import deque
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from ...common.clock import monotonic
 from ..api import Ended
 from ..messages import Message, RaftPort
 from ..threads import Latch
@@ -63,7 +63,7 @@ class Transactions:
         """What the others are told, the oldest first: see FIELDS."""
         with self._mutex:
             turns = sorted(self._open.values(), key=lambda turn: turn.since)[:SHOWN]
-        now = time.monotonic()
+        now = monotonic()
         return [
             (
                 turn.author.transaction,

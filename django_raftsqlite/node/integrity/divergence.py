@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections import Counter, OrderedDict
 from collections.abc import Mapping, Set
 from dataclasses import dataclass, field
 from typing import Any
 
+from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ..messages import Host, Message, RaftPort
 from .suspect import FileHealth
@@ -97,7 +97,7 @@ class Divergence:
         if view.role != "leader" or not view.established:
             self._vote = None
             return
-        now = time.monotonic()
+        now = monotonic()
         vote = self._vote
         if vote is not None and now - vote.began > GIVE_UP:
             vote = self._vote = None
@@ -124,7 +124,7 @@ class Divergence:
             case "answer":
                 if self._vote is not None and self._vote.index == index:
                     self._vote.answers[peer] = bytes(message["digest"])
-                    self._vote.asked = min(self._vote.asked, time.monotonic() - ASK_EVERY)
+                    self._vote.asked = min(self._vote.asked, monotonic() - ASK_EVERY)
             case "accuse":
                 # It may be of before a resync.
                 mine = self._digests.get(index)

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Mapping
 
+from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ..messages import Host, Message
 from .divergence import majority
@@ -52,8 +52,8 @@ class StartupComparison:
             self._warned = True
             logger.warning("node %s: %s; the members compare their contents", self._address, touched)
         if mine is None:
-            if view.leader is not None and time.monotonic() >= self._next:
-                self._next = time.monotonic() + ORDER_EVERY
+            if view.leader is not None and monotonic() >= self._next:
+                self._next = monotonic() + ORDER_EVERY
                 self._host.order_verification()
             return
         if mine["digest"] is None:
@@ -82,7 +82,7 @@ class StartupComparison:
             self._trust.undecided(other, reason, mine["index"])
 
     def _is_patient(self, verification: bytes) -> bool:
-        now = time.monotonic()
+        now = monotonic()
         if self._differs is None or self._differs[0] != verification:
             self._differs = verification, now
         return now - self._differs[1] < PATIENCE

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ...common import files
+from ...common.clock import monotonic
 from ...exceptions import Unavailable
 from ..api import NodeConfig
 from ..events import Events
@@ -69,7 +70,7 @@ class SuspectMarker:
 
     def permit(self) -> int:
         """Which of the files is meant that a resync put at one path. Raises Unavailable while it must not be read."""
-        now = time.monotonic()
+        now = monotonic()
         if now >= self._next:
             self._next = now + self._look_every
             self._look_if_changed()
@@ -213,12 +214,12 @@ class FileHealth:
         """Whether the node is to be healed by a sound member's content. Loop thread."""
         if self.suspect is None or self._config.on_divergence == "stop":
             return False
-        recent = [moment for moment in self._resynced if time.monotonic() - moment < RESYNCS_WITHIN]
+        recent = [moment for moment in self._resynced if monotonic() - moment < RESYNCS_WITHIN]
         return len(recent) < RESYNCS
 
     def restored(self) -> None:
         """The file is a sound member's now, put in the place of the other. Loop thread."""
-        self._resynced.append(time.monotonic())
+        self._resynced.append(monotonic())
         self._mark.set(None)
         with self._mutex:
             reason, self.suspect, self.least = self.suspect, None, 0

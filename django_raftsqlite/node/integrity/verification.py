@@ -6,13 +6,13 @@ import logging
 import os
 import sys
 import threading
-import time
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
 import apsw
 
+from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ...sqlite.connections import Connection
@@ -69,7 +69,7 @@ class Verification:
             self._started = True
             self._worker.start()
         self._pinned.add(connection)
-        began = time.monotonic()
+        began = monotonic()
 
         def job() -> Content:
             try:
@@ -84,7 +84,7 @@ class Verification:
         def done(found: Content | Exception) -> None:
             if verification != self._newest or isinstance(found, Stopped):
                 return
-            told = {"id": verification, "index": index, "seconds": round(time.monotonic() - began, 3)}
+            told = {"id": verification, "index": index, "seconds": round(monotonic() - began, 3)}
             if isinstance(found, Exception):
                 logger.error("the content could not be verified: %s", found)
                 self.latest = {**told, "digest": None, "problem": str(found)}

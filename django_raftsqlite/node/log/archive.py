@@ -5,11 +5,11 @@ from __future__ import annotations
 import io
 import logging
 import os
-import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import dropwhile, takewhile, tee
 from typing import Any
 
+from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ...raft.motions import Step
@@ -149,7 +149,7 @@ class Archiver:
             logger.exception("the log is no longer being archived")
 
     def _tick(self, view: RaftView) -> None:
-        now, self._first = time.monotonic(), view.first_index
+        now, self._first = monotonic(), view.first_index
         if view.role != "leader" or not view.established:
             self._follow()
             return
@@ -264,7 +264,7 @@ class Archiver:
         """
         if self._doubted != archive.name:
             self._doubted, self._term = archive.name, None
-            self._due = time.monotonic() + max(self._config.interval, 2 * view.election_timeout)
+            self._due = monotonic() + max(self._config.interval, 2 * view.election_timeout)
             return
         self._parted, self._due = (archive.name, last), 0.0
         self.problem = (
@@ -286,7 +286,7 @@ class Archiver:
                 return
             entries = self._sending = found
         if not entries:
-            self._due = time.monotonic() + self._config.interval
+            self._due = monotonic() + self._config.interval
             return
         more = entries[-1][0] < view.commit_index
 
@@ -304,7 +304,7 @@ class Archiver:
             if self.gap is not None and name.first < self.gap:
                 self.gap = None  # an earlier leader's word, who was lost before anything was archived behind it
             if not more:
-                self._due = time.monotonic() + self._config.interval
+                self._due = monotonic() + self._config.interval
 
         self._run(ship, shipped)
 
@@ -385,7 +385,7 @@ class Archiver:
             elif not isinstance(result, Stopped):
                 self._failures += 1
                 wait = min(self._config.interval * 2 ** min(self._failures, 16), LONGEST_RETRY)
-                self._due = time.monotonic() + wait
+                self._due = monotonic() + wait
                 problem = f"the log cannot be archived: {result}"
                 if problem != self.problem:
                     logger.error("%s", problem)

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping, Sequence
 
+from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ..group.leader_client import LeaderClient
@@ -53,7 +53,7 @@ class EntryFetcher:
     def get(self, first: int, last: int, view: RaftView) -> Sequence[LogEntry] | None:
         """Entries from ``first`` up to ``last`` at most. Nothing while they may still come: ask again soon. None when
         nobody has them, or nobody gave them within PATIENCE."""
-        now = time.monotonic()
+        now = monotonic()
         if self._wanted is None or self._wanted[0] != first:
             self.drop()
             self._since = now

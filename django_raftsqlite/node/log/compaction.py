@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
+from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ..apply.applier import Applier
 from ..threads import Stopped, Worker
@@ -92,7 +92,7 @@ class Compaction:
         self._entries = entries
         self._size = size
         self._problem = ""
-        self._next = self._cut = time.monotonic()
+        self._next = self._cut = monotonic()
         self._busy = False
         self._wishes: list[CutWish] = []
         self.synced: int | None = None
@@ -100,7 +100,7 @@ class Compaction:
     @property
     def synced_ago(self) -> float | None:
         """Seconds since ``synced`` was told."""
-        return None if self.synced is None else time.monotonic() - self._cut
+        return None if self.synced is None else monotonic() - self._cut
 
     def cut(self, wish: CutWish) -> None:
         """Cut everything that nobody in reach needs, whatever the log's size, at the next :meth:`tick` that finds
@@ -110,7 +110,7 @@ class Compaction:
 
     def tick(self, view: RaftView) -> None:
         """Look whether it is time to cut; to be called often."""
-        now = time.monotonic()
+        now = monotonic()
         if self._busy or view.role == "failed":
             return
         if self._wishes:
@@ -159,7 +159,7 @@ class Compaction:
             return
         if isinstance(result, Exception):
             # A disk that has lost something never gives another answer, and the node stops for that.
-            self._next = time.monotonic() + RETRY_AFTER
+            self._next = monotonic() + RETRY_AFTER
             if str(result) != self._problem:
                 self._problem = str(result)
                 logger.warning(
@@ -167,5 +167,5 @@ class Compaction:
                 )
             return
         self._problem = ""
-        self._cut, self.synced = time.monotonic(), result
+        self._cut, self.synced = monotonic(), result
         self._log.compact(min(index, result))

@@ -10,13 +10,13 @@ from __future__ import annotations
 import hashlib
 import logging
 import os
-import time
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ...sqlite.copying import Copied
@@ -115,7 +115,7 @@ class SnapshotSource:
         self._receivers: dict[str, Receiver] = {}  # of those that lack something
         self._wanted: deque[tuple[str, int, int]] = deque()
         self._tokens = 0.0
-        self._refilled = time.monotonic()
+        self._refilled = monotonic()
         self.problem: str | None = None
         self.sent_bytes = 0
         self._path.unlink(missing_ok=True)
@@ -148,7 +148,7 @@ class SnapshotSource:
 
     def tick(self, view: RaftView, told: Mapping[str, Message]) -> None:
         """Time passes: copy, offer, send. ``told`` is what the others said of themselves lately."""
-        now = time.monotonic()
+        now = monotonic()
         self._wanted = deque(want for want in self._wanted if want[0] in view.connected)
         self._serve()
         wanting = told if view.established else ()
@@ -197,7 +197,7 @@ class SnapshotSource:
         if not (0 <= offset < copy.copied.size and 0 < length <= LARGEST_PART):
             raise ValueError("a piece that is not there")
         copy.takers.add(peer)
-        copy.used, copy.asked_for, self._retry = time.monotonic(), True, RETRY
+        copy.used, copy.asked_for, self._retry = monotonic(), True, RETRY
         self._wanted.append((peer, offset, length))
         self._serve()
 
@@ -214,7 +214,7 @@ class SnapshotSource:
         if all(receiving.get("index", 0) >= least for receiving in under_way):
             return
         self._making = Hold(self._applier.applied.index)
-        began = time.monotonic()
+        began = monotonic()
 
         def make() -> Copy:
             self._path.unlink(missing_ok=True)
@@ -228,7 +228,7 @@ class SnapshotSource:
 
         def made(result: Copy | Exception) -> None:
             self._making = None
-            now = time.monotonic()
+            now = monotonic()
             if isinstance(result, Copy):
                 result.used, self._copy, self.problem = now, result, None
                 copied = result.copied
@@ -286,7 +286,7 @@ class SnapshotSource:
         }
 
     def _serve(self) -> None:
-        now = time.monotonic()
+        now = monotonic()
         most = max(self._rate / 10, LARGEST_PART)
         self._tokens = min(self._tokens + (now - self._refilled) * self._rate, most)
         self._refilled = now

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import os
 import re
-import time
 from collections import deque
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -13,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from ...common import files
+from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ...sqlite.copying import Layout, NoSpace, need_space
@@ -133,7 +133,7 @@ class SnapshotTarget:
             if transfer.id == message["id"]:
                 transfer.source = peer
                 return
-            if transfer.phase != "receiving" or time.monotonic() - transfer.heard < STALL:
+            if transfer.phase != "receiving" or monotonic() - transfer.heard < STALL:
                 return
             self._end(transfer, keep=False)
         layout = Layout(int(message["page_size"]), str(message["encoding"]))
@@ -146,9 +146,7 @@ class SnapshotTarget:
             return
         id_, size = bytes(message["id"]), int(message["size"])
         path = self._folder / f"snapshot-{index}-{id_.hex()[:32]}.part"
-        self._transfer = transfer = Transfer(
-            id_, index, int(message["term"]), size, peer, members, path, time.monotonic()
-        )
+        self._transfer = transfer = Transfer(id_, index, int(message["term"]), size, peer, members, path, monotonic())
         self._open(transfer)
 
     def on_part(self, peer: str, message: Message) -> None:
@@ -161,7 +159,7 @@ class SnapshotTarget:
             return  # asked for in an earlier session, or twice
         if offset + len(data) > transfer.size:
             raise ValueError("a piece beyond the end")
-        transfer.heard = time.monotonic()
+        transfer.heard = monotonic()
         transfer.received += len(data)
         self.received_bytes += len(data)
         self._measure(transfer, offset)
@@ -181,7 +179,7 @@ class SnapshotTarget:
         transfer = self._transfer
         if transfer is None or transfer.phase != "receiving":
             return
-        now = time.monotonic()
+        now = monotonic()
         if transfer.source not in view.connected:
             transfer.linked = False
         elif not transfer.linked or now - transfer.heard > STALL:
@@ -224,7 +222,7 @@ class SnapshotTarget:
                 return
             transfer.descriptor, there = result
             transfer.received = transfer.written = transfer.asked = transfer.synced = there
-            transfer.phase, transfer.heard, self.problem = "receiving", time.monotonic(), None
+            transfer.phase, transfer.heard, self.problem = "receiving", monotonic(), None
             logger.info(
                 "receiving a copy of the database at log index %d from %s (%.1f MiB, %.1f MiB already received)",
                 transfer.index,
@@ -252,11 +250,11 @@ class SnapshotTarget:
             want = {"type": "node.snapshot_want", "id": transfer.id, "offset": transfer.asked, "length": length}
             if not self._driver.send(transfer.source, want):
                 return
-            transfer.questions.append((transfer.asked, time.monotonic()))
+            transfer.questions.append((transfer.asked, monotonic()))
             transfer.asked += length
 
     def _ask_again(self, transfer: Transfer) -> None:
-        transfer.heard = time.monotonic()
+        transfer.heard = monotonic()
         transfer.asked = transfer.received
         transfer.questions.clear()
         transfer.window = FIRST_UNDER_WAY
@@ -266,7 +264,7 @@ class SnapshotTarget:
         while transfer.questions and transfer.questions[0][0] < offset:
             transfer.questions.popleft()
         if transfer.questions and transfer.questions[0][0] == offset:
-            took = time.monotonic() - transfer.questions.popleft()[1]
+            took = monotonic() - transfer.questions.popleft()[1]
             transfer.quickest = min(transfer.quickest, took)
             if took - transfer.quickest > QUEUEING:
                 transfer.window = max(transfer.window // 2, PART)

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from ...common.clock import monotonic
 from ..messages import Message
 from ..status_types import CatchingUpStatus
 
@@ -41,7 +41,7 @@ class CatchingUp:
 
     def tick(self, told: Mapping[str, Message], commit_index: int) -> None:
         """Take a sample if one is due. ``told`` has the reports of all reachable members, including this one."""
-        now = time.monotonic()
+        now = monotonic()
         if now < self._next:
             return
         self._next = now + EVERY

@@ -11,13 +11,13 @@ import time
 from collections.abc import Callable
 from typing import TypeGuard
 
+from ...common.clock import monotonic
 from ..messages import Message
 
 WEIGHT = 0.2
 """Of the latest measurement in what is told."""
 FORGOTTEN = 10.0
 """Seconds after which what a member said last is not answered any more."""
-_MONOTONIC = time.CLOCK_MONOTONIC
 
 
 class Clocks:
@@ -38,7 +38,7 @@ class Clocks:
 
     def stamp(self, peer: str) -> Message:
         """Return what a message to ``peer`` carries."""
-        now = time.monotonic()
+        now = monotonic()
         stamp: Message = {"ping": now, "time": time.time()}
         heard = self._heard.get(peer)
         if heard is not None and now - heard[1] < FORGOTTEN:
@@ -47,7 +47,7 @@ class Clocks:
 
     def receive(self, peer: str, message: Message) -> None:
         """A message of ``peer``; one without a stamp says nothing. Raises TypeError or ValueError for a bad stamp."""
-        now = time.monotonic()
+        now = monotonic()
         if "ping" not in message:
             return
         self._heard[peer] = float(message["ping"]), now
@@ -68,11 +68,8 @@ class Clocks:
 
 
 def uptime() -> int:
-    """Return the milliseconds of the machine's monotonic clock, which all of its processes share.
-
-    freezegun moves `time.monotonic()` by decades; neither it nor time-machine changes this clock.
-    """
-    return int(time.clock_gettime(_MONOTONIC) * 1000)
+    """Return the milliseconds of the machine's monotonic clock, which all of its processes share."""
+    return int(monotonic() * 1000)
 
 
 def is_log_time(value: object) -> TypeGuard[int]:
@@ -120,12 +117,12 @@ class DeadlineClock:
         self._spell = 0.0
         # The last tick, for how long the clock had stood by then, and for how long it may go on to. In one piece, for
         # other threads.
-        self._state = time.monotonic(), 0.0, 0.0
+        self._state = monotonic(), 0.0, 0.0
 
     def now(self) -> float:
         """Seconds; comparable with each other only."""
         ticked, stood, left = self._state
-        now = time.monotonic()
+        now = monotonic()
         return now - stood - min(now - ticked, left)
 
     def until(self, deadline: float) -> Callable[[], float]:
@@ -135,7 +132,7 @@ class DeadlineClock:
     def tick(self, *, busy: bool) -> None:
         """Time has passed since the last call; ``busy``: with a long statement."""
         ticked, stood, _ = self._state
-        now = time.monotonic()
+        now = monotonic()
         granted = min(now - ticked, self._limit - self._spell) if busy else 0.0
         self._spell = self._spell + granted if busy else 0.0
         self._state = now, stood + granted, self._limit - self._spell if busy else 0.0

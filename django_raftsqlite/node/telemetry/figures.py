@@ -6,11 +6,11 @@
 from __future__ import annotations
 
 import threading
-import time
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
+from ...common.clock import monotonic
 from ...exceptions import CommitOutcomeUnknown, LeaseTimeout, Unavailable
 from ...sqlite.entry import Outcome, Status
 from ..status_types import HistogramFigures, RecentPoint, Totals
@@ -180,12 +180,12 @@ class Recent:
         self._commit = commit
         # Each point with the time of its end. The tuple is replaced as a whole, so any thread may read it.
         self._points: tuple[tuple[float, RecentPoint], ...] = ()
-        self._began = time.monotonic()
+        self._began = monotonic()
         self._seen: tuple[int, list[int]] | None = None
 
     def tick(self, version: int) -> None:
         """Add a point if one is due. The database's ``version`` grows by one with each commit of the group."""
-        now, seen = time.monotonic(), self._seen
+        now, seen = monotonic(), self._seen
         passed = now - self._began
         if seen is not None and passed < EVERY:
             return
@@ -208,5 +208,5 @@ class Recent:
 
     def plain(self) -> list[RecentPoint]:
         """Return the points, oldest first."""
-        now = time.monotonic()
+        now = monotonic()
         return [{**point, "ago": round(now - end, 1)} for end, point in self._points]

@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 import logging
 import os
-import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import datetime
@@ -18,6 +17,7 @@ from typing import Any
 import apsw
 
 from ... import __version__
+from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.members import Members, Role
 from ..api import NodeConfig
@@ -48,7 +48,7 @@ class Space:
 
     def plain(self) -> SpaceStatus:
         """Return the sizes in bytes. Those that cannot be found out are missing."""
-        now = time.monotonic()
+        now = monotonic()
         if now >= self._next:
             self._next = now + LOOK_EVERY
             self._known = self._look()
@@ -100,7 +100,7 @@ class LastBackup:
 
     def __call__(self) -> BackupStatus | None:
         """Return what this node's own note says; see :func:`read_last_backup`."""
-        now = time.monotonic()
+        now = monotonic()
         if now >= self._next:
             self._next = now + LOOK_EVERY
             self._known = read_last_backup(self._folder)
@@ -127,7 +127,7 @@ class Measures:
         self._view: RaftView | None = None
         self._leader: str | None = None
         self._led: tuple[str, int] | None = None  # the latest leader that was known, and its term
-        self._since = time.monotonic()
+        self._since = monotonic()
         self._ready_at: int | None = None
         self._ready = False
         self.figures = Figures()
@@ -140,7 +140,7 @@ class Measures:
         if view.role in {"candidate", "leader"} and (before is None or view.term != before.term):
             self.figures.elections += 1
         if view.leader != self._leader:
-            self._leader, self._since = view.leader, time.monotonic()
+            self._leader, self._since = view.leader, monotonic()
         if view.leader is None or self._led == (view.leader, view.term):
             return
         previous, self._led = self._led, (view.leader, view.term)
@@ -220,7 +220,7 @@ class Measures:
 
     def status(self, told: Iterable[Message]) -> NodeMeasures:
         """Return this part of the node's status; ``told`` is what the others reported."""
-        seconds = round(time.monotonic() - self._since, 3)
+        seconds = round(monotonic() - self._since, 3)
         return {
             "ready": self._ready,
             "last_backup": newest([self._backup(), *(each.get("backup") for each in told)]),

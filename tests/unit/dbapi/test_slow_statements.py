@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -39,7 +38,7 @@ class Watch:
 @pytest.fixture
 def watch(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> Watch:
     clock = Watch(caplog)
-    monkeypatch.setattr(slow, "time", SimpleNamespace(monotonic=clock.monotonic))
+    monkeypatch.setattr(slow, "monotonic", clock.monotonic)
     return clock
 
 

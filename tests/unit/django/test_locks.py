@@ -19,6 +19,7 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock
 
+import freezegun
 import pytest
 import yaml
 from asgiref.sync import sync_to_async
@@ -135,6 +136,24 @@ def test_a_dead_holders_lock_ends_in_an_idle_group_which_then_rests(short: None)
     eventually(lambda: not node.status()["locks"], "the lock is free although nobody asks for it")
     index = node.wait_for_entry(node.applied_index(), timeout=0.2)  # one tick may be under way
     assert node.wait_for_entry(index, timeout=0.3) == index
+
+
+@pytest.mark.parametrize("moment", [None, "2001-01-01"])
+def test_deadlines_and_leases_pass_while_a_test_freezes_the_time_and_afterwards(
+    short: None, moment: str | None
+) -> None:
+    node = gateway("default")
+
+    def a_dead_holders_lock_ends(name: str) -> None:
+        with lock(name, lease=0.4) as held:
+            with pytest.raises(LockTimeout):
+                lock(name, wait=0.05).__enter__()
+            die(held)
+        eventually(lambda: name not in [each["name"] for each in node.status()["locks"]], f"{name} is free")
+
+    with freezegun.freeze_time(moment):
+        a_dead_holders_lock_ends("frozen")
+    a_dead_holders_lock_ends("afterwards")
 
 
 def take_away(name: str) -> None:

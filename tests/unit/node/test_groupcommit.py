@@ -7,22 +7,22 @@ from types import SimpleNamespace
 import pytest
 
 from django_raftsqlite.node.exactly_once import Origin
-from django_raftsqlite.node.group import groupcommit
 from django_raftsqlite.node.group.groupcommit import BEHIND, COMPANY, CROWD, MOST, GroupCommit
 from django_raftsqlite.node.requests import PendingRequest
 from django_raftsqlite.sqlite.entry import Outcome, Status
 from django_raftsqlite.sqlite.parts import Encoded
+from tests.support.clocks import set_time
 
 
 class Node:
     """A node with transactions that wait for their turn, a clock, and what it sent."""
 
-    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def __init__(self) -> None:
         self.now = 100.0
         self.waiting = 0
         self.sent: list[list[PendingRequest]] = []
         self._origin = Origin()
-        monkeypatch.setattr(groupcommit.time, "monotonic", lambda: self.now)
+        set_time(GroupCommit, monotonic=lambda: self.now)
         driver = SimpleNamespace(leave=lambda function, *arguments: function(*arguments))
         core = SimpleNamespace(submit=lambda *attempts: self.sent.append(list(attempts)))
         self.commits = GroupCommit(driver, core, self)
@@ -36,8 +36,8 @@ class Node:
 
 
 @pytest.fixture
-def node(monkeypatch: pytest.MonkeyPatch) -> Node:
-    return Node(monkeypatch)
+def node() -> Node:
+    return Node()
 
 
 def test_with_nobody_waiting_for_a_turn_a_commit_leaves_at_once(node: Node) -> None:

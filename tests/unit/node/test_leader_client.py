@@ -104,7 +104,7 @@ class Group:
         self.calls: deque[Callable[[], object]] = deque()
         self.turns = {a: LeaseQueue(self.ports[a]) for a in MEMBERS}
         set_time(LeaderClient, Leader, DeadlineClock, monotonic=lambda: self.now, time_ns=lambda: WALL * 1_000_000)
-        set_time(Staleness, clock_gettime=lambda _: self.now)
+        set_time(Staleness, boottime=lambda: self.now)
         self.cores = {
             a: LeaderClient(
                 a,

@@ -7,15 +7,14 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from types import SimpleNamespace
 
 import pytest
 
 from django_raftsqlite.exceptions import LeaseTimeout
-from django_raftsqlite.node.group import lease
 from django_raftsqlite.node.group.lease import MOMENT, Behind, LeaseQueue, Turn, TurnDenied, take_turn
 from django_raftsqlite.node.messages import Host
 from django_raftsqlite.node.threads import Applied
+from tests.support.clocks import set_time
 
 
 class Leader(Host):
@@ -341,9 +340,9 @@ def test_a_node_that_has_applied_up_to_the_lease_has_its_turn_at_once() -> None:
     assert leader.turns.holder is mine and leader.deferred == [] and applied.waits == []
 
 
-def test_each_time_the_lease_is_deferred_the_node_may_take_twice_as_long(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_time_the_lease_is_deferred_the_node_may_take_twice_as_long() -> None:
     """So it has its turn in the end, however fast the others write."""
-    monkeypatch.setattr(lease, "time", SimpleNamespace(monotonic=lambda: 0.0))
+    set_time(LeaseQueue, monotonic=lambda: 0.0)
     leader = PromptLeader([8, 9, 10, 7])
     applied = Waits(7, leader)
     mine = turn("first")

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from django_raftsqlite.node.api import UNLIMITED, Allowance
-from django_raftsqlite.node.apply import overtime
 from django_raftsqlite.node.apply.overtime import Running
 from django_raftsqlite.node.group.lease import Turn
+from tests.support.clocks import set_time
 
 BLOCK, TRIED = Allowance(5.0), Allowance(5.0, 65.0)
 SELECT, UPDATE = "SELECT count(*) FROM a, b, c", "UPDATE t SET x = 1"
@@ -29,23 +29,21 @@ SELECT, UPDATE = "SELECT count(*) FROM a, b, c", "UPDATE t SET x = 1"
     ],
 )
 def test_a_statement_that_may_never_end_has_a_limit(
-    monkeypatch: pytest.MonkeyPatch, sql: str, allowance: Allowance, seconds: float, wanted: bool, why: str | None
+    sql: str, allowance: Allowance, seconds: float, wanted: bool, why: str | None
 ) -> None:
     """While others wait; and one in autocommit, which was not plain, in any case."""
-    monkeypatch.setattr(overtime.time, "monotonic", lambda: 100.0)
+    set_time(Running, monotonic=lambda: 100.0)
     running = Running(sql, meant=False)
-    monkeypatch.setattr(overtime.time, "monotonic", lambda: 100.0 + seconds)
+    set_time(Running, monotonic=lambda: 100.0 + seconds)
     found = running.overtime(Turn("a", "b", allowance=allowance), wanted=wanted)
     assert found is None if why is None else why in (found or "")
 
 
-def test_a_table_may_be_rebuilt_for_as_long_as_it_takes_but_not_for_a_process_that_is_gone(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_table_may_be_rebuilt_for_as_long_as_it_takes_but_not_for_a_process_that_is_gone() -> None:
     """Whoever waits."""
-    monkeypatch.setattr(overtime.time, "monotonic", lambda: 100.0)
+    set_time(Running, monotonic=lambda: 100.0)
     running = Running("INSERT INTO new SELECT * FROM old", meant=True)
-    monkeypatch.setattr(overtime.time, "monotonic", lambda: 1000.0)
+    set_time(Running, monotonic=lambda: 1000.0)
     assert running.overtime(Turn("a", "b", allowance=BLOCK), wanted=True) is None
     gone = Turn("a", "b", allowance=BLOCK, gone=lambda: True)
     assert running.overtime(gone, wanted=False) == "the process that ran it has ended"

@@ -9,18 +9,18 @@ from typing import Any
 import pytest
 
 from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.group import preference
 from django_raftsqlite.node.group.preference import PATIENCE, PAUSE, SHORT_REIGN, STEADY, Preference, critical_zones
+from tests.support.clocks import set_time
 
 
 class Member:
     """The member "a" among the voters a, b and c. ``reports`` is what the others say twice a second."""
 
-    def __init__(self, monkeypatch: pytest.MonkeyPatch, **options: Any) -> None:
+    def __init__(self, **options: Any) -> None:
         self.now, self.leader, self.term, self.behind = 0.0, "a", 1, 0
         self.asked: list[str] = []
         self.reports: dict[str, dict[str, Any]] = {"b": {"priority": 2}, "c": {}}
-        monkeypatch.setattr(preference, "time", SimpleNamespace(monotonic=lambda: self.now))
+        set_time(Preference, monotonic=lambda: self.now)
         self.preference = Preference(NodeConfig(Path("db"), "a", ("a",), **options), self.asked.append, lambda: None)
 
     def run(self, seconds: float, *, protocol: int = 4, at_work: bool = False) -> list[str]:
@@ -51,8 +51,8 @@ class Member:
 
 
 @pytest.fixture
-def member(monkeypatch: pytest.MonkeyPatch) -> Member:
-    return Member(monkeypatch)
+def member() -> Member:
+    return Member()
 
 
 def test_the_voter_with_the_highest_priority_is_asked_once_it_has_been_healthy_for_a_while(member: Member) -> None:
@@ -125,9 +125,9 @@ def test_a_pause_is_taken_over_from_others_and_its_echo_does_not_extend_it(membe
     ("reluctant", "sound", "stays"), [(False, True, True), (True, True, False), (False, False, False)]
 )
 def test_after_a_transfer_priority_0_stays_unless_its_process_will_end_or_it_is_unwell(
-    monkeypatch: pytest.MonkeyPatch, reluctant: bool, sound: bool, stays: bool
+    reluctant: bool, sound: bool, stays: bool
 ) -> None:
-    tiny, willing = Member(monkeypatch, priority=0, reluctant=reluctant).preference, frozenset("b")
+    tiny, willing = Member(priority=0, reluctant=reluctant).preference, frozenset("b")
     assert tiny.heirs(willing, sound=sound) == willing
     tiny.pause()
     assert tiny.heirs(willing, sound=sound) == (frozenset() if stays else willing)

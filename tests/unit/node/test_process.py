@@ -360,7 +360,7 @@ def test_the_age_of_the_state_is_asked_for_only_when_half_of_what_is_allowed_has
 ) -> None:
     """So that most "bounded" reads of an attached process cost no message to its host."""
     now = 50.0
-    monkeypatch.setattr("django_raftsqlite.node.process.moment", lambda: now)
+    monkeypatch.setattr("django_raftsqlite.node.process.boottime", lambda: now)
     backend = FakeBackend()
     backend.ages = [1.0, 0.0, 0.5]
     node = Node(tmp_path, backend)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from math import inf
 
-from django_raftsqlite.node.group.staleness import KEPT, Staleness, moment
+from django_raftsqlite.common.clock import boottime
+from django_raftsqlite.node.group.staleness import KEPT, Staleness
 from django_raftsqlite.node.threads import Applied
 from tests.support.clocks import set_time
 
@@ -15,7 +16,7 @@ class Node:
     def __init__(self) -> None:
         self.now = 100.0
         self.applied = Applied(0)
-        set_time(Staleness, clock_gettime=lambda _: self.now)
+        set_time(Staleness, boottime=lambda: self.now)
         self.staleness = Staleness(self.applied)
 
     def asks(self) -> None:
@@ -110,5 +111,5 @@ def test_an_index_that_went_back_is_believed() -> None:
 
 
 def test_the_clock_never_goes_back() -> None:
-    moments = [moment() for _ in range(100)]
+    moments = [boottime() for _ in range(100)]
     assert moments == sorted(moments)
