@@ -8,12 +8,13 @@ first. What is known about the schema holds only for one number of it, which the
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import lru_cache
-from itertools import pairwise
+from itertools import islice, pairwise
 from typing import Any, Final
+
+import apsw
 
 from .classify import Classified, may_count
 from .computing import DEFINITIONS_KEPT, borrowed_by
@@ -134,10 +135,11 @@ class _References:
             definitions[table] = (*definitions.get(table, ()), sql)
         known = self._known
         found = {key: known.get(key, []) for key in definitions.values()}
-        changed = json.dumps([table for table, key in definitions.items() if key not in known])
-        rows: Any = connection.execute(_FOREIGN_KEYS, (changed,)).fetchall()
-        for table, *reference in rows:
-            found[definitions[table]].append(reference)
+        changed = (table for table, key in definitions.items() if key not in known)
+        while tables := tuple(islice(changed, connection.limit(apsw.SQLITE_LIMIT_VARIABLE_NUMBER))):
+            rows: Any = connection.execute(_FOREIGN_KEYS.format(", ".join("?" * len(tables))), tables).fetchall()
+            for table, *reference in rows:
+                found[definitions[table]].append(reference)
         if _cookie(connection) == cookie:  # otherwise the rows may belong to newer definitions
             self._known = found
         return [reference for references in found.values() for reference in references]
@@ -206,7 +208,7 @@ SELECT child.tbl_name, lower(key."table"), lower(child.name),
     )
 FROM sqlite_schema AS child, pragma_foreign_key_list(child.name) AS key
 WHERE child.type = 'table' AND child.sql NOT LIKE 'CREATE VIRTUAL%' AND key.seq = 0
-AND child.tbl_name IN (SELECT value FROM json_each(?))
+AND child.tbl_name IN ({})
 """
 """For each foreign key of some tables: its table as stored, then the table that it names, the one that has it,
 whether it acts, and whether it has an index."""

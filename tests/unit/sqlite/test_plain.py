@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -248,3 +249,12 @@ def test_what_is_remembered_of_foreign_keys_is_what_a_fresh_reading_finds(make_r
         searched.append(sorted(known.get(lambda: reader).searched))
     assert searched == [["parent"], [], ["other"], ["renamed"], ["parent", "renamed"], []]
     reader.close()
+
+
+@pytest.mark.parametrize("name", ["json_each", 'a "quoted" ü\\'])
+def test_foreign_keys_are_found_whatever_the_tables_are_called(make_replica: Make, name: str) -> None:
+    replica = make_replica(
+        "CREATE TABLE parent(id INTEGER PRIMARY KEY)", f"CREATE TABLE '{name}'(a REFERENCES parent)"
+    )
+    with closing(open_reader(Path(replica.machine.path), ())) as reader:
+        assert KnownSchema().get(lambda: reader).searched == {"parent"}
