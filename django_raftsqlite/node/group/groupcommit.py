@@ -11,15 +11,11 @@ from ..requests import PendingRequest
 from .leader_client import LeaderClient
 from .lease import LeaseQueue
 
-COMPANY = 0.006
-"""Seconds for which a COMMIT may wait for those that follow it."""
+COMPANY = 0.008
+"""Seconds for which the COMMITs that are held wait for the next one."""
 
-BEHIND = 0.010
-"""The same, while the group before is under way: what left sooner would for the most part wait for that elsewhere."""
-
-CROWD = 4
-"""With this many transactions queued, both times are doubled. The queue then takes longer than the wait, and larger
-groups shorten it by more than the wait adds."""
+LONGEST = 0.020
+"""Seconds for which a COMMIT is held at most, however many follow it."""
 
 MOST = 16
 """COMMITs that leave together; more would all be run again by the next transaction of the node, were they to wait."""
@@ -29,10 +25,9 @@ class GroupCommit:
     """Holds COMMITs back for a moment while more transactions of this node wait for their turn.
 
     An additional entry costs every node more than another transaction in the same one: each flushes its log for it,
-    and scratch is built again. The first COMMIT of a group waits :data:`COMPANY` seconds at most, or :data:`BEHIND`
-    while the leader, which has one entry under way at a time, would not take it yet; twice that in a :data:`CROWD`.
-    If nobody waits for a turn, a COMMIT leaves at once, so a single client never waits. They leave in order, and
-    before whatever follows a :meth:`flush`. Any thread.
+    and scratch is built again. A group leaves when no COMMIT has joined it for :data:`COMPANY` seconds, or after
+    :data:`LONGEST`. If nobody waits for a turn, a COMMIT leaves at once, so a single client never waits. They
+    leave in order, and before whatever follows a :meth:`flush`. Any thread.
     """
 
     def __init__(self, driver: RaftDriver, core: LeaderClient, turns: LeaseQueue) -> None:
@@ -41,8 +36,7 @@ class GroupCommit:
         self._turns = turns
         self._mutex = threading.Lock()
         self._held: list[PendingRequest] = []
-        self._before: PendingRequest | None = None
-        self._until = 0.0
+        self._until = self._latest = 0.0
 
     def send(self, attempt: PendingRequest, sent: Callable[[], None]) -> None:
         """Send it, alone or in company; ``sent`` is called when it has its place before those that follow.
@@ -52,8 +46,8 @@ class GroupCommit:
         first = self.add(attempt)
         try:
             sent()
-            if first:
-                attempt.comes_within(max(self._until - monotonic(), 0.0))
+            while first and (left := self._left(attempt)) > 0 and not attempt.comes_within(left):
+                pass
         finally:
             if first:
                 self.end(attempt)
@@ -64,13 +58,18 @@ class GroupCommit:
         with self._mutex:
             now = monotonic()
             if not self._held:
-                wait = BEHIND if self._before is not None and not self._before.decided else COMPANY
-                self._until = now + (2 * wait if len(self._turns) >= CROWD else wait)
+                self._latest = now + LONGEST
+            self._until = min(now + COMPANY, self._latest)
             self._held.append(attempt)
             if len(self._turns) > 0 and now < self._until and len(self._held) < MOST:
                 return len(self._held) == 1
             self._leave()
             return False
+
+    def _left(self, first: PendingRequest) -> float:
+        """Return the seconds until the group that began with it is due; none if it has left."""
+        with self._mutex:
+            return self._until - monotonic() if self._held and self._held[0] is first else 0.0
 
     def end(self, first: PendingRequest) -> None:
         """Send the group that began with it, unless that has left: the next one's time is its own."""
@@ -86,5 +85,4 @@ class GroupCommit:
     def _leave(self) -> None:
         if self._held:
             held, self._held = self._held, []
-            self._before = held[-1]
             self._driver.leave(self._core.submit, *held)

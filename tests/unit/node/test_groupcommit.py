@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from django_raftsqlite.node.exactly_once import Origin
-from django_raftsqlite.node.group.groupcommit import BEHIND, COMPANY, CROWD, MOST, GroupCommit
+from django_raftsqlite.node.group.groupcommit import COMPANY, LONGEST, MOST, GroupCommit
 from django_raftsqlite.node.requests import PendingRequest
 from django_raftsqlite.sqlite.entry import Outcome, Status
 from django_raftsqlite.sqlite.parts import Encoded
@@ -95,36 +95,39 @@ def test_what_follows_the_commits_is_preceded_by_all_of_them(node: Node) -> None
     assert node.sent == [attempts]
 
 
-def test_one_that_comes_when_the_time_of_the_first_is_over_takes_them_along(node: Node) -> None:
-    attempts = [node.attempt() for _ in range(2)]
-    node.waiting = CROWD - 1
-    node.commits.add(attempts[0])
-    node.now += COMPANY
-    assert not node.commits.add(attempts[1])
+def test_a_group_waits_for_as_long_as_commits_keep_coming_but_not_for_ever(node: Node) -> None:
+    attempts = [node.attempt() for _ in range(4)]
+    node.waiting = 1
+    for attempt in attempts[:3]:
+        node.commits.add(attempt)
+        node.now += 0.35 * LONGEST
+    assert node.sent == []
+    assert not node.commits.add(attempts[3])
     assert node.sent == [attempts]
 
 
-def test_a_long_queue_doubles_the_wait(node: Node) -> None:
-    attempts = [node.attempt() for _ in range(3)]
-    node.waiting = CROWD
-    node.commits.add(attempts[0])
-    node.now += 1.9 * COMPANY
-    assert not node.commits.add(attempts[1]) and node.sent == []
-    node.now += 0.2 * COMPANY
-    assert not node.commits.add(attempts[2])
-    assert node.sent == [attempts]
+@pytest.mark.parametrize(
+    ("arrivals", "leaves"),
+    [([], COMPANY), ([0.005], 0.005 + COMPANY), ([0.007, 0.014], LONGEST)],
+)
+def test_the_first_waits_until_no_other_has_come_for_a_moment(
+    node: Node, monkeypatch: pytest.MonkeyPatch, arrivals: list[float], leaves: float
+) -> None:
+    began, coming = node.now, list(arrivals)
 
+    def wait(_attempt: PendingRequest, seconds: float) -> bool:
+        end = node.now + seconds
+        while coming and began + coming[0] < end:
+            node.now = began + coming.pop(0)
+            node.commits.add(node.attempt())
+        node.now = end
+        return False
 
-def test_a_group_that_lies_on_what_is_under_way_may_wait_longer_but_not_for_ever(node: Node) -> None:
-    before, *attempts = [node.attempt() for _ in range(4)]
-    node.commits.add(before)
-    node.waiting = CROWD - 1
-    node.commits.add(attempts[0])
-    node.now += COMPANY
-    assert not node.commits.add(attempts[1]) and node.sent == [[before]]
-    node.now += BEHIND - COMPANY
-    assert not node.commits.add(attempts[2])
-    assert node.sent == [[before], attempts]
+    monkeypatch.setattr(PendingRequest, "comes_within", wait)
+    node.waiting = 1
+    node.commits.send(node.attempt(), lambda: None)
+    assert list(map(len, node.sent)) == [1 + len(arrivals)]
+    assert node.now - began == pytest.approx(leaves)
 
 
 def test_there_are_never_more_than_scratch_holds(node: Node) -> None:
