@@ -12,6 +12,7 @@ from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import Error
+from django.db.backends import utils
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.sqlite3.base import FORMAT_QMARK_REGEX
 from django.db.backends.sqlite3.base import DatabaseWrapper as SQLiteDatabaseWrapper
@@ -141,6 +142,9 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         cursor: CursorWrapper = self.connection.cursor(factory=CursorWrapper)
         return cursor
 
+    def make_cursor(self, cursor: Any) -> utils.CursorWrapper:
+        return _FetchingWrapper(cursor, self)
+
     def _commit(self) -> None:
         try:
             super()._commit()  # type: ignore[misc]  # the stubs lack it
@@ -182,6 +186,21 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
 
     def is_in_memory_db(self) -> bool:
         return False
+
+
+class _FetchingWrapper(utils.CursorWrapper):
+    """Has the methods that every query calls, which Django's wrapper looks up and wraps again for each call."""
+
+    def fetchone(self) -> Any:
+        with self.db.wrap_database_errors:
+            return self.cursor.fetchone()
+
+    def fetchmany(self, size: int | None = None) -> Any:
+        with self.db.wrap_database_errors:
+            return self.cursor.fetchmany(size)
+
+    def close(self) -> None:
+        self.cursor.close()
 
 
 _connected: weakref.WeakSet[DatabaseWrapper] = weakref.WeakSet()
@@ -226,7 +245,10 @@ class CursorWrapper(dbapi.Cursor):
     """
 
     def execute(self, query: str, params: Any = None) -> CursorWrapper:
-        super().execute(*driver_style(query, params))
+        if type(params) is tuple:  # as the ORM passes them; to ask whether it is a Mapping takes much longer
+            super().execute(_qmark(query), params)
+        else:
+            super().execute(*driver_style(query, params))
         return self
 
     def executemany(self, query: str, param_list: Iterable[Any]) -> CursorWrapper:
