@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+from django_raftsqlite.common.clock import monotonic
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.host import HostedNode
 from django_raftsqlite.node.process import ProcessNode
@@ -21,12 +22,12 @@ DEADLINE = 20.0
 
 def eventually(check: Callable[[], Any], what: str, deadline: float = DEADLINE) -> Any:
     """What ``check`` returns once it is true; fails with ``what`` when the deadline (seconds) passes first."""
-    end = time.monotonic() + scaled(deadline)
+    end = monotonic() + scaled(deadline)
     while True:
         value = check()
         if value:
             return value
-        assert time.monotonic() < end, f"not within {scaled(deadline):g} s: {what}"
+        assert monotonic() < end, f"not within {scaled(deadline):g} s: {what}"
         time.sleep(0.01)
 
 
