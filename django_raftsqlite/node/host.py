@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from ..common.clock import monotonic
 from ..exceptions import OperationalError
-from ..raft.clock import next_multiple
+from ..raft.clock import until_multiple
 from ..raft.config import RaftView
 from ..raft.driver import RaftDriver
 from ..raft.handshake import Difference, Facts, Hello
@@ -80,7 +80,7 @@ logger = logging.getLogger("django_raftsqlite.node")
 
 TICK = 0.05
 """Seconds between two looks around while somebody waits, or the group is settling."""
-REST = 0.25
+REST = 0.5
 """At all other times."""
 APPLY_EVERY = 0.025
 """Seconds for which committed entries collect on a node where nobody waits, so that they share a transaction."""
@@ -368,6 +368,8 @@ class HostedNode(Calls):
         if self.failed is None:
             self.view = view
         self._placed = monotonic()
+        if self._rests:
+            self._look_in(TICK)
         self._measures.on_view(view)
         self._core.on_view(view)
 
@@ -405,9 +407,7 @@ class HostedNode(Calls):
         self._rests = seconds > TICK
         if self._timer is not None:
             self._timer.cancel()
-        loop = self._driver.loop
-        now = loop.time()
-        self._timer = loop.call_at(next_multiple(now, seconds) if self._rests else now + seconds, self._tick)
+        self._timer = self._driver.loop.call_later(until_multiple(seconds) if self._rests else seconds, self._tick)
 
     def _somebody_waits(self) -> bool:
         """For what only a look around may bring about."""
@@ -425,7 +425,7 @@ class HostedNode(Calls):
         self._core.tick()
         self._measures.tick(self._core.barrier, version=self._applier.state.base.version, applied=self._applied.index)
         own = {"applied": self._applied.index, "receiving": self._upkeep.receiving}
-        self._catching_up.tick({**self._core.heard(), self.config.address: own}, self._driver.view.commit_index)
+        self._catching_up.tick({**heard, self.config.address: own}, view.commit_index)
         self._shown.tick()
         self._membership.tick()
         self._agreement.tick()

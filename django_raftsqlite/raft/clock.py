@@ -17,3 +17,9 @@ def next_multiple(moment: float, period: float) -> float:
     Timers of idle nodes use these times, so that a machine wakes once for all its nodes.
     """
     return (moment / period + 1.1) // 1 * period
+
+
+def until_multiple(period: float) -> float:
+    """Return the seconds from now to the :func:`next_multiple` of ``period``."""
+    moment = now()
+    return next_multiple(moment, period) - moment

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 
 from . import clock
 from .config import RaftConfig
@@ -25,7 +25,9 @@ LONGEST = 4.0
 
 _SAMPLES = 8
 _FIRST = 4
-_SOON, _LATER, _GIVE_UP = 0.1, 1.0, 10.0
+_SOON, _LATER, _SELDOM, _GIVE_UP = 0.1, 1.0, 5.0, 10.0
+_NEAR = 0.01
+"""Seconds. A peer whose latest answer came sooner is asked seldom: no usual timeout depends on its round trip."""
 
 
 class RoundTrips:
@@ -49,7 +51,8 @@ class RoundTrips:
             return True
         if peer in self._unanswered:
             return now - self._asked[peer][1] >= _GIVE_UP
-        pause = _SOON if len(self._samples.get(peer, ())) < _FIRST else _LATER
+        samples: Sequence[float] = self._samples.get(peer, ())
+        pause = _SOON if len(samples) < _FIRST else _SELDOM if samples[-1] < _NEAR else _LATER
         return now - self._asked[peer][1] >= pause
 
     def asked(self, peer: str, seq: int, now: float) -> None:

@@ -13,6 +13,7 @@ from typing import Any, Protocol
 
 from ..common.addresses import split_address
 from .certificates import Certificates
+from .clock import until_multiple
 from .config import RaftConfig
 from .frames import FrameEncoder, FrameError
 from .handshake import Identity, dials
@@ -122,7 +123,7 @@ class Transport:
             self._servers.append(await loop.create_server(lambda: Session(self), sock=sock))
         self._listening = True
         self.follow(self.identity)
-        self._keeper = loop.call_later(self._interval, self._keep, loop.time() + self._interval)
+        self._keep_later()
 
     def follow(self, identity: Identity) -> None:
         """Be this from now on, and have sessions with its ``others``. Sessions that are there stay."""
@@ -271,12 +272,14 @@ class Transport:
         missing = loop.time()
         while True:
             if peer in self._open:
+                await asyncio.wait([self._open[peer].done])
                 missing = loop.time()
-            elif peer in self._unfit:
+                continue
+            if peer in self._unfit:
                 missing = max(missing, self._unfit[peer][1])  # it knows this node, and dials
             mine = dials(self._config.address, peer) or not self.identity.cluster
             began = loop.time()
-            if peer in self._open or not (mine or (began - missing > _UNASKED and peer not in self._unfit)):
+            if not (mine or (began - missing > _UNASKED and peer not in self._unfit)):
                 await asyncio.sleep(_LONGEST_DELAY * random.uniform(0.5, 1.0))
                 continue
             report = mine or began - missing > _OVERDUE
@@ -314,8 +317,7 @@ class Transport:
         return logging.WARNING, session.failure
 
     def _keep(self, due: float) -> None:
-        loop = asyncio.get_running_loop()
-        now = loop.time()
+        now = asyncio.get_running_loop().time()
         late = now - due > self._interval
         for session in list(self._open.values()):
             if late:
@@ -330,7 +332,12 @@ class Transport:
                 del self._unfit[peer]
                 self._receiver.on_refused(peer, None)
         self.certificates.refresh(now)
-        self._keeper = loop.call_later(self._interval, self._keep, now + self._interval)
+        self._keep_later()
+
+    def _keep_later(self) -> None:
+        loop = asyncio.get_running_loop()
+        due = loop.time() + until_multiple(self._interval)
+        self._keeper = loop.call_at(due, self._keep, due)
 
     def _abort_all(self) -> None:
         for session in list(self._all):

@@ -58,20 +58,21 @@ def test_a_question_waits_for_the_answer_to_the_one_before() -> None:
     assert not trips.due("a", 1009.0) and trips.due("a", 1010.0), "it did not hear the question"
 
 
-def test_a_new_session_is_measured_at_once_and_an_old_one_once_a_second() -> None:
+@pytest.mark.parametrize(("trip", "pause"), [(0.001, 5), (0.015, 1)])
+def test_a_new_session_is_measured_at_once_and_an_old_one_the_more_seldom_the_nearer(trip: float, pause: int) -> None:
     trips = RoundTrips()
     asked = []
-    for step in range(300):
+    for step in range(800):
         now = step / 50
         if trips.due("a", now):
             trips.asked("a", step, now)
-            trips.answered("a", step, now + 0.001)
+            trips.answered("a", step, now + trip)
             asked.append(now)
     assert asked[:4] == pytest.approx([0.0, 0.1, 0.2, 0.3], abs=0.03)
-    assert [round(b - a) for a, b in pairwise(asked[3:])] == [1] * (len(asked) - 4)
+    assert [round(b - a) for a, b in pairwise(asked[3:])] == [pause] * (15 // pause)
     trips.disconnected("a")
     assert trips.due("a", asked[-1] + 0.01)
-    assert trips.to("a") == pytest.approx(0.001), "it is known on"
+    assert trips.to("a") == pytest.approx(trip), "it is known on"
 
 
 @pytest.mark.parametrize(
