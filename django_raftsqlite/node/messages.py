@@ -34,6 +34,9 @@ class RaftPort(Protocol):
     def awaited_by(self, peer: str) -> None:
         """Somebody on this member waits for the log up to its present end."""
 
+    def expect_protocol(self, protocol: int) -> None:
+        """An entry that raises the protocol to this version is about to be proposed."""
+
     def send(self, peer: str, message: Message) -> bool: ...
 
     def read_index(self, done: Callable[[int | None], None]) -> None: ...

@@ -74,6 +74,7 @@ class Protocol:
         if self._common() < wanted:
             self._raised = None
             return False
+        self._raft.expect_protocol(wanted)
         return True
 
     def lacking(self, protocol: int) -> dict[str, int | None]:

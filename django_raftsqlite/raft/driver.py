@@ -381,6 +381,11 @@ class RaftDriver:
         self._with_replica(lambda replica: replica.installation.failed())
         self._want_settle()
 
+    def expect_protocol(self, protocol: int) -> None:
+        """As the leader, admit nobody until the group uses this version of the protocol."""
+        if protocol > self._speaks:
+            self._with_replica(Replica.expect_protocol)
+
     def speak(self, protocol: int) -> None:
         """The group uses this version of the protocol from now on: nobody is let in who does not speak it."""
         if protocol > self._speaks:

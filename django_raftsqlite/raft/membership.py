@@ -115,7 +115,8 @@ class Membership:
     """Changes of the members, one at a time (Raft thesis chapter 4), and the messages about membership.
 
     A configuration is in force as soon as it is written. ``sessions_stale``: this node
-    has just become part of a group, so all its sessions must begin again.
+    has just become part of a group, so all its sessions must begin again. ``closed_in`` is a term in which this
+    leader admits nobody for now, since it is raising the protocol and cannot yet refuse who does not speak it.
     """
 
     def __init__(
@@ -146,6 +147,7 @@ class Membership:
         self._noticed: dict[str, int] = {}
         self._asked = float("-inf")
         self.sessions_stale = False
+        self.closed_in: int | None = None
 
     def change(self, make: Callable[[Members], Members]) -> int:
         """Leader only: write what ``make`` makes of the members; the index of the entry, in force at once.
@@ -314,6 +316,8 @@ class Membership:
                 again=message["again"],
             )
             if changed is not None:
+                if self.closed_in == self._raft.term:
+                    return reply  # it asks again
                 self.change(lambda _: changed)
         except ChangeRefused as refused:
             return {**reply, "refused": str(refused)[:500]}

@@ -389,6 +389,11 @@ class Replica:
     def speak(self, protocol: int) -> None:
         """The group uses this version of the protocol."""
         self._pings.protocol = protocol
+        self.membership.closed_in = None
+
+    def expect_protocol(self) -> None:
+        """As the leader, admit nobody until :meth:`speak`, or until the term ends."""
+        self.membership.closed_in = self.term
 
     def flush(self) -> None:
         """Make durable what was written, send what waited for it, and do what became possible; cheap if idle.

@@ -26,6 +26,19 @@ def settled(simulation: Simulation, voters: Iterable[str]) -> None:
 # Growing and shrinking
 
 
+def test_a_leader_that_is_raising_the_protocol_admits_nobody_until_it_is_in_use(tmp_path: Path) -> None:
+    """Only then does the handshake keep out a node that does not speak it."""
+    with Simulation("abc", tmp_path, seed=1) as simulation:
+        leader = simulation[simulation.elect()]
+        simulation.run(1)
+        leader.expect_protocol()
+        simulation.join("d:1")
+        simulation.run(2)
+        assert "d:1" not in leader.members
+        leader.speak(2)
+        settled(simulation, [*"abc", "d:1"])
+
+
 def test_a_newcomer_is_a_learner_first_and_votes_when_it_has_caught_up(tmp_path: Path) -> None:
     with Simulation("abc", tmp_path, seed=1) as simulation:
         leader = simulation.elect()

@@ -22,6 +22,7 @@ class Leader:
         self.heard: dict[str, dict[str, Any]] = {}
         self.used = 1
         self.raised: list[int] = []
+        self.expected: list[int] = []
         self.members = members
         self.protocol = Protocol("a:1", speaks, self, self, SimpleNamespace(heard=lambda: self.heard, leader=self))
 
@@ -36,6 +37,9 @@ class Leader:
     def use_protocol(self, version: int, confirm: Callable[[], bool]) -> None:
         self.raised.append(version)
         self.confirm = confirm
+
+    def expect_protocol(self, version: int) -> None:
+        self.expected.append(version)
 
     def tick(self, role: str = "leader", term: int = 1, *, established: bool = True) -> list[int]:
         view = RaftView(role, term, "a:1", 1, 1, frozenset(self.heard), {}, established=established)
@@ -65,6 +69,7 @@ def test_it_waits_for_a_node_that_was_admitted_before_the_entry_was_written() ->
     leader.members = (*MEMBERS, "d:1")
     leader.hear(b=2, c=2, d=1)
     assert not leader.confirm()
+    assert leader.expected == [2], "admissions pause only for an entry that is written"
     assert leader.tick() == [2]
     leader.hear(b=2, c=2, d=2)
     assert leader.tick() == [2, 2]
