@@ -43,6 +43,7 @@ class Aftermath:
                 machine.boot()
         world.run(world.now + 1.0)
         world.after(HEALED / 2, self._operate)
+        world.after(HEALED / 2, self._upgrade_stuck)
         self._upgrade_refused()
         simulation.winding_down = True
         simulation.wait(lambda: not simulation.busy, HEALED, "every client has its answer")
@@ -126,6 +127,16 @@ class Aftermath:
                 machine.kill()
                 machine.upgrade()
                 machine.boot()
+
+    def _upgrade_stuck(self) -> None:
+        """The old protocol cannot abort a request, so a group that is stuck continues only after its upgrade."""
+        there = self._simulation.there
+        if all(machine.host is not None and machine.host._applier.stuck for machine in there):
+            for machine in there:
+                if machine.old:
+                    machine.kill()
+                    machine.upgrade()
+                    machine.boot()
 
     def _upgrade(self) -> None:
         """The last machines are upgraded, one by one; then, and not before, the group uses the new protocol."""

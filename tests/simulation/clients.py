@@ -356,8 +356,8 @@ class Client:
         try:
             self.unless_unavailable("lock", lambda: ask(LockAction.TRY))
         except NotSupportedError as error:
-            # A new cluster has locks once its leader has heard from all members (docs/upgrading.md).
-            if "at most" in str(error):
+            # A cluster has locks once all members are upgraded, and its leader has heard so (docs/upgrading.md).
+            if "at most" in str(error) and not self.simulation.scenario.upgrade:
                 raise
         token = tokens[-1]
         if not token:

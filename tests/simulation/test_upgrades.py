@@ -14,7 +14,8 @@ from django_raftsqlite.node.protocol import Protocol
 from .scenario import make
 from .simulation import run
 
-SEEDS = range(int(os.environ.get("RAFTSQLITE_UPGRADE_SEEDS", "8")))
+STUCK_ON_THE_OLD_PROTOCOL, TAKES_LOCKS = 19, 25
+SEEDS = sorted({*range(int(os.environ.get("RAFTSQLITE_UPGRADE_SEEDS", "8"))), STUCK_ON_THE_OLD_PROTOCOL, TAKES_LOCKS})
 
 
 @pytest.mark.parametrize("seed", SEEDS)
