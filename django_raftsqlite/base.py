@@ -235,7 +235,8 @@ def driver_style(query: str, params: Any = None) -> tuple[str, Any]:
     """A query and its parameters as the driver takes them; see :class:`CursorWrapper`."""
     if params is None:
         return query, ()
-    return (_named(query, params) if isinstance(params, Mapping) else _qmark(query)), params
+    named = type(params) is not tuple and isinstance(params, Mapping)  # the ORM's tuples are spared the slow check
+    return (_named(query, params) if named else _qmark(query)), params
 
 
 class CursorWrapper(dbapi.Cursor):
@@ -245,10 +246,7 @@ class CursorWrapper(dbapi.Cursor):
     """
 
     def execute(self, query: str, params: Any = None) -> CursorWrapper:
-        if type(params) is tuple:  # as the ORM passes them; to ask whether it is a Mapping takes much longer
-            super().execute(_qmark(query), params)
-        else:
-            super().execute(*driver_style(query, params))
+        super().execute(*driver_style(query, params))
         return self
 
     def executemany(self, query: str, param_list: Iterable[Any]) -> CursorWrapper:
