@@ -124,9 +124,7 @@ class Aftermath:
             return
         for machine in self._simulation.there:
             if machine.old and machine.replica is not None and machine.replica.view.waiting:
-                machine.kill()
-                machine.upgrade()
-                machine.boot()
+                machine.restart_upgraded()
 
     def _upgrade_stuck(self) -> None:
         """The old protocol cannot abort a request, so a group that is stuck continues only after its upgrade."""
@@ -134,9 +132,7 @@ class Aftermath:
         if all(machine.host is not None and machine.host._applier.stuck for machine in there):
             for machine in there:
                 if machine.old:
-                    machine.kill()
-                    machine.upgrade()
-                    machine.boot()
+                    machine.restart_upgraded()
 
     def _upgrade(self) -> None:
         """The last machines are upgraded, one by one; then, and not before, the group uses the new protocol."""
@@ -147,9 +143,7 @@ class Aftermath:
                 found = {each.host._protocol.used for each in simulation.there if each.host is not None}
                 if found != {1}:
                     raise Violation(f"the group uses protocol {found} while {machine.address} speaks {OLD}")
-                machine.kill()
-                machine.upgrade()
-                machine.boot()
+                machine.restart_upgraded()
                 simulation.wait(simulation.settled, HEALED, f"{machine.address} is back with the new version")
 
         def used() -> bool:

@@ -353,11 +353,12 @@ class Client:
             wish = LockRequest(act, "lock", owner, LEASE, self.name)
             tokens.append(self._share.ask_lock(wish, timeout=self.simulation.scenario.timeout)[0])
 
+        upgrading = any(machine.old for machine in self.simulation.there)
         try:
             self.unless_unavailable("lock", lambda: ask(LockAction.TRY))
         except NotSupportedError as error:
             # A cluster has locks once all members are upgraded, and its leader has heard so (docs/upgrading.md).
-            if "at most" in str(error) and not self.simulation.scenario.upgrade:
+            if "at most" in str(error) and not upgrading:
                 raise
         token = tokens[-1]
         if not token:

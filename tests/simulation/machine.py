@@ -271,6 +271,12 @@ class Machine:
         self.old = False
         self.world.note(f"{self.address} is upgraded")
 
+    def restart_upgraded(self) -> None:
+        """End its process, and start the new version of the program."""
+        self.kill()
+        self.upgrade()
+        self.boot()
+
     def opened(self, log: Log) -> None:
         """What it promised before it died must be there."""
         if self._before is not None:
