@@ -328,7 +328,7 @@ class RaftDriver:
         packed: bytes = msgpack.packb([each for each in known if each[0] <= index])
         return packed
 
-    def change_members(self, make: Callable[[Members], Members]) -> int:
+    def change_members(self, make: Callable[[Members], Members], *, request: bytes | None = None) -> int:
         """As the leader, change who the members are; the index of the entry that says so. See
         :meth:`Membership.change`.
 
@@ -338,7 +338,7 @@ class RaftDriver:
             raise ChangeRefused("this node does not lead the cluster", passing=True)
         self._replica.eventful = True
         try:
-            index = self._replica.membership.change(make)
+            index = self._replica.membership.change(make, request=request)
         except LogFault as fault:
             self._fail(str(fault))
             raise ChangeRefused(str(fault)) from fault

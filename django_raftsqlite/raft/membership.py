@@ -30,6 +30,8 @@ logger = logging.getLogger("django_raftsqlite.raft")
 
 ASK_EVERY = 0.2
 """Seconds between two questions to be admitted."""
+REQUESTS_KEPT = 64
+"""For how many requests a leader remembers when they came. One that is forgotten counts as new."""
 
 
 class CatchUp:
@@ -145,13 +147,15 @@ class Membership:
         self._replica = replica
         self._catch_up = CatchUp(config.election_timeout)
         self._noticed: dict[str, int] = {}
+        self._requests: dict[bytes, int] = {}
         self._asked = float("-inf")
         self.sessions_stale = False
         self.closed_in: int | None = None
 
-    def change(self, make: Callable[[Members], Members]) -> int:
+    def change(self, make: Callable[[Members], Members], *, request: bytes | None = None) -> int:
         """Leader only: write what ``make`` makes of the members; the index of the entry, in force at once.
 
+        ``request`` identifies an operator's request, which is repeated while the refusal is a passing one.
         Raises ChangeRefused, also where this member does not lead.
         """
         raft = self._raft
@@ -168,10 +172,25 @@ class Membership:
         ids = self._peers.bindable
         heard &= {self._address, *(peer for peer in ids if changed.recognises(peer, ids[peer]))}
         check(members, changed, commit_index=raft.commit_index, established=raft.established, heard=heard)
+        if request is not None:
+            self._confirm(request, changed, heard)
         place = raft.append_members(changed)
         assert place is not None
         self._replica.review()
         return place[0]
+
+    def _confirm(self, request: bytes, changed: Members, heard: Set[str]) -> None:
+        """Raise ChangeRefused until a majority of ``changed`` has answered a message sent after the request came.
+
+        A machine that has just lost its power still counts as heard. Heartbeats bring the answers.
+        """
+        first_seq = self._requests.setdefault(request, self._outbox.seq + 1)
+        if len(self._requests) > REQUESTS_KEPT:
+            del self._requests[next(iter(self._requests))]
+        answered = {peer for peer, seq in self._peers.answered.items() if seq >= first_seq} | {self._address}
+        if not changed.quorum(heard & answered):
+            silent = ", ".join(sorted(changed.voters - (heard & answered)))
+            raise ChangeRefused(f"the leader is still waiting for an answer from {silent}; try again", passing=True)
 
     @property
     def must_cut(self) -> bool:

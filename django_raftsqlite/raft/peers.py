@@ -20,6 +20,8 @@ class Peers:
         count (Raft thesis section 4.1): a voter with an empty disk would elect a leader that lacks committed entries.
         Questions are accepted in any session, since an election or an entry may come from a member that this one has
         not heard of yet.
+    ``answered``
+        The number of the question that each answered last, in its present session.
     ``refusals``
         Why there is no session with others.
     """
@@ -29,6 +31,7 @@ class Peers:
         self.sessions: dict[str, int] = {}
         self.strangers: set[str] = set()
         self.recognised: frozenset[str] = frozenset()
+        self.answered: dict[str, int] = {}
         self.refusals: dict[str, str] = {}
         self._ids: dict[str, bytes] = {}
 
@@ -45,6 +48,7 @@ class Peers:
         if self.sessions.pop(peer, None) is None:
             return False
         self._ids.pop(peer, None)
+        self.answered.pop(peer, None)
         self.strangers.discard(peer)
         return True
 

@@ -293,8 +293,10 @@ class Replica:
         first_seq = peers.sessions.get(peer)
         if first_seq is None or (kind in ANSWERS and message["re"] < first_seq):
             return  # Of a session that is over (audit T1).
-        if kind in ANSWERS and message["re"] > outbox.seq:
-            raise ProtocolViolation(f"{kind}: answers a question that was never asked")
+        if kind in ANSWERS:
+            if message["re"] > outbox.seq:
+                raise ProtocolViolation(f"{kind}: answers a question that was never asked")
+            peers.answered[peer] = message["re"]
         if peer not in peers.recognised and (kind in ANSWERS or kind == "higher_term"):
             return  # Of no member, or of one with another disk: it counts for nothing.
         if kind == "response_vote" and (peer not in self.members.voters or self._elections.missing_entries()):

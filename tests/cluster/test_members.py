@@ -226,6 +226,44 @@ def test_a_change_after_which_nothing_could_be_committed_is_refused(tmp_path: Pa
         simulation[leader].membership.change(lambda members: members.remove(one))
 
 
+def test_a_removal_waits_for_answers_that_were_asked_for_after_the_request(tmp_path: Path) -> None:
+    with Simulation("abc", tmp_path, seed=6) as simulation:
+        leader = simulation.elect()
+        simulation.run(0.5)
+        one, other = sorted(set("abc") - {leader})
+
+        def remove() -> int:
+            return simulation[leader].membership.change(lambda members: members.remove(other), request=b"1")
+
+        with pytest.raises(ChangeRefused, match=f"still waiting for an answer from {one}; ") as refused:
+            remove()
+        assert refused.value.passing
+        simulation.run(0.3)
+        index = remove()
+        simulation.run_until(lambda: simulation[leader].commit_index >= index)
+        assert simulation.voters() == {leader, one}
+
+
+def test_no_removal_counts_on_a_voter_that_fell_silent_just_before(tmp_path: Path) -> None:
+    with Simulation("abc", tmp_path, seed=6) as simulation:
+        leader = simulation.elect()
+        simulation.run(0.5)
+        silent, other = sorted(set("abc") - {leader})
+        # As after a loss of power, its sessions stay open.
+        transmit = simulation.transmit
+        simulation.transmit = lambda source, target, message: source == silent or transmit(source, target, message)
+        refusals = []
+        while not refusals or refusals[-1].passing:
+            with pytest.raises(ChangeRefused) as refused:
+                simulation[leader].membership.change(lambda members: members.remove(other), request=b"1")
+            refusals.append(refused.value)
+            simulation.run(0.2)
+            assert len(refusals) < 20
+        assert f"waiting for an answer from {silent}" in str(refusals[0])
+        assert "only 1 are reachable" in str(refusals[-1])
+        assert simulation.voters() == set("abc")
+
+
 def test_the_last_voter_is_not_removed(tmp_path: Path) -> None:
     with Simulation("a", tmp_path, seed=7) as simulation:
         simulation.elect()

@@ -24,7 +24,7 @@ class MembersPort(Protocol):
     @property
     def view(self) -> RaftView: ...
 
-    def change_members(self, make: Callable[[Members], Members]) -> int: ...
+    def change_members(self, make: Callable[[Members], Members], *, request: bytes) -> int: ...
 
     def transfer(self, to: str | None) -> None: ...
 
@@ -155,7 +155,8 @@ class MemberChangeSender:
                 index = self._raft.change_members(
                     (lambda members: members.add(address, learner=learner))
                     if verb == "add"
-                    else (lambda members: members.remove(address))
+                    else (lambda members: members.remove(address)),
+                    request=token,
                 )
                 done = _done(self._raft.view.members, verb, address, learner=learner, again=True) or "done"
             self._pending[token] = _Pending(peer, token, index, view.term, done)
