@@ -43,32 +43,19 @@ def moment() -> tuple[int, int]:
 class Reader:
     """A read-only connection to this node's file, held by one Connection.
 
-    ``described[0]`` are the columns, described in full, of the statement begun last. ``spare`` is a cursor that is
-    not in use. ``open`` counts the SELECTs that are half read on it, and the transaction whose snapshot it holds.
-    While there is one, an autocommit statement must not run here: it would see the old state and miss the
-    connection's own writes. ``reusable`` is false once the connection was altered (functions, limits, temporary or
-    attached tables), so that nobody else gets it.
+    ``spare`` is a cursor that is not in use. ``open`` counts the SELECTs that are half read on it, and the
+    transaction whose snapshot it holds. While there is one, an autocommit statement must not run here: it would see
+    the old state and miss the connection's own writes. ``reusable`` is false once the connection was altered
+    (functions, limits, temporary or attached tables), so that nobody else gets it.
     """
 
-    __slots__ = ("connection", "described", "open", "reusable", "spare")
+    __slots__ = ("connection", "open", "reusable", "spare")
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
         self.open = 0
         self.reusable = True
-        described: list[tuple[tuple[Any, ...], ...]] = [()]
-
-        # APSW forgets the columns of a SELECT as soon as it had no row: ask before the first step, in another form
-        # than select() does, since APSW keeps its answer. The closure holds the list alone, so that there is no
-        # cycle through the connection.
-        def trace(cursor: apsw.Cursor, _sql: str, _bindings: Any) -> bool:
-            # Called again for a comment behind the semicolon, which has none.
-            described[0] = cursor.description_full or described[0]
-            return True
-
-        self.described = described
         self.spare: apsw.Cursor | None = None
-        connection.exec_trace = trace
         connection.convert_binding = convert_binding
 
     @property
@@ -91,7 +78,6 @@ class Reader:
         if self.spare is not None:
             self.spare.close(True)
             self.spare = None
-        self.connection.exec_trace = None
         self.connection.convert_binding = None
         return self.connection
 
@@ -276,7 +262,6 @@ def select(reader: Reader, sql: str, parameters: Any, owner: Owner, read: Read |
     failure: Exception | None = None
     begun = False
     columns: Columns = ()
-    reader.described[0] = ()
     reader.reads(sql)
     if read is not None:
         clock.enter(read.statement.clock, read.statement.seed)
@@ -286,13 +271,12 @@ def select(reader: Reader, sql: str, parameters: Any, owner: Owner, read: Read |
         except KeyError:
             raw.execute(sql, bound := bind(reader, sql, parameters))
         begun = True
-        rows.extend(islice(raw, 1))
-        if rows:
-            # Asked only now: the first step prepares a statement again whose schema has changed since the trace.
+        try:
             columns = raw.get_description()
-            rows.extend(islice(raw, EAGER - 1))
+        except apsw.ExecutionCompleteError:  # APSW forgets the columns of a SELECT that had no row
+            columns = describe(reader.connection, sql, bound)
         else:
-            columns = describe(reader.connection, sql, bound) if "*" in sql else ()
+            rows.extend(islice(raw, EAGER))
     except Exception as error:
         failure = from_reader(error)
         if read is not None:
@@ -308,7 +292,6 @@ def select(reader: Reader, sql: str, parameters: Any, owner: Owner, read: Read |
     finally:
         if read is not None:
             clock.leave()
-    columns = columns or tuple(column[:2] for column in reader.described[0])
     complete = len(rows) < EAGER and failure is None
     if read is not None:
         read.complete = complete
