@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator, Mapping
 
+from .common.clock import monotonic
 from .configuration.following import port_offset, shifted
 from .exceptions import OperationalError
 from .node.api import Backend
 from .node.status_types import NodeStatus
 from .status import has_begun, has_leader, votes
+
+POLL = 0.05
+"""Seconds between two looks at groups that have no leader."""
 
 
 def follower_address(alias: str, address: str) -> str:
@@ -31,7 +36,7 @@ def change_machine(
     if not followers:
         yield nodes[first].change_members(verb, address, learner=learner, timeout=timeout)
         return
-    statuses = {alias: node.status() for alias, node in nodes.items()}
+    statuses = _wait_for_leaders(nodes, timeout)
     order = [first]
     for alias in followers:
         if has_begun(statuses[alias]):
@@ -61,6 +66,16 @@ def change_machine(
         yield f"{alias}: {done}"
         # The followers go to the machine that the first group has chosen.
         address = address or nodes[first].status()["leader"] or ""
+
+
+def _wait_for_leaders(nodes: Mapping[str, Backend], timeout: float) -> dict[str, NodeStatus]:
+    """Return the statuses as soon as every group that has begun has a leader, or else after ``timeout`` seconds."""
+    deadline = monotonic() + timeout
+    while True:
+        statuses = {alias: node.status() for alias, node in nodes.items()}
+        if monotonic() >= deadline or all(map(has_leader, filter(has_begun, statuses.values()))):
+            return statuses
+        time.sleep(POLL)
 
 
 def _has(status: NodeStatus, address: str) -> bool:
