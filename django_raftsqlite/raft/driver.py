@@ -328,7 +328,7 @@ class RaftDriver:
         packed: bytes = msgpack.packb([each for each in known if each[0] <= index])
         return packed
 
-    def change_members(self, make: Callable[[Members], Members], *, request: bytes | None = None) -> int:
+    def change_members(self, make: Callable[[Members], Members], *, request: bytes) -> int:
         """As the leader, change who the members are; the index of the entry that says so. See
         :meth:`Membership.change`.
 
