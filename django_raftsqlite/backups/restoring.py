@@ -158,10 +158,19 @@ def _layout_of(node: ProcessNode) -> Layout:
         return layout_of(reader)
 
 
-def is_empty(config: NodeConfig) -> bool:
-    """Return whether the database holds no tables but the package's own. Raises RestoreFailed."""
+def catch_up(config: NodeConfig, timeout: float) -> None:
+    """Wait until this machine's file has everything that its cluster has committed. Raises RestoreFailed."""
     try:
-        with borrowed(open_node(config).readers) as reader:
-            return not holds_tables(reader)
-    except (Error, apsw.Error) as error:
-        raise RestoreFailed(str(error)) from error
+        open_node(config).read_barrier(timeout=timeout)
+    except Error as error:
+        raise RestoreFailed(f"{config.name.name} was not changed, since its content is not known: {error}") from error
+
+
+def is_empty(config: NodeConfig, timeout: float = TIMEOUT) -> bool:
+    """Return whether the cluster holds no tables but the package's own. Raises RestoreFailed.
+
+    The file of a machine that has just joined is empty whatever its cluster holds, so the node catches up first.
+    """
+    catch_up(config, timeout)
+    with restore_errors(), borrowed(open_node(config).readers) as reader:
+        return not holds_tables(reader)

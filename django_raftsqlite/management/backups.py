@@ -115,7 +115,7 @@ def _tell_of_others(context: Context, place: Place, left: Sequence[Manifest], ow
 
 def replace_content(context: Context, ready: Ready, what: str) -> None:
     """Replace the group's content by ``ready``, which ``what`` describes. Ask first if anything would be lost."""
-    if not context.options["yes"] and not is_empty(context.config):
+    if not context.options["yes"] and not is_empty(context.config, context.options["timeout"]):
         _ask(context, what)
     lineage = ready.restore(context.options["timeout"])
     context.inform(f"{context.alias} holds the content of {what}, on all members (lineage {lineage[:8]}).")
