@@ -230,7 +230,7 @@ def _init_command(alias: str, configuration: Configuration) -> Messages:
             connection.execute("PRAGMA journal_mode = WAL").fetchall()  # as the node's own is
             for command in commands:
                 try:
-                    found = classify(connection, command, frozenset())
+                    found = classify(connection, command)
                 except Exception as error:
                     yield checks.Error(
                         f'DATABASES["{alias}"]["OPTIONS"]["init_command"] has {command!r}, which every connection '

@@ -9,18 +9,18 @@ from functools import partial
 from types import TracebackType
 from typing import Any, TypeVar
 
-import apsw
-
 from ..exceptions import NotSupportedError, OperationalError, ProgrammingError
 from ..node.api import Node
 from ..sqlite import forking
 from ..sqlite.entry import Fence
-from ..sqlite.functions import FunctionRegistry
+from ..sqlite.extensions import Library
+from ..sqlite.functions import COLLATION, FunctionRegistry
+from ..sqlite.names import without_kind
 from . import dump
 from .cursor import Cursor
-from .errors import operational
 from .executor import Executor
 from .freshness import Freshness
+from .functions import Functions
 from .reading import Readers
 from .slow import WatchedExecutor
 
@@ -76,6 +76,7 @@ class Connection:
             transaction_mode=transaction_mode,
             committed=committed,
         )
+        self._functions = getattr(self._executor, "functions", None) or Functions(self._readers)
         self.lock = self._readers.lock
         self.unusable: Exception | None = None  # from here on; what was made in part closes nothing
         self.run = self._executor.run
@@ -245,46 +246,50 @@ class Connection:
     ) -> None:
         """A SQL function for the *reads* of this connection.
 
-        A write that uses it raises NotSupportedError, since other nodes could not repeat it: register functions
-        with ``OPTIONS["functions"]``, which is called on every connection of every node.
+        A write that uses it raises NotSupportedError, since other nodes could not repeat it, and so does a read under
+        the write lease. Register functions with ``OPTIONS["functions"]``, which is called on every connection of
+        every node.
         """
-        self._alter(
-            name, lambda on: FunctionRegistry(on).create_function(name, narg, func, deterministic=deterministic)
-        )
+        self._create(name, narg, func, lambda on: on.create_function(name, narg, func, deterministic=deterministic))
 
     def create_aggregate(self, name: str, n_arg: int, aggregate_class: Callable[[], Any] | None, /) -> None:
         """An aggregate for the *reads* of this connection; see :meth:`create_function`."""
-        self._alter(name, lambda on: FunctionRegistry(on).create_aggregate(name, n_arg, aggregate_class))
+        self._create(name, n_arg, aggregate_class, lambda on: on.create_aggregate(name, n_arg, aggregate_class))
 
     def create_window_function(self, name: str, num_params: int, aggregate_class: Any, /) -> None:
         """A window function for the *reads* of this connection; see :meth:`create_function`."""
-        self._alter(name, lambda on: FunctionRegistry(on).create_window_function(name, num_params, aggregate_class))
+        self._create(
+            name, num_params, aggregate_class, lambda on: on.create_window_function(name, num_params, aggregate_class)
+        )
 
     def create_collation(self, name: str, callback: Callable[[str, str], int] | None, /) -> None:
         """A collation for the *reads* of this connection; see :meth:`create_function`."""
-        self._alter(name, lambda on: FunctionRegistry(on).create_collation(name, callback))
+        self._create(name, COLLATION, callback, lambda on: on.create_collation(name, callback))
+
+    def _create(self, name: str, narg: int, code: object, register: Callable[[FunctionRegistry], None]) -> None:
+        self.check()
+        with self.lock:
+            self._functions.create(name, narg, code, register)
+            self._note_local()
+
+    def _note_local(self) -> None:
+        vars(self._executor)["local_functions"] = frozenset(map(without_kind, self._functions._local))
 
     def enable_load_extension(self, enabled: bool, /) -> None:
         """Whether :meth:`load_extension` may be called; off at first."""
-        self._alter(None, lambda on: on.enable_load_extension(enabled))
-
-    def load_extension(self, path: str, /, *, entrypoint: str | None = None) -> None:
-        """Load functions, collations and modules for the *reads* of this connection; see :meth:`create_function`."""
         self.check()
         with self.lock:
-            before = self._names()
-            try:
-                self._alter(None, lambda on: on.load_extension(path, entrypoint))
-            except apsw.Error as error:
-                raise operational(str(error)) from error
-            self._executor.local_functions |= self._names() - before
+            self._functions.enable_loading(enabled=enabled)
 
-    def _names(self) -> frozenset[str]:
-        """Return the functions, collations and modules of the readers."""
-        on = self._readers.current().connection
-        kinds = ("function", "collation", "module")
-        lists = [on.execute(f"SELECT lower(name) FROM pragma_{kind}_list") for kind in kinds]
-        return frozenset(name for found in lists for (name,) in found)
+    def load_extension(self, path: str, /, *, entrypoint: str | None = None) -> None:
+        """Load functions, collations and modules for the *reads* of this connection; see :meth:`create_function`.
+
+        Nothing happens if ``OPTIONS["functions"]`` has loaded the same file.
+        """
+        self.check()
+        with self.lock:
+            self._functions.load(Library(os.fspath(path), entrypoint))
+            self._note_local()
 
     def getlimit(self, category: int, /) -> int:
         """One of SQLite's limits (``SQLITE_LIMIT_*``) on this connection's readers."""
@@ -297,7 +302,7 @@ class Connection:
         self.check()
         with self.lock:
             before = self.getlimit(category)
-            self._alter(None, lambda on: on.limit(category, limit))
+            self._readers.alter(lambda on: on.limit(category, limit))
             return before
 
     def set_trace_callback(self, callback: Callable[[str], object] | None, /) -> None:
@@ -338,10 +343,3 @@ class Connection:
         """Raises ProgrammingError when closed, OperationalError in a process forked after it was opened."""
         if self.unusable is not None:
             raise type(self.unusable)(*self.unusable.args)
-
-    def _alter(self, name: str | None, alteration: Callable[[apsw.Connection], object]) -> None:
-        self.check()
-        with self.lock:
-            self._readers.alter(alteration)
-            if name is not None:
-                self._executor.local_functions |= {name.lower()}

@@ -9,7 +9,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, suppress
 from itertools import islice
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 import apsw
 
@@ -24,6 +24,8 @@ from .counting import Inserted
 from .errors import from_reader, operational
 from .script import Read
 from .types import Columns, adapt_all, bindable, convert_binding, named
+
+_T = TypeVar("_T")
 
 EAGER = 256
 """Rows read at once. A SELECT with fewer, which nearly all are, is over when execute() returns."""
@@ -62,6 +64,12 @@ class Reader:
     def private(self) -> bool:
         """Whether it has temporary or attached tables, which no other connection has."""
         return self.connection.private
+
+    def set_apart(self) -> None:
+        """Keep this reader out of the pool, and its classifications to itself: it may prepare what others cannot."""
+        if self.reusable:
+            self.reusable = False
+            self.connection.classified = dict(self.connection.classified)
 
     def reads(self, what: str) -> None:
         """A statement or a transaction begins to read; the first one has the snapshot of all that follow."""
@@ -370,8 +378,8 @@ class Readers:
         if self.home is None:
             reader = Reader(self._pool.acquire())
             for alteration in self._alterations:
+                reader.set_apart()
                 alteration(reader.connection)
-            reader.reusable = not self._alterations
             self.home = reader
         return self.home
 
@@ -491,12 +499,13 @@ class Readers:
         finally:
             self.lock.release()
 
-    def alter(self, alteration: Callable[[apsw.Connection], object]) -> None:
-        """Change all readers of this Connection from now on, and keep them out of the pool."""
+    def alter(self, alteration: Callable[[apsw.Connection], _T]) -> _T:
+        """Change all readers of this Connection from now on, and return the result for the current one."""
         reader = self.current()
-        alteration(reader.connection)
-        reader.reusable = False
+        reader.set_apart()
+        result = alteration(reader.connection)
         self._alterations.append(alteration)
+        return result
 
     def close(self) -> None:
         """Give all readers back."""

@@ -14,6 +14,7 @@ from ..raft.history import FACT as HISTORY
 from ..sqlite.computing import LOCAL_TIME
 from ..sqlite.machine import StateMachine
 from .api import NodeConfig
+from .facts import EXTENSIONS, READ_EXTENSIONS
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -94,11 +95,13 @@ def differences(here: Hello, there: Hello) -> Iterator[Difference]:
     such members are connected, the first write that uses the function fails at its author (:meth:`Agreement.unlike`):
     no statement can split a group. Both sides reach the same verdict, since each sends what it has seen used.
 
-    Only facts that both sides send are compared: older and newer versions send others.
+    Only facts that both sides send are compared, since older and newer versions send others. Extensions are the
+    exception: a member that names none has none.
     """
     found = [
         *_of_groups(here, there),
         *_of_builds(here, there),
+        *_of_extensions(here, there),
         *_of_mathematics(here, there),
         *_of_local_time(here, there),
         *_of_others(here, there),
@@ -108,7 +111,7 @@ def differences(here: Hello, there: Hello) -> Iterator[Difference]:
 
 
 def _of_others(here: Hello, there: Hello) -> Iterator[Difference]:
-    spoken_for = {*_OF_BUILDS, "mathematics", "local time", "uses", HISTORY, _GROUP}
+    spoken_for = {*_OF_BUILDS, "mathematics", "local time", "uses", HISTORY, _GROUP, EXTENSIONS, READ_EXTENSIONS}
     if "local time" in here.facts and "local time" in there.facts:
         spoken_for.add("tz")  # two names may be of one time zone
     for name in sorted((here.facts.keys() & there.facts.keys()) - spoken_for):
@@ -145,6 +148,22 @@ def _of_builds(here: Hello, there: Hello) -> Iterator[Difference]:
         only_there, only_here = _only(theirs, ours), _only(ours, theirs)
         if only_there or only_here:
             yield Difference(f"{what}, {_on(there, only_there)}, {_on(here, only_here)}", fatal=True)
+
+
+def _of_extensions(here: Hello, there: Hello) -> Iterator[Difference]:
+    """Compare the extensions. Their order counts, since a later one may replace the function of an earlier one."""
+    for name in (EXTENSIONS, READ_EXTENSIONS):
+        ours, theirs = here.facts.get(name, "").split(), there.facts.get(name, "").split()
+        if ours != theirs:
+            only_here, only_there = (
+                " ".join([word for word in words if word not in others] if set(words) != set(others) else words)
+                for words, others in ((ours, theirs), (theirs, ours))
+            )
+            yield Difference(
+                f'load the same version with the same setup in OPTIONS["functions"] on both: {name} differ, '
+                f"{_on(there, only_there)}, {_on(here, only_here)}",
+                fatal=name == EXTENSIONS,
+            )
 
 
 def _only(words: list[str], others: list[str]) -> str:

@@ -9,20 +9,24 @@ import sys
 import time
 import zoneinfo
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 
 import apsw
 
+from ..common.unhooked import UnhookedConnection
 from ..raft.handshake import FIRST_FUNCTIONS, LONGEST_FACT
-from ..sqlite import computing
-from ..sqlite.functions import Registrar
+from ..sqlite import computing, forking
+from ..sqlite.functions import Registrar, register
 
 # What the registrar of Django's functions is called between members, and by the first release. These texts are part
 # of the protocol, not paths to import: they stay as they are wherever the function lives.
 _OUR_REGISTRAR = "django_raftsqlite.configuration.sql.register_django_functions"
 _OUR_FIRST_REGISTRAR = "django_raftsqlite.functions.register_django_functions"
+
+EXTENSIONS, READ_EXTENSIONS = "extensions", "extensions for reads"
+"""The facts about the extensions that writes may use, and about the others. A node without any omits the fact."""
 
 
 def handshake_facts(registrars: Sequence[Registrar]) -> dict[str, str]:
@@ -48,7 +52,18 @@ def handshake_facts(registrars: Sequence[Registrar]) -> dict[str, str]:
         "tzdata": _time_zone_data(),
         "functions": _functions(registrars, _OUR_REGISTRAR),
         FIRST_FUNCTIONS: _functions(registrars, _OUR_FIRST_REGISTRAR),
+        **_extensions(registrars),
     }
+
+
+def _extensions(registrars: Sequence[Registrar]) -> dict[str, str]:
+    with forking.opening, closing(UnhookedConnection(":memory:")) as connection:
+        loaded = register(connection, registrars)[0].extensions
+    found = {
+        fact: " ".join(each.description for each in loaded if each.writes == writes)
+        for fact, writes in ((EXTENSIONS, True), (READ_EXTENSIONS, False))
+    }
+    return {fact: _fitting(words) for fact, words in found.items() if words}
 
 
 def _functions(registrars: Sequence[Registrar], ours: str) -> str:

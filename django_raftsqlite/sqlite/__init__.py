@@ -13,6 +13,8 @@
   so that nodes can compare it. ``digest`` and ``content`` are for comparing what they hold;
   ``inserts`` is a shorter way to the digest of one new row.
   ``patterns`` searches by regular expressions that may take forever, in the process of ``matcher``.
+- What SQL may call: ``extensions`` loads SQLite's extensions for ``functions``, and ``names`` finds the functions,
+  collations and modules that a connection has, and that a statement uses.
 - Where a transaction runs before it is replicated: ``scratch``. ``overlay`` is for writes that are only rehearsed.
 - The database file: ``connections`` opens it, ``database_file`` keeps it open for the machine and tends its WAL,
   ``readers`` lends read-only connections, ``watch`` notices other programs, ``wal`` looks at its write-ahead log,

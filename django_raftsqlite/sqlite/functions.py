@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 import uuid
 import weakref
@@ -11,11 +12,17 @@ from typing import Any, Final
 
 import apsw
 
+from ..exceptions import OperationalError
 from . import clock
 from .entry import Counts
+from .extensions import Extension, Library, SetupResult, install
+from .names import Names, registrations, scan, without_kind
 from .patterns import APPLY_LIMIT, LIMIT, limited
 
 Registrar = Callable[["FunctionRegistry"], None]
+
+COLLATION: Final = -2
+"""What a collation has in place of a function's number of arguments."""
 
 _MAX_INTEGER = (1 << 63) - 1
 _MAX_LENGTH = 1_000_000_000  # SQLITE_MAX_LENGTH
@@ -28,13 +35,19 @@ class FunctionRegistry:
     """A connection as registrars see it: :mod:`sqlite3`'s signatures, over APSW.
 
     ``names`` are the (name, number of arguments) registered by registrars, names in lower case; collations have
-    -2 for the number. Every node must have the same set. Used while a connection is being opened, by the
+    -2 for the number. Every node must have the same set. ``extensions`` are those that registrars have loaded. Of
+    their names (see :mod:`.names`), the ``impure`` functions may register more, the ``direct_only`` ones have side
+    effects, and no write may use the ``unwritable`` ones. Changed only while a connection is being opened, by the
     thread that opens it.
     """
 
     def __init__(self, connection: apsw.Connection) -> None:
         self._connection = connection
         self._names: dict[tuple[str, int], Callable[..., Any] | None] = {}
+        self.extensions: list[Extension] = []
+        self.impure: Names = frozenset()
+        self.direct_only: Names = frozenset()
+        self.unwritable: Names = frozenset()
 
     @property
     def names(self) -> frozenset[tuple[str, int]]:
@@ -43,7 +56,8 @@ class FunctionRegistry:
     @property
     def foreign(self) -> frozenset[str]:
         """The names under which somebody else than Django registered something."""
-        return frozenset(
+        loaded = frozenset(without_kind(name) for extension in self.extensions for name in extension.names)
+        return loaded.union(
             name for (name, _), registered in self._names.items() if name not in _OURS and not _is_djangos(registered)
         )
 
@@ -71,11 +85,67 @@ class FunctionRegistry:
     def create_collation(self, name: str, callable: Callable[[str, str], int] | None, /) -> None:
         """As :meth:`sqlite3.Connection.create_collation`; None removes it."""
         self._connection.create_collation(name, callable)
-        self._names[name.lower(), -2] = callable
+        self._names[name.lower(), COLLATION] = callable
+
+    def enable_load_extension(self, enabled: bool, /) -> None:
+        """Do nothing: :meth:`load_extension` always works, and SQL's `load_extension()` never does."""
+
+    def load_extension(
+        self,
+        path: str | os.PathLike[str],
+        /,
+        *,
+        entrypoint: str | None = None,
+        setup: str = "",
+        version: str | None = None,
+        writes: bool = False,
+    ) -> None:
+        """Load an extension, as :meth:`sqlite3.Connection.load_extension` does. Raises OperationalError.
+
+        ``setup``
+            SQL that runs after loading, such as ``"SELECT icu_load_collation('de', 'german')"``. It may not write.
+        ``version``
+            Any text that changes whenever the extension's results may. Members compare it.
+        ``writes``
+            Whether writes and the schema may use the extension's functions and collations, which must then give the
+            same results on every machine. It requires a ``version``, and members that differ refuse each other.
+        """
+        library = Library(os.fspath(path), entrypoint)
+        extension = install(self._connection, library, version=version, writes=writes, setup=setup)
+        self.extensions.append(extension)
+        self.impure |= extension.impure
+        self.direct_only |= extension.direct_only
+        self.unwritable |= extension.unwritable
+        for name, narg in self._names:
+            if f"{name}()" in extension.names and name not in _OURS:
+                self._names[name, narg] = None  # so that register() does not put Django's function back
+
+    def has_loaded(self, library: Library) -> bool:
+        """Return whether a registrar has loaded this extension."""
+        return any(library.is_same(each.library) for each in self.extensions)
+
+    def setup_result(self, wording: str) -> SetupResult | None:
+        """Return the result of a statement if it is part of an extension's setup."""
+        return next((each.setup[wording] for each in self.extensions if wording in each.setup), None)
 
     def execute(self, sql: str, parameters: Any = None) -> apsw.Cursor:
-        """Run a statement, for registrars that ask what the library can do."""
-        return self._connection.execute(sql, parameters)
+        """Run a statement, for registrars that ask what the library can do.
+
+        Raises OperationalError if it registers something through an extension, since members could not compare that.
+        """
+        before = registrations(self._connection) if self.may_register(sql) else None
+        cursor = self._connection.execute(sql, parameters)
+        if before is not None and registrations(self._connection) != before:
+            cursor.close(True)
+            raise OperationalError(
+                f'OPTIONS["functions"] sets up an extension with execute({sql!r}): pass that SQL to '
+                "load_extension(..., setup=...) instead, so that members can compare it"
+            )
+        return cursor
+
+    def may_register(self, sql: str) -> bool:
+        """Return whether a statement calls a function of an extension that may register something."""
+        return bool(self.impure) and not self.impure.isdisjoint(scan(sql).names)
 
     def registered(self, name: str, narg: int) -> Callable[..., Any] | None:
         """Return what a registrar registered under this name, if anything."""

@@ -14,6 +14,7 @@ from .entry import COUNTS_SINCE, SINCE, Base, ItemKind, Result, SeenChanges, Sta
 from .errors import NodeFault, StatementError, convert_error
 from .execution import run
 from .functions import Registrar
+from .names import registrations
 from .pragmas import StatePragmas
 from .tables import read_place
 from .text import DDL, DML, traits
@@ -129,6 +130,23 @@ class Scratch:
 
     def execute(self, statement: Statement) -> Result:
         """Run a statement to its end. Raises StatementError; look at :attr:`in_transaction` afterwards."""
+        if not self._connection.registry.may_register(statement.sql):
+            return self._execute(statement)
+        before = registrations(self._connection)
+        try:
+            return self._execute(statement)
+        finally:
+            # What only this connection has would pass every later trial, and fail at apply.
+            if registrations(self._connection) != before:
+                self.close()
+                self.open()
+                raise StatementError(
+                    apsw.SQLITE_ERROR,
+                    "the transaction was rolled back, since this statement registers something on one connection"
+                    " only: make it the setup of its extension in OPTIONS['functions']",
+                )
+
+    def _execute(self, statement: Statement) -> Result:
         verb = traits(statement.sql).verb
         if verb in _REFUSED_ON_SCRATCH:
             raise StatementError(apsw.SQLITE_ERROR, f"{verb} cannot be run within a transaction")

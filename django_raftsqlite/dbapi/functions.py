@@ -1,0 +1,211 @@
+"""Gives a function, collation or module one meaning in all statements of a connection, or refuses the statement.
+
+A statement runs on one of three SQLite connections. A reader has all names. Scratch, which runs the reads of a
+transaction that holds the write lease, lacks those that the application registered on its own connection. The other
+members' apply connections may also lack extensions that are not meant for writes, or compute them differently.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+import apsw
+
+from ..exceptions import NotSupportedError
+from ..sqlite.extensions import Library, wording
+from ..sqlite.functions import COLLATION, FunctionRegistry
+from ..sqlite.names import (
+    Names,
+    Registration,
+    SchemaUses,
+    Text,
+    collation,
+    function,
+    impure,
+    names_of,
+    registrations,
+    scan,
+    schema_uses,
+)
+from ..sqlite.text import traits
+from .errors import operational
+from .reading import Answer, Reader, Readers, bind, select
+from .script import Read
+
+_ADVICE: Final = "Register it with OPTIONS['functions'] instead (docs/functions.md)."
+_TEMP: Final = "Create an extension's virtual tables in the schema temp."
+
+
+class Functions:
+    """The functions, collations and modules of one Connection, whose lock the caller holds.
+
+    ``_local`` are the names that only this Connection's readers have, or have in a meaning of their own. ``_impure``
+    are those of them that may register more when they are called. The rest is known to each reader's ``registry``.
+    """
+
+    def __init__(self, readers: Readers) -> None:
+        self._readers = readers
+        self._local: Names = frozenset()
+        self._impure: Names = frozenset()
+        self._shared: Names = frozenset()  # what a reader had before the first local name
+        self._uses: tuple[object, SchemaUses] | None = None
+
+    @property
+    def any_local(self) -> bool:
+        """Whether the application has registered anything on this Connection, or may have through SQL."""
+        return bool(self._local or self._impure)
+
+    # ---- registering
+
+    def create(self, name: str, narg: int, code: object, register: Callable[[FunctionRegistry], None]) -> None:
+        """Register a Python function or collation on all readers, unless every connection has that very ``code``."""
+        shared = code is not None and self._registry.registered(name, narg) == code
+        name = collation(name) if narg == COLLATION else function(name)
+        if shared and name not in self._local:
+            return
+        self._note_shared()
+        self._readers.alter(lambda connection: register(FunctionRegistry(connection)))
+        self._local |= {name}
+
+    def enable_loading(self, *, enabled: bool) -> None:
+        """Allow or forbid :meth:`load`, and SQL's `load_extension()`."""
+        self._readers.alter(lambda connection: connection.enable_load_extension(enabled))
+        self._impure |= {function("load_extension")}
+
+    def load(self, library: Library) -> None:
+        """Load an extension on all readers, unless every connection has it. Raises OperationalError."""
+        if self._registry.has_loaded(library):
+            return
+        self._note_shared()
+        try:
+            self._add(self._readers.alter(library.load))
+        except apsw.Error as error:
+            raise operational(str(error)) from error
+
+    def _add(self, found: frozenset[Registration]) -> None:
+        self._local |= names_of(found)
+        self._impure |= impure(found)
+
+    def _note_shared(self) -> None:
+        self._shared = self._shared or names_of(registrations(self._readers.current().connection))
+
+    @property
+    def _registry(self) -> FunctionRegistry:
+        return self._readers.current().connection.registry
+
+    # ---- statements on a reader
+
+    def select(self, reader: Reader, sql: str, parameters: Any, read: Read | None = None) -> Answer:
+        """Begin a statement on a reader, as :func:`.reading.select` does, and note whatever it registers."""
+        registry = reader.connection.registry
+        if not (self._local or self._impure or registry.impure):
+            return select(reader, sql, parameters, self._readers, read)
+        text = scan(sql)
+        self._check_indexes(text)
+        if text.names.isdisjoint(self._impure) and text.names.isdisjoint(registry.impure):
+            return select(reader, sql, parameters, self._readers, read)
+        done = registry.setup_result(wording(sql))
+        if done is not None:  # SQLite would refuse to register the same again
+            if read is not None:
+                read.complete = True
+                read.add(done.rows)
+            return Answer(done.columns, list(done.rows))
+        self._note_shared()
+        before = registrations(reader.connection)
+        try:
+            return select(reader, sql, parameters, self._readers, read)
+        finally:
+            if added := registrations(reader.connection) - before:
+                self._add(added)
+                self._repeat_on_others(reader, sql, parameters)
+
+    def _repeat_on_others(self, reader: Reader, sql: str, parameters: Any) -> None:
+        """Have this Connection's other readers run a statement that has registered something on ``reader``."""
+        bound = bind(reader, sql, parameters)
+
+        def repeat(connection: apsw.Connection) -> None:
+            if connection is not reader.connection:
+                with suppress(apsw.Error):  # the statement that needs the name will report that it is missing
+                    connection.execute(sql, bound).fetchall()
+
+        reader.set_apart()
+        self._readers.alter(repeat)
+
+    def _check_indexes(self, text: Text) -> None:
+        """Refuse a read that could search an index by another meaning than the index was built with."""
+        replaced = self._local & self._shared
+        if not replaced:
+            return
+        uses = self._schema_uses()
+        used = _first(replaced & (text.names | _through(text, uses.reading)), text, uses.indexed, named=False)
+        if used is not None:
+            raise NotSupportedError(
+                f"{used} is registered on this connection only, but the index was built without it, so a search could"
+                f" miss rows. {_ADVICE}"
+            )
+
+    # ---- statements on scratch, and in the log
+
+    def reader_only(self, sql: str) -> str | None:
+        """Return why a read means something else on scratch, or None if it does not."""
+        registry = self._registry
+        if not (self._local or registry.direct_only):
+            return None
+        text = scan(sql)
+        if self._local and (used := _first(self._local, text, self._schema_uses().reading)):
+            return f"{used} is registered on this connection only, not with OPTIONS['functions']"
+        if used := _first(registry.direct_only, text, {}):
+            return f"{used} has side effects, and belongs in the setup of its extension in OPTIONS['functions']"
+        return None
+
+    def check_locked_read(self, sql: str) -> None:
+        """Raise NotSupportedError for a read that cannot run under the write lease."""
+        why = self.reader_only(sql)
+        if why is not None:
+            raise NotSupportedError(
+                f"{why}, so a transaction cannot use it after its first write, with select_for_update(), or in the"
+                " mode IMMEDIATE (docs/functions.md)."
+            )
+
+    def check_write(self, sql: str) -> None:
+        """Raise NotSupportedError for a write that uses, itself or through the schema, what a member may lack."""
+        unwritable = self._registry.unwritable
+        if not (self._local or unwritable) or traits(sql).verb == "DROP":
+            return
+        text, writing = scan(sql), self._schema_uses().writing
+        if used := _first(self._local, text, writing):
+            raise NotSupportedError(
+                f"{used} is registered on this connection only; a write may use only what every node has. {_ADVICE}"
+                f" {_TEMP}"
+            )
+        if used := _first(unwritable, text, writing):
+            raise NotSupportedError(
+                f"{used} comes from an extension, and is for reads only: read the result first, and pass it to the"
+                " write. With writes=True in OPTIONS['functions'], a write may use an extension's collations, and its"
+                f" functions without side effects. {_TEMP}"
+            )
+
+    def _schema_uses(self) -> SchemaUses:
+        connection = self._readers.current().connection
+        wanted = self._local | connection.registry.unwritable
+        key = (connection.generation, connection.pragma("schema_version"), wanted)
+        if self._uses is None or self._uses[0] != key:
+            self._uses = (key, schema_uses(connection, wanted))
+        return self._uses[1]
+
+
+def _through(text: Text, uses: Mapping[str, Names]) -> Names:
+    """Return the names that a statement uses through its tables and views."""
+    return frozenset().union(*(uses[table] for table in uses.keys() & text.words))
+
+
+def _first(names: Names, text: Text, uses: Mapping[str, Names], *, named: bool = True) -> str | None:
+    """Return, for a message, one of the names that a statement uses through the schema, or has ``named`` itself."""
+    if named and (used := names & text.names):
+        return min(used)
+    for table in sorted(uses.keys() & text.words):
+        if used := names & uses[table]:
+            return f"{min(used)}, which the schema uses for {table},"
+    return None
