@@ -1,4 +1,4 @@
-"""How a group of one continues after its database file was edited or replaced while its node was stopped.
+"""How a group of one continues after its database file was edited, replaced, or brought without its log.
 
 Nobody has another content, so what is there is right. But the log did not produce it: no entry of the log may be
 applied to another file, and a member that joins later needs a copy.
@@ -91,6 +91,25 @@ def adopt(config: NodeConfig, note: FileNote, machine: StateMachine) -> None:
         machine.replacer.adopt(index, term, foreign=foreign)
         note_unlogged(log, index)
     logger.warning("node %s: %s. %s", config.address, note.changed, ADOPTED)
+
+
+def adopt_copy(config: NodeConfig, machine: StateMachine) -> bool:
+    """Begin a new log after the content of a node's file that came without its log; return whether there was one.
+
+    The node that the file came from may still run, and this one forks its history. So the copy gets a new lineage,
+    and no claim on that node's backups. Only for a node that is alone. Raises OperationalError.
+    """
+    if machine.applied_index == 0:
+        return False
+    if _path(config).exists():
+        with _log(config) as log:  # a start that failed leaves an empty one
+            if log.last_index:
+                return False
+    if not is_alone(config):
+        return False
+    machine.replacer.adopt(0, 0, foreign=True)
+    logger.warning("node %s: %s came without its log. %s", config.address, config.name, ADOPTED)
+    return True
 
 
 def accept(config: NodeConfig, note: FileNote, machine: StateMachine) -> None:

@@ -53,7 +53,9 @@ def open_machine(config: NodeConfig, note: FileNote, suspect: str | None) -> tup
             "not have them. Move the file aside, start the cluster without it, and then run: manage.py raft load "
             "FILE"
         )
-    if adopts:
+    if suspect is None and adoption.adopt_copy(config, machine):
+        note.compared()
+    elif adopts:
         adoption.adopt(config, note, machine)
     elif note.touched is not None and adoption.is_alone(config):
         adoption.accept(config, note, machine)

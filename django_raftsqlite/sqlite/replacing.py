@@ -24,6 +24,7 @@ from .tables import (
     create,
     forget_archive,
     forget_backups,
+    forget_log,
     load_state,
     save_definitions,
     save_protocol,
@@ -77,8 +78,8 @@ class Replacer:
 
         This is for a group of one, where nobody has another content. A new lineage begins, since no transaction has
         seen this state. It is on the disk when this returns. ``foreign`` means that the file may be another
-        database's, so the backups that it lists are not claimed. Scratch must be rolled back. Raises OSError and
-        apsw.Error.
+        database's, so the backups that it lists are not claimed. With ``index`` 0, a new log begins. Scratch must be
+        rolled back. Raises OSError and apsw.Error.
         """
         connection = self._file.connection
         create(connection)  # in another site's file they are missing
@@ -108,7 +109,9 @@ class Replacer:
                 locks.save(connection)
             if foreign:
                 forget_backups(connection)
-            save_unlogged(connection, index)
+            if index == 0:
+                forget_log(connection)
+            save_unlogged(connection, max(index, 1))
             connection.execute("COMMIT")
         except BaseException:
             connection.execute("ROLLBACK")

@@ -254,6 +254,11 @@ def forget_archive(connection: apsw.Connection) -> None:
     connection.execute("DELETE FROM _raftsqlite_meta WHERE key = 'archive'")
 
 
+def forget_log(connection: apsw.Connection) -> None:
+    """Delete what refers to indexes of a log that is gone, within the caller's transaction."""
+    connection.execute("DELETE FROM _raftsqlite_meta WHERE key = 'abort' OR key GLOB 'left *'")
+
+
 def load_unlogged(connection: apsw.Connection) -> int:
     """Up to which log index something was changed that the log does not have; 0 where nothing was."""
     rows: Any = connection.execute("SELECT value FROM _raftsqlite_meta WHERE key = 'unlogged'").fetchall()

@@ -11,6 +11,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,7 @@ import pytest
 
 from django_raftsqlite.dbapi.connection import Connection
 from django_raftsqlite.exceptions import OperationalError, TransactionConflict
+from django_raftsqlite.node import adoption
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.process import ProcessNode
 from tests.support.forks import fork
@@ -300,3 +302,60 @@ def test_what_is_written_to_a_copy_beside_an_old_wal_survives_a_kill(config: Nod
     wal.write_bytes(old)
     killed(config, "INSERT INTO t VALUES ('acknowledged')")
     stays(start(), [("acknowledged",)])
+
+
+def copied_to_a_new_folder(config: NodeConfig, start: Open) -> NodeConfig:
+    """Return the settings of a new node, whose file is a copy of a running one's, with its backups and an abort."""
+    node = start()
+    write(node, "CREATE TABLE t(x)")
+    write(node, "INSERT INTO t VALUES ('copied')")
+    node.claim_backup(b"b" * 16, timeout=10)
+    name = config.name.parent / "new" / config.name.name
+    name.parent.mkdir()
+    back_up(config.name).rename(name)
+    by_hand(name, "INSERT INTO _raftsqlite_meta VALUES ('abort', x'0000000000000005')")
+    (port,) = free_ports(1)
+    return replace(config, name=name, address=f"127.0.0.1:{port}", peers=(f"127.0.0.1:{port}",))
+
+
+def test_a_copy_without_its_log_begins_a_history_of_its_own(config: NodeConfig, start: Open) -> None:
+    new = copied_to_a_new_folder(config, start)
+    lineage = "SELECT lineage FROM _raftsqlite_state"
+    inherited = "SELECT key FROM _raftsqlite_meta WHERE key IN ('abort', 'database') OR key GLOB 'backup *'"
+    with closing(sqlite3.connect(new.name)) as copy:
+        lineages = copy.execute(lineage).fetchall()
+        assert len(copy.execute(inherited).fetchall()) == 3
+    for row in ("first start", "second start"):
+        with closing(ProcessNode(new)) as node:
+            write(node, "INSERT INTO t VALUES (?)", row)
+            lineages += read(node, lineage)
+            assert read(node, inherited) == []
+    assert lineages[0] != lineages[1] == lineages[2]
+    (port,) = free_ports(1)
+    other = NodeConfig(new.name.with_name("second"), f"127.0.0.1:{port}", (), join=new.peers, secret=new.secret)
+    with closing(ProcessNode(new)) as node, closing(ProcessNode(other)) as second:
+        node.backend()
+        second.backend()
+        eventually(lambda: second.status()["digest"] == node.status()["digest"], "a member that joins has caught up")
+        assert read(second, ALL) == [("copied",), ("first start",), ("second start",)]
+
+
+def test_a_copy_is_adopted_after_an_earlier_release_has_refused_it(
+    config: NodeConfig, start: Open, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """That start has left an empty log."""
+    new = copied_to_a_new_folder(config, start)
+    with monkeypatch.context() as earlier, closing(ProcessNode(new)) as node:
+        earlier.setattr(adoption, "adopt_copy", lambda *_: False)
+        with pytest.raises(OperationalError, match="do not belong together"):
+            node.backend()
+    with closing(ProcessNode(new)) as node:
+        write(node, "INSERT INTO t VALUES ('new')")
+        assert read(node, ALL) == [("copied",), ("new",)]
+
+
+def test_a_node_with_peers_does_not_adopt_a_copy(config: NodeConfig, start: Open) -> None:
+    new = copied_to_a_new_folder(config, start)
+    peers = (new.address, *(f"127.0.0.1:{port}" for port in free_ports(2)))
+    with closing(ProcessNode(replace(new, peers=peers))) as node:
+        assert "do not belong together" in str(node.status())
