@@ -1,7 +1,7 @@
 """Settings from outside of the settings file: ``RAFTSQLITE_<ALIAS>``, and the process's command line.
 
 The variable holds JSON that is merged over ``DATABASES[alias]``, so that the same code runs as any node. The command
-line shows whether the process will soon end.
+line shows whether the process will soon end, and whether its job is to host nodes.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import json
 import os
 import re
 from collections.abc import Mapping, MutableMapping, Sequence
+from itertools import pairwise, takewhile
 from pathlib import PurePath
 from typing import Any
 
@@ -26,6 +27,12 @@ MERGED = "_RAFTSQLITE_MERGED"
 
 LASTING = frozenset({"runserver", "testserver", "runcluster"})
 """Django's and our own commands that serve until they are stopped; ``raft node`` is another."""
+
+FINGERPRINT = "RAFT_SERVE_FINGERPRINT"
+"""A running ``raft serve`` sets this variable for the code that is to replace it, so later releases must keep it."""
+
+_WITH_VALUE = frozenset({"--pythonpath", "--settings", "--verbosity", "-v"})
+"""Django's options that take a value."""
 
 
 def environment_variable(alias: str) -> str:
@@ -97,6 +104,17 @@ def is_short_lived(argv: Sequence[str]) -> bool:
     if command == "raft":
         return {"http", "node", "serve", "worker"}.isdisjoint(argv[2:])
     return command is not None and command not in LASTING
+
+
+def is_hosting_command(argv: Sequence[str]) -> bool:
+    """Return whether ``argv`` is ``raft node`` or ``raft serve``, which ignore ``"host": False``.
+
+    That must be known before the command runs, since an application may query the database while Django starts.
+    """
+    if command_of(argv) != "raft" or "--reload" in takewhile("--".__ne__, argv) or FINGERPRINT in os.environ:
+        return False
+    verbs = (word for before, word in pairwise(argv[1:]) if not word.startswith("-") and before not in _WITH_VALUE)
+    return next(verbs, None) in {"node", "serve"}
 
 
 def command_of(argv: Sequence[str]) -> str | None:

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from types import TracebackType
 
+from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import CommandError
+from django.db import connections
 
 from ..checks.following import wrong_offset
 from ..common.clock import monotonic
+from ..configuration import configure
 from ..configuration.following import followed_by
 from ..exceptions import OperationalError
 from ..node.api import NodeConfig
-from ..node.registry import open_node
+from ..node.registry import close_node, find_node, open_node
+from ..status import aliases as all_aliases
 from .context import configuration_of
 
 POLL = 1.0
@@ -40,12 +44,32 @@ class _Hosted:
         self.pause = FIRST_PAUSE
 
 
+def _close_early_nodes(wanted: Iterable[NodeConfig]) -> None:
+    """Close the nodes that queries have opened while Django started, unless they are as :class:`Hosting` needs them.
+
+    A process keeps the first configuration of a node, which may forbid hosting. And a node that is not ``wanted``
+    here is left to its own ``raft node``.
+    """
+    kept = [find_node(config) for config in wanted]
+    for alias in all_aliases():
+        try:
+            node = find_node(configure(alias, connections.settings[alias]).node)
+        except ImproperlyConfigured:
+            continue
+        if node is None:
+            continue
+        is_wrong = (not node.config.host or node.config.reluctant) if node in kept else node.hosting
+        if is_wrong:
+            connections.close_all()
+            close_node(node.config.name)
+
+
 class Hosting:
     """The nodes of ``aliases``, hosted here even if ``OPTIONS["host"]`` keeps other processes from hosting.
 
-    Create it before anything in the process uses a database, call :meth:`check` every :data:`POLL` seconds, and
-    :meth:`close` it. ``report`` gets a line whenever the state of a node changes. Nothing waits for a leader, since
-    all members start this way. Belongs to one thread. Raises CommandError or ImproperlyConfigured for wrong settings.
+    Call :meth:`check` every :data:`POLL` seconds, and :meth:`close` it. ``report`` gets a line whenever the state of
+    a node changes. Nothing waits for a leader, since all members start this way. Belongs to one thread. Raises
+    CommandError or ImproperlyConfigured for wrong settings.
     """
 
     def __init__(self, aliases: Sequence[str], report: Callable[[str], object]) -> None:
@@ -53,6 +77,7 @@ class Hosting:
         for alias, config in configs.items():
             if (problem := wrong_offset(alias, config)) is not None:
                 raise CommandError(str(problem))
+        _close_early_nodes(configs.values())
         self._report = report
         self._started = False
         self._hosted = [

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from django_raftsqlite.configuration import TEST, configure
-from django_raftsqlite.configuration.environment import is_short_lived
+from django_raftsqlite.configuration.environment import FINGERPRINT, is_hosting_command, is_short_lived
 
 PEERS = ["127.0.0.1:7101", "127.0.0.1:7102"]
 
@@ -72,3 +72,20 @@ def test_a_test_database_is_not_shy(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     """It is a group of one."""
     monkeypatch.setattr(sys, "argv", ["manage.py", "test"])
     assert not configured(tmp_path, **{TEST: True})
+
+
+@pytest.mark.parametrize(
+    ("line", "hosts"),
+    [
+        ("manage.py raft node", True),
+        ("manage.py raft --settings node -v 2 serve -- uvicorn --reload", True),
+        ("manage.py raft serve --reload", False),
+        ("manage.py raft only mails -- node server.js", False),
+        ("manage.py raft", False),
+        ("manage.py shell node", False),
+    ],
+)
+def test_only_raft_node_and_raft_serve_host_against_the_settings(line: str, hosts: bool, monkeypatch: Any) -> None:
+    assert is_hosting_command(line.split()) is hosts
+    monkeypatch.setenv(FINGERPRINT, "{}")
+    assert not is_hosting_command(line.split())
