@@ -44,6 +44,7 @@ def check_settings(
     configurations = _configurations()
     found += settings_checks.of_all(configurations)
     found += storage_checks.of_storages()
+    found += site_checks.of_migrate(configurations)
     return [*found, *cache_checks.of_caches(), *site_checks.of_middleware(configurations)]
 
 

@@ -9,6 +9,7 @@ from django.conf import settings
 from django.contrib.sessions.middleware import SessionMiddleware
 from django.core import checks
 from django.core.files.storage import FileSystemStorage
+from django.core.management import get_commands, load_command_class
 
 from ..common.addresses import is_loopback, split_address
 from ..configuration import Configuration
@@ -17,6 +18,7 @@ from ..node.members_file import is_alone
 from .caches import is_a
 from .settings import NETWORK_FILE_SYSTEMS, file_system_of
 
+PACKAGE = "django_raftsqlite"
 IN_A_COOKIE = "django.contrib.sessions.backends.signed_cookies"
 
 
@@ -34,6 +36,23 @@ def of_middleware(configurations: Mapping[str, Configuration]) -> Iterator[check
             "session, such as a login, the user's next request may see the old session on another machine.",
             hint=f'Move it to the top: MIDDLEWARE.insert(0, "{settings.MIDDLEWARE[ours]}").',
             id="raftsqlite.W018",
+        )
+
+
+def of_migrate(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:
+    """Warn if another application's ``migrate`` hides the one that takes the cluster's lock."""
+    owner = get_commands()["migrate"]
+    if not configurations or owner == PACKAGE:
+        return
+    if not any(
+        kind.__module__.startswith(f"{PACKAGE}.") for kind in type(load_command_class(owner, "migrate")).__mro__
+    ):
+        yield checks.Warning(
+            f'The migrate command of "{owner}" hides that of "{PACKAGE}", so migrations run without the cluster\'s '
+            "lock, and two processes may apply the same one.",
+            hint=f'List "{PACKAGE}" before "{owner}" in INSTALLED_APPS. That application\'s command then runs under '
+            "the lock.",
+            id="raftsqlite.W040",
         )
 
 
