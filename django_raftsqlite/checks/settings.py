@@ -20,10 +20,12 @@ from django.core import checks
 from ..common.unhooked import UnhookedConnection
 from ..configuration import Configuration
 from ..configuration.following import followed_by
+from ..exceptions import OperationalError
 from ..node import members_file
 from ..node.api import NodeConfig
 from ..node.ownership import find_closed
 from ..sqlite.classify import Kind, classify
+from ..sqlite.computing import extensions_of
 from ..sqlite.pragmas import IGNORED
 from ..sqlite.room import lacking, temporary_folder
 from ..web.access import TOKEN_MINIMUM
@@ -55,6 +57,7 @@ def of_alias(
     yield from _temporary_files(alias, node)
     yield from _atomic_requests(alias, settings_dict, configuration)
     yield from _init_command(alias, configuration)
+    yield from _functions(alias, node)
     if (problem := wrong_offset(alias, node)) is not None:
         yield checks.Error(f"{problem.path} {problem.text}", hint=problem.advice, id=f"raftsqlite.{problem.id}")
     if followed_by(alias, {alias: dict(settings_dict)}) is None:  # a follower has its first group's certificate
@@ -248,6 +251,19 @@ def _init_command(alias: str, configuration: Configuration) -> Messages:
                     )
         finally:
             connection.close()
+
+
+def _functions(alias: str, node: NodeConfig) -> Messages:
+    try:
+        extensions_of(node.registrars)
+    except OperationalError as error:
+        yield checks.Error(
+            f'DATABASES["{alias}"]: every connection would fail: {error}',
+            hint='Correct the function that OPTIONS["functions"] names; see docs/functions.md.',
+            id="raftsqlite.E006",
+        )
+    except Exception:  # this database is empty, and the function may need the node's tables
+        return
 
 
 def _shared(first: str, second: str, one: NodeConfig, other: NodeConfig) -> Messages:

@@ -34,6 +34,7 @@ from .errors import operational
 from .reading import Answer, Reader, Readers, bind, select
 from .script import Read
 
+_LOAD: Final = function("load_extension")
 _ADVICE: Final = "Register it with OPTIONS['functions'] instead (docs/functions.md)."
 _TEMP: Final = "Create an extension's virtual tables in the schema temp."
 
@@ -50,6 +51,7 @@ class Functions:
         self._local: Names = frozenset()
         self._impure: Names = frozenset()
         self._shared: Names = frozenset()  # what a reader had before the first local name
+        self._loading = self._readers_load = False
         self._uses: tuple[object, SchemaUses] | None = None
 
     @property
@@ -71,14 +73,23 @@ class Functions:
 
     def enable_loading(self, *, enabled: bool) -> None:
         """Allow or forbid :meth:`load`, and SQL's `load_extension()`."""
-        self._readers.alter(lambda connection: connection.enable_load_extension(enabled))
-        self._impure |= {function("load_extension")}
+        self._loading = enabled
+        if not enabled:
+            self._apply_loading()
+        self._impure |= {_LOAD}
+
+    def _apply_loading(self) -> None:
+        """Tell the readers whether they may load. Until one has to, they can still return to the pool."""
+        if (enabled := self._loading) != self._readers_load:
+            self._readers.alter(lambda connection: connection.enable_load_extension(enabled))
+            self._readers_load = enabled
 
     def load(self, library: Library) -> None:
         """Load an extension on all readers, unless every connection has it. Raises OperationalError."""
         if self._registry.has_loaded(library):
             return
         self._note_shared()
+        self._apply_loading()
         try:
             self._add(self._readers.alter(library.load))
         except apsw.Error as error:
@@ -113,6 +124,8 @@ class Functions:
                 read.add(done.rows)
             return Answer(done.columns, list(done.rows))
         self._note_shared()
+        if _LOAD in text.names:
+            self._apply_loading()
         before = registrations(reader.connection)
         try:
             return select(reader, sql, parameters, self._readers, read)

@@ -9,16 +9,15 @@ import sys
 import time
 import zoneinfo
 from collections.abc import Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 
 import apsw
 
-from ..common.unhooked import UnhookedConnection
 from ..raft.handshake import FIRST_FUNCTIONS, LONGEST_FACT
-from ..sqlite import computing, forking
-from ..sqlite.functions import Registrar, register
+from ..sqlite import computing
+from ..sqlite.functions import Registrar
 
 # What the registrar of Django's functions is called between members, and by the first release. These texts are part
 # of the protocol, not paths to import: they stay as they are wherever the function lives.
@@ -57,8 +56,7 @@ def handshake_facts(registrars: Sequence[Registrar]) -> dict[str, str]:
 
 
 def _extensions(registrars: Sequence[Registrar]) -> dict[str, str]:
-    with forking.opening, closing(UnhookedConnection(":memory:")) as connection:
-        loaded = register(connection, registrars)[0].extensions
+    loaded = computing.extensions_of(registrars)
     found = {
         fact: " ".join(each.description for each in loaded if each.writes == writes)
         for fact, writes in ((EXTENSIONS, True), (READ_EXTENSIONS, False))

@@ -18,6 +18,7 @@ import apsw
 from ..common.unhooked import UnhookedConnection
 from . import forking
 from .entry import Parameters
+from .extensions import Extension
 from .functions import Registrar, register
 from .text import LONGEST_KEPT, Token, tokens
 
@@ -191,6 +192,12 @@ def limits(registrars: Iterable[Registrar]) -> str:
     names = {name.removeprefix(prefix) for name in dir(apsw) if name.startswith(prefix)} - _NO_LIMITS_OF_STATEMENTS
     with _connection(registrars) as connection:
         return " ".join(f"{name}={connection.limit(getattr(apsw, prefix + name))}" for name in sorted(names))
+
+
+def extensions_of(registrars: Iterable[Registrar]) -> list[Extension]:
+    """Return the extensions that the registrars load. Raises OperationalError if one cannot be loaded."""
+    with forking.opening, closing(UnhookedConnection(":memory:")) as connection:
+        return register(connection, registrars)[0].extensions
 
 
 def local_time() -> str:

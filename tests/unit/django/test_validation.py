@@ -132,3 +132,14 @@ def test_settings_that_name_others_than_the_group_has_are_warned_about(tmp_path:
     assert "127.0.0.1:7104" in message.msg and "127.0.0.1:7105" not in message.msg
     (folder / roster.NAME).write_text("{}")
     assert ids(check_alias("default", made)) == []
+
+
+def load_missing_extension(registry: Any) -> None:
+    registry.load_extension("/nowhere/icu")
+
+
+def test_an_extension_that_cannot_be_loaded_is_an_error(tmp_path: Path, monkeypatch: Any) -> None:
+    monkeypatch.setattr(validation, "registrar", load_missing_extension, raising=False)
+    (message,) = check_alias("default", settings(tmp_path, functions="django_raftsqlite.validation.registrar"))
+    assert message.id == "raftsqlite.E006"
+    assert "/nowhere/icu" in message.msg
