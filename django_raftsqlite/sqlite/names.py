@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 
 import apsw
 
-from .text import LONGEST_KEPT, Token, tokens
+from .text import LONGEST_KEPT, Token, quoted, tokens
 
 Names = frozenset[str]
 
@@ -70,10 +70,19 @@ def registrations(connection: apsw.Connection) -> frozenset[Registration]:
     return frozenset(
         chain(
             (Registration(function(name), flags, tuple(variant)) for name, *variant, flags in rows),
-            (Registration(collation(str(name))) for _, name in collations),
+            (Registration(collation(str(name))) for _, name in collations if _has_collation(connection, str(name))),
             (Registration(module(str(name))) for (name,) in modules if not _LAZY_MODULE.fullmatch(str(name))),
         )
     )
+
+
+def _has_collation(connection: apsw.Connection, name: str) -> bool:
+    """Return whether a collation is registered. SQLite also lists one that the schema merely names."""
+    try:
+        connection.execute(f"EXPLAIN SELECT 'a' < 'b' COLLATE {quoted(name)}").fetchall()
+    except apsw.SQLError:
+        return False
+    return True
 
 
 def names_of(found: Iterable[Registration]) -> Names:
