@@ -25,10 +25,15 @@ def test_readers_are_sent_to_the_new_file_only_when_the_old_wal_is_gone(tmp_path
     assert found == [config.name]
 
 
-def test_a_file_that_was_copied_without_its_folder_is_refused_with_the_command_to_type(tmp_path: Path) -> None:
+def test_a_file_that_is_ahead_of_its_log_is_refused_with_the_command_to_type(tmp_path: Path) -> None:
     with group(tmp_path, 1) as one:
         write(one.nodes[0], "CREATE TABLE t (a)")
         one.close()
-        shutil.rmtree(one.configs[0].folder)
+        folder = one.configs[0].folder
+        shutil.copytree(folder, tmp_path / "older", ignore=shutil.ignore_patterns("file.json"))
+        write(one.restart(0), "INSERT INTO t VALUES (1)")
+        one.close()
+        shutil.rmtree(folder)
+        (tmp_path / "older").rename(folder)
         with pytest.raises(OperationalError, match=r"mv n0.sqlite3\* aside.*raft load .*/aside/n0.sqlite3"):
             one.restart(0)
