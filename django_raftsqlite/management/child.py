@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import IO
 
 from ..common.clock import monotonic
+from . import process_group
 
 GUARD = Path(__file__).with_name("guard.py")
 
@@ -20,6 +21,8 @@ WATCHDOG = 'read -r _; kill -s TERM "$1"; sleep 5; kill -s KILL -- "-$1"'
 """Ends the process ``$1`` and its group when standard input closes, as it does when the parent is killed."""
 OOM_SCORE = 500
 """Added to a service's share of the memory, in thousandths, when Linux chooses a process to kill (proc(5))."""
+LAST_LINES = 20
+PIPE_BYTES = 65536
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +42,7 @@ class Program:
 class Service(Program):
     """Any program: ``arguments`` begin with its name, and ``environment`` is the whole of its environment."""
 
-    def start(self) -> Child:
+    def start(self) -> ServiceChild:
         """Start the program. Raises OSError."""
         return ServiceChild(self)
 
@@ -59,9 +62,10 @@ class Child:
         self.stopping = False
         self._unfinished = b""
         self._process = self._spawn()
-        self.output: IO[bytes] | None = self._process.stdout
-        if self.output is not None:
-            os.set_blocking(self.output.fileno(), False)
+        output = self._process.stdout or self._process.stderr
+        assert output is not None
+        self.output: IO[bytes] = output
+        os.set_blocking(self.output.fileno(), False)
 
     def _spawn(self) -> subprocess.Popen[bytes]:
         return subprocess.Popen(  # noqa: S603 - the project's own commands
@@ -85,12 +89,10 @@ class Child:
 
     def read_lines(self) -> tuple[list[str], bool]:
         """The lines that are there now, and whether the output has ended. Never blocks."""
-        if self.output is None:
-            return [], True
         at_end = False
         while True:
             try:
-                piece = os.read(self.output.fileno(), 65536)
+                piece = os.read(self.output.fileno(), PIPE_BYTES)
             except BlockingIOError:
                 break
             if not piece:
@@ -123,18 +125,29 @@ class Child:
                 pipe.close()
 
     def _kill_group(self) -> None:
-        with suppress(PermissionError, ProcessLookupError):  # macOS raises the first if only zombies are left
-            os.killpg(self._process.pid, signal.SIGKILL)
+        _send(-self.pid, signal.SIGKILL)
 
 
 class ServiceChild(Child):
-    """A :class:`Service` while it runs. It writes directly to this process's output, so ``output`` is None."""
+    """A :class:`Service` while it runs. Its standard output is this process's own.
+
+    ``output`` is its standard error, which :meth:`read_lines` copies unchanged to that of this process.
+    """
 
     STOP = signal.SIGTERM
 
+    def __init__(self, program: Program) -> None:
+        super().__init__(program)
+        self._tail = b""
+        self._terminated: set[int] = set()
+
     def _spawn(self) -> subprocess.Popen[bytes]:
         process = subprocess.Popen(  # noqa: S603 - the operator's own command
-            self.program.arguments, stdin=subprocess.DEVNULL, env=self.program.environment, start_new_session=True
+            self.program.arguments,
+            stdin=subprocess.DEVNULL,
+            stderr=subprocess.PIPE,
+            env=self.program.environment,
+            start_new_session=True,
         )
         # When memory runs out, Linux should kill a child rather than the nodes.
         with suppress(OSError):
@@ -149,10 +162,54 @@ class ServiceChild(Child):
                 start_new_session=True,
             )
         except OSError:
-            process.kill()
-            process.wait()
+            with process:
+                process.kill()
             raise
         return process
+
+    @property
+    def last_lines(self) -> list[str]:
+        """The last lines of its standard error."""
+        return self._tail.decode(errors="replace").splitlines()[-LAST_LINES:]
+
+    def read_lines(self) -> tuple[list[str], bool]:
+        """Copy the standard error that is there now. Return no lines, and whether the output has ended."""
+        try:
+            piece = os.read(self.output.fileno(), PIPE_BYTES)
+        except BlockingIOError:
+            return [], False
+        self._tail = (self._tail + piece)[-4096:]
+        with suppress(OSError), open(2, "wb", closefd=False) as errors:  # trouble with the log ends no child
+            errors.write(piece)
+        return [], not piece
+
+    def ended(self) -> int | None:
+        """Return the exit status, or None while the child runs.
+
+        A child that was asked to stop lasts until the processes that it left behind have ended, such as a web server
+        behind a start script. This method sends each of those SIGTERM once.
+        """
+        status = super().ended()
+        if status is None or not self.stopping:
+            return status
+        if process_group.can_list():
+            # A server ends its own workers, and a request may still need its subprocess.
+            left = process_group.topmost(process_group.members(self.pid))
+        else:
+            left = {-self.pid} if _send(-self.pid, 0) else set()
+        for pid in left - self._terminated:
+            _send(pid, signal.SIGTERM)
+        self._terminated |= left
+        return None if left else status
+
+    def signal_gunicorn(self, number: int) -> None:
+        """Send a signal to gunicorn's master process, if this child is one or has started one."""
+        group = process_group.members(self.pid).items()
+        found = {pid: parent for pid, parent in group if process_group.is_gunicorn(process_group.command_line(pid))}
+        if not group and process_group.is_gunicorn(list(self.program.arguments)):
+            self._process.send_signal(number)
+        for pid in process_group.topmost(found):
+            _send(pid, number)
 
     def close(self) -> None:
         """Kill what it left behind, such as the workers of a web server, which would keep the port."""
@@ -160,6 +217,15 @@ class ServiceChild(Child):
         self._watchdog.kill()
         self._watchdog.communicate()
         super().close()
+
+
+def _send(pid: int, number: int) -> bool:
+    """Signal a process, or the group ``-pid``. Return whether there was one."""
+    try:
+        os.kill(pid, number)
+    except (PermissionError, ProcessLookupError):  # macOS raises the first if only zombies are left
+        return False
+    return True
 
 
 def describe_exit(status: int) -> str:

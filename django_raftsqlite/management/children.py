@@ -17,7 +17,7 @@ LONGEST_DELAY = 8.0
 
 
 class Children:
-    """The running children by name, and the programs that are due to start again.
+    """The running children by name, those that are ``leaving``, and the programs that are due to start again.
 
     One thread owns everything, and it must be the main thread or outlive the children. Only :meth:`wake` may be
     called by signal handlers and other threads.
@@ -25,6 +25,9 @@ class Children:
 
     def __init__(self, show: Callable[[str, str], None], announce: Callable[[str], None]) -> None:
         self.running: dict[str, Child] = {}
+        self.leaving: list[Child] = []
+        self.unstartable: dict[str, str] = {}
+        """Why the last start of a program has failed, by the program's name."""
         self._show, self._announce = show, announce
         self._delay: dict[str, float] = {}
         self._due: dict[str, tuple[float, Program]] = {}
@@ -43,8 +46,12 @@ class Children:
         """Start a program now, even if it was due later. Raises OSError."""
         self._due.pop(program.name, None)
         child = self.running[program.name] = program.start()
-        if child.output is not None:
-            self._selector.register(child.output, selectors.EVENT_READ, child)
+        self.unstartable.pop(program.name, None)
+        self._selector.register(child.output, selectors.EVENT_READ, child)
+
+    def retire(self, child: Child) -> None:
+        """Free the name of a stopping child, so that its successor can start before it has ended."""
+        self.leaving.append(self.running.pop(child.program.name))
 
     def start_afresh(self, program: Program) -> None:
         """Start a program as soon as possible, and forget how often it has failed."""
@@ -65,7 +72,7 @@ class Children:
                     os.read(self._wake_read, 1024)
             else:
                 self._pass_on(key.data)
-        ended = [(child, status) for child in self.running.values() if (status := child.ended()) is not None]
+        ended = [(child, status) for child in self._all() if (status := child.ended()) is not None]
         for child, _ in ended:
             self._forget(child)
         self._reap_orphans()
@@ -85,9 +92,9 @@ class Children:
         for child in self.running.values():
             child.interrupt()
         deadline = monotonic() + grace
-        while self.running:
+        while self._all():
             if hurry() or monotonic() > deadline:
-                for child in self.running.values():
+                for child in self._all():
                     child.kill()
             self.wait(0.05)
         self._selector.close()
@@ -95,11 +102,15 @@ class Children:
         os.close(self._wake_read)
         os.close(wake_write)
 
+    def _all(self) -> list[Child]:
+        return [*self.running.values(), *self.leaving]
+
     def _start_or_postpone(self, program: Program) -> None:
         try:
             self.start(program)
         except OSError as error:
-            self._postpone(program, f"cannot be started ({error})")
+            why = self.unstartable[program.name] = f"cannot be started ({error})"
+            self._postpone(program, why)
 
     def _postpone(self, program: Program, what: str) -> None:
         delay = self._delay.get(program.name, FIRST_DELAY)
@@ -115,12 +126,14 @@ class Children:
             self._unregister(child)
 
     def _unregister(self, child: Child) -> None:
-        if child.output is not None:
-            with suppress(KeyError):
-                self._selector.unregister(child.output)
+        with suppress(KeyError):
+            self._selector.unregister(child.output)
 
     def _forget(self, child: Child) -> None:
-        del self.running[child.program.name]
+        if child in self.leaving:
+            self.leaving.remove(child)
+        else:
+            del self.running[child.program.name]
         self._pass_on(child)
         self._unregister(child)
         child.close()
@@ -129,7 +142,7 @@ class Children:
         """Process 1 of a container inherits every orphan, which stays a zombie until it is waited for."""
         if os.getpid() != 1:
             return
-        own = {child.pid for child in self.running.values()}
+        own = {child.pid for child in self._all()}
         with suppress(ChildProcessError):
             while (found := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)) and found.si_pid not in own:
                 os.waitpid(found.si_pid, 0)

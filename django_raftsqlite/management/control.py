@@ -1,4 +1,4 @@
-"""The file by which ``raft serve --reload`` finds the running ``raft serve``, and learns how the reload ended."""
+"""The file by which other commands find the running ``raft serve``, and learn of its reloads and its children."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ import json
 import os
 import signal
 import time
+from collections.abc import Mapping
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +16,7 @@ from django.core.management.base import CommandError
 
 from ..common.clock import monotonic
 from ..node.api import NodeConfig
+from .served import Outcome
 
 NAME = "serve.json"
 POLL = 0.1
@@ -38,15 +41,25 @@ class ControlFile:
             raise CommandError(
                 f"raft serve is already running for {config.name}, as process {_read(path).get('pid', '?')}"
             ) from None
-        self.note_reload(0.0, None)
+        self._content: dict[str, Any] = {"pid": os.getpid(), "failing": {}}
+        self.note_reload(Outcome(0.0))
 
-    def note_reload(self, began: float, problem: str | None) -> None:
-        """Record the outcome of the reload that began at that Unix time. A full disk does not stop the service."""
-        data = json.dumps({"pid": os.getpid(), "began": began, "problem": problem}).encode()
+    def note_reload(self, outcome: Outcome) -> None:
+        """Record how a reload has ended."""
+        self._write(asdict(outcome))
+
+    def note_failing(self, failing: Mapping[str, str]) -> None:
+        """Record the children that keep dying, and how each of them ended."""
+        if failing != self._content["failing"]:
+            self._write({"failing": failing})
+
+    def _write(self, changes: Mapping[str, Any]) -> None:
+        self._content |= changes
+        data = json.dumps(self._content).encode()
         try:
             os.pwrite(self._descriptor, data, 0)
             os.ftruncate(self._descriptor, len(data))
-        except OSError:
+        except OSError:  # a full disk does not stop the service
             return
 
     def close(self) -> None:
@@ -71,7 +84,17 @@ def reload_running(config: NodeConfig, timeout: float) -> None:
             raise CommandError(f"raft serve has not finished the reload after {timeout:g} s")
         time.sleep(POLL)
     if state["problem"] is not None:
-        raise CommandError(f"the old code keeps running, because {state['problem']}. The service's log has details.")
+        result = (
+            "the old children were stopped, but" if state.get("replaced") else "the old code keeps running, because"
+        )
+        raise CommandError("\n    ".join([f"{result} {state['problem']}", *state.get("lines", ())]))
+
+
+def failing_children(config: NodeConfig) -> dict[str, str]:
+    """Return how each child of the running ``raft serve`` that keeps dying has ended, by the child's name."""
+    path = config.folder / NAME
+    failing = dict(_read(path).get("failing", {}))
+    return failing if failing and _is_locked(path) else {}
 
 
 def _read(path: Path) -> dict[str, Any]:

@@ -13,11 +13,14 @@ import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
+from types import SimpleNamespace
 
 import psutil
 import pytest
 
+from django_raftsqlite.management.control import failing_children
 from tests.support.ports import free_ports
 from tests.support.printing import Printing
 from tests.support.processes import alive
@@ -140,7 +143,7 @@ def test_a_reload_replaces_the_children_unless_the_new_code_cannot_share_the_nod
         if name == "maths.py":
             refused = site.raft("serve", "--reload")
             assert refused.wait() == 1
-            assert "restart the service" in refused.lines[-1]
+            assert "restart the service" in refused.lines[0]
         site.edit(name, after, before)
 
     assert site.raft("serve", "--reload").wait() == 0
@@ -148,6 +151,85 @@ def test_a_reload_replaces_the_children_unless_the_new_code_cannot_share_the_nod
     serve.wait_for("^web new")
     assert site.hosts() == {serve.pid}
     assert sum(line.startswith("hosting") for line in serve.lines) == 2
+
+
+def test_a_reload_fails_with_the_last_lines_of_a_new_child_that_dies_and_the_status_names_it(site: Site) -> None:
+    serve = site.raft("serve", "--", "sh", "-c", "cat broken >&2 && exit 7; echo up; exec sleep 600")
+    serve.wait_for("^up")
+    (site.folder / "broken").write_text("first line\nthe reason\n")
+    reload = site.raft("serve", "--reload")
+    assert reload.wait() == 1
+    assert "the old children were stopped, but web ended with exit status 7" in reload.lines[0]
+    assert reload.lines[1:] == ["    first line", "    the reason"]
+    serve.wait_for("restarted in 4 s")
+    assert failing_children(SimpleNamespace(folder=site.folder / "db.sqlite3.raft")) == {
+        "web": "ended with exit status 7: the reason"
+    }
+
+
+@pytest.mark.parametrize(("setting", "word"), [("ASGI_APPLICATION = 'app.run'", ""), ("", "app:run")])
+def test_an_asgi_application_that_cannot_be_imported_leaves_the_old_children(
+    site: Site, setting: str, word: str
+) -> None:
+    site.edit("conf.py", "SECRET_KEY", f"{setting}\nSECRET_KEY")
+    (site.folder / "app.py").write_text("import a_missing_package")
+    serve = site.raft("serve", "--", "sh", "-c", "echo up $$; exec sleep 600", "unix:socket", word)
+    old = int(serve.wait_for("^up").split()[1])
+    os.kill(serve.pid, signal.SIGHUP)
+    serve.wait_for("^not reloaded, because the new code does not load")
+    assert "ModuleNotFoundError: No module named 'a_missing_package'" in serve.lines
+    assert alive(old)
+
+
+STREAM = """
+import os, time
+
+def application(environ, start_response):
+    start_response("200 OK", [])
+    yield b"begun "
+    while environ["PATH_INFO"] == "/slow" and not os.path.exists("finish"):
+        time.sleep(0.05)
+    yield str(os.getppid()).encode()
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_gunicorn_behind_a_script_gets_its_signals_and_a_slow_request_does_not_keep_its_port(site: Site) -> None:
+    (port,) = free_ports(1)
+    (site.folder / "app.py").write_text(STREAM)
+    gunicorn = f"XDG_RUNTIME_DIR=. gunicorn --bind 127.0.0.1:{port} --threads 2 --graceful-timeout 60 app"
+    serve = site.raft("serve", "--", "sh", "-c", f"{gunicorn}; echo never")
+    serve.wait_for("Booting worker")
+    with closing(HTTPConnection("127.0.0.1", port, timeout=60)) as slow:
+        slow.request("GET", "/slow")
+        response = slow.getresponse()
+        for number in (signal.SIGUSR2, signal.SIGALRM, signal.SIGTTOU, signal.SIGRTMIN + 3, signal.SIGUSR1):
+            os.kill(serve.pid, number)
+        serve.wait_for("Handling signal: usr1")
+
+        since = len(serve.lines)
+        os.kill(serve.pid, signal.SIGHUP)
+        serve.wait_for("Booting worker", since=since)
+        with closing(HTTPConnection("127.0.0.1", port, timeout=60)) as quick:
+            quick.request("GET", "/")
+            new = quick.getresponse().read()
+        (site.folder / "finish").touch()
+        old = response.read()
+    assert int(old.split()[1]) != int(new.split()[1])
+    serve.wait_for("^reloaded")
+    assert serve.end(signal.SIGQUIT) == 0
+    assert sum("Handling signal: term" in line for line in serve.lines) == 2
+
+
+def test_a_closed_log_pipe_ends_neither_the_nodes_nor_a_child(site: Site) -> None:
+    """``head`` reads the first line only. The child writes, and dies once, which raft serve announces."""
+    script = "echo line >&2; [ -e once ] && echo line && touch twice && exec sleep 600; touch once"
+    shell = site.raft("serve", "--", "sh", "-c", script, before=["sh", "-c", '"$@" 2>&1 | head -n 1', "sh"])
+    try:
+        wait_until("the child was restarted", (site.folder / "twice").exists, 60)
+    finally:
+        for process in psutil.Process(shell.pid).children():
+            process.terminate()
 
 
 def test_a_child_that_ignores_the_stop_is_killed_after_the_grace_period(site: Site) -> None:

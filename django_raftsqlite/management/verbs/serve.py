@@ -5,12 +5,16 @@ from __future__ import annotations
 import json
 import math
 import os
+import re
 import shutil
 import signal
 import sys
-from collections.abc import Callable, Mapping
-from contextlib import ExitStack, closing
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack, closing, suppress
 from datetime import UTC, datetime
+from functools import partial
+from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from types import FrameType
 from typing import Any
@@ -20,9 +24,10 @@ from django.conf import settings
 from django.core.management.base import CommandError
 from django.core.servers.basehttp import get_internal_wsgi_application
 from django.utils.autoreload import get_child_arguments
+from django.utils.module_loading import import_string
 
 from ...common.clock import monotonic
-from ...configuration.environment import environment_variable, merge, read_environment
+from ...configuration.environment import FINGERPRINT, environment_variable, merge, read_environment
 from ...status import aliases
 from .. import nightly
 from ..arguments import Verbs, add_settings
@@ -32,13 +37,16 @@ from ..context import Context, configuration_of
 from ..control import ControlFile, reload_running
 from ..fingerprint import differences, fingerprint
 from ..hosting import POLL, Hosting
-from ..served import GRACE, RESTART, Backup, Services
+from ..served import GRACE, RESTART, WEB, Backup, Outcome, Services
 
-FINGERPRINT = "RAFT_SERVE_FINGERPRINT"
-"""A running ``raft serve`` sets this variable for the code that is to replace it, so later releases must keep it."""
 MOST_WORKERS = 256
 RELOAD_TIMEOUT = 3600.0
 """Seconds. The running process has shorter deadlines of its own."""
+APPLICATION = re.compile(r"([^\W\d][\w.]*):([^\W\d]\w*)(?:\(.*)?|([^\W\d][\w.]*\.[wa]sgi)")
+"""How gunicorn, uvicorn, daphne and others name an application: ``shop.asgi:application``, or ``shop.wsgi``."""
+STOPS = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
+STRAY = ("USR2", "ALRM", "VTALRM", "PROF", "IO", "PWR", "STKFLT", "XCPU", "TTIN", "TTOU")
+"""Signals that would end or freeze the nodes, like the real-time signals. Not every system has all of them."""
 
 
 def add(verbs: Verbs) -> None:
@@ -74,7 +82,7 @@ def add(verbs: Verbs) -> None:
     parser.add_argument(
         "--reload",
         action="store_true",
-        help="make the running raft serve restart its children with the new code, and fail if it cannot",
+        help="make the running raft serve restart its children with the new code, and fail unless they stay up",
     )
     add_settings(parser)
 
@@ -98,6 +106,18 @@ def _check_new_code(context: Context, running: Mapping[str, str]) -> None:
     context.command.check()
     if settings.WSGI_APPLICATION:
         get_internal_wsgi_application()
+    if asgi := getattr(settings, "ASGI_APPLICATION", None):
+        import_string(asgi)
+    _import_applications(context.options["command"])
+    _require_program(context.options["command"], _environment(context.options))
+
+
+def _import_applications(command: Sequence[str]) -> None:
+    """Import the applications that the web server's command names, if their packages are on this process's path."""
+    for found in filter(None, map(APPLICATION.fullmatch, " ".join(command).split())):
+        name = found[1] or found[3]
+        if find_spec(name.partition(".")[0]) is not None:
+            getattr(import_module(name), found[2] or "application")
 
 
 class _Signals:
@@ -106,14 +126,24 @@ class _Signals:
     def __init__(self) -> None:
         self.stops: list[int] = []
         self.services: Services | None = None
-        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGCHLD):
+        stray = [getattr(signal, f"SIG{name}") for name in STRAY if hasattr(signal, f"SIG{name}")]
+        stray += [number for number in signal.valid_signals() if number >= getattr(signal, "SIGRTMIN", math.inf)]
+        # They get a handler, because the children would inherit SIG_IGN.
+        unhandled = [number for number in stray if signal.getsignal(number) == signal.SIG_DFL]
+        for number in (*STOPS, signal.SIGHUP, signal.SIGUSR1, signal.SIGCHLD, *unhandled):
             signal.signal(number, self._on_signal)
 
     def _on_signal(self, number: int, _frame: FrameType | None) -> None:
-        if number in (signal.SIGTERM, signal.SIGINT):
+        if number in STOPS:
             self.stops.append(number)
-        if self.services is not None:
-            (self.services.reload if number == signal.SIGHUP else self.services.wake)()
+        if self.services is None:
+            return
+        if number == signal.SIGHUP:
+            self.services.reload()
+        elif number == signal.SIGUSR1:
+            self.services.reopen_logs()
+        else:
+            self.services.wake()
 
     def hurry(self) -> bool:
         """Return whether Ctrl-C was pressed a second time."""
@@ -124,8 +154,13 @@ def _serve(context: Context) -> None:
     signals = _Signals()
     environment = _environment(context.options)
     lasting = _lasting(context.options, environment)
-    check = Service("check", (*_raft(), "serve"), {**environment, FINGERPRINT: json.dumps(fingerprint())})
-    with Hosting(aliases(), context.write) as hosting, ExitStack() as stack:
+    command = context.options["command"]
+    arguments = (*_raft(), "serve", *(("--", *command) if command else ()))
+    check = Service("check", arguments, {**environment, FINGERPRINT: json.dumps(fingerprint())})
+    announce = partial(_announce, context)
+    if apps.is_installed("django_tasks_db") and not context.options["workers"]:
+        announce("this machine runs no tasks: for a worker, write --workers 1 before the --")
+    with Hosting(aliases(), announce) as hosting, ExitStack() as stack:
         hosting.check()
         control = stack.enter_context(closing(ControlFile(configuration_of(aliases()[0]).node)))
         services = signals.services = Services(
@@ -133,7 +168,7 @@ def _serve(context: Context) -> None:
             check=check,
             backup=_backup(context.options, environment),
             grace=context.options["grace"],
-            announce=context.write,
+            announce=announce,
             reloaded=_reporter(context, control),
         )
         try:
@@ -142,21 +177,32 @@ def _serve(context: Context) -> None:
             due = monotonic() + POLL
             while not signals.stops:
                 services.step(max(due - monotonic(), 0.0))
+                control.note_failing(services.failing)
                 if monotonic() >= due:
                     hosting.check()
                     due = monotonic() + POLL
         finally:
             context.notify("STOPPING=1")
             services.close(signals.hurry)
-    context.write(f"stopped hosting {', '.join(hosting.addresses)}")
+    announce(f"stopped hosting {', '.join(hosting.addresses)}")
 
 
-def _reporter(context: Context, control: ControlFile) -> Callable[[float, str | None], None]:
-    def report(began: float, problem: str | None) -> None:
-        text = "reloaded" if problem is None else f"not reloaded, because {problem}"
-        context.write(text)
+def _announce(context: Context, text: str) -> None:
+    """Print a line. Trouble with the log must not end the nodes."""
+    with suppress(OSError):
+        try:
+            context.write(text)
+        except BrokenPipeError:  # the reader is gone for good, and new children would inherit the pipe
+            with Path(os.devnull).open("wb") as nowhere:
+                os.dup2(nowhere.fileno(), 1)
+
+
+def _reporter(context: Context, control: ControlFile) -> Callable[[Outcome], None]:
+    def report(outcome: Outcome) -> None:
+        text = "reloaded" if outcome.problem is None else f"not reloaded, because {outcome.problem}"
+        _announce(context, text)
         context.notify(f"STATUS={text}")
-        control.note_reload(began, problem)
+        control.note_reload(outcome)
 
     return report
 
@@ -186,13 +232,17 @@ def _lasting(options: Mapping[str, Any], environment: Mapping[str, str]) -> list
             "write the web server's command after --, such as: manage.py raft serve -- gunicorn shop.wsgi. "
             "To host the nodes alone, use manage.py raft node."
         )
+    _require_program(command, environment)
+    if workers and not apps.is_installed("django_tasks_db"):
+        raise CommandError('--workers needs django-tasks-db: install it, and add "django_tasks_db" to INSTALLED_APPS')
+    web = [Service(WEB, tuple(command), environment)] if command else []
+    return web + [Service(f"worker {number + 1}", (*_raft(), "worker"), environment) for number in range(workers)]
+
+
+def _require_program(command: Sequence[str], environment: Mapping[str, str]) -> None:
     if command and shutil.which(command[0], path=environment["PATH"]) is None:
         hint = "write the command without quotes" if " " in command[0] else "install it, or write its path"
         raise CommandError(f"there is no program {command[0]!r} that this user may run: {hint}")
-    if workers and not apps.is_installed("django_tasks_db"):
-        raise CommandError('--workers needs django-tasks-db: install it, and add "django_tasks_db" to INSTALLED_APPS')
-    web = [Service("web", tuple(command), environment)] if command else []
-    return web + [Service(f"worker {number + 1}", (*_raft(), "worker"), environment) for number in range(workers)]
 
 
 def _backup(options: Mapping[str, Any], environment: Mapping[str, str]) -> Backup | None:
