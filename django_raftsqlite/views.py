@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from django.contrib.auth.decorators import login_not_required
 from django.core.exceptions import ImproperlyConfigured
 from django.db import Error
 from django.http import HttpRequest, HttpResponse, JsonResponse
@@ -19,6 +20,7 @@ class BadQuery(ValueError):
     """A parameter of the query cannot be used; the text says why."""
 
 
+@login_not_required
 @require_safe
 @never_cache
 def livez(_request: HttpRequest) -> HttpResponse:
@@ -26,6 +28,7 @@ def livez(_request: HttpRequest) -> HttpResponse:
     return HttpResponse("ok\n", content_type=PLAIN)
 
 
+@login_not_required
 @require_safe
 @never_cache
 def readyz(request: HttpRequest) -> HttpResponse:
@@ -42,6 +45,7 @@ def readyz(request: HttpRequest) -> HttpResponse:
     return HttpResponse(text, status=503 if faults else 200, content_type=PLAIN)
 
 
+@login_not_required
 @require_safe
 @never_cache
 @guarded
@@ -64,6 +68,7 @@ def status(request: HttpRequest) -> HttpResponse:
     return JsonResponse(told, status=200 if answered else 503, json_dumps_params={"indent": 2})
 
 
+@login_not_required
 @require_safe
 @never_cache
 @guarded
