@@ -20,4 +20,4 @@ VOLUME /srv/data
 EXPOSE 7100 8000
 
 # The node, and gunicorn as its child. Add "--workers", "1" after "serve" to run tasks.
-CMD ["python", "manage.py", "raft", "serve", "--grace", "25", "--", "gunicorn", "--bind", "0.0.0.0:8000", "--workers", "2", "--threads", "4", "--graceful-timeout", "20", "project.wsgi"]
+CMD ["python", "manage.py", "raft", "serve", "--grace", "25", "--", "gunicorn", "--bind", "0.0.0.0:8000", "--workers", "2", "--threads", "64", "--graceful-timeout", "20", "project.wsgi"]

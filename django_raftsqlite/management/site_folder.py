@@ -6,7 +6,7 @@ import hashlib
 import json
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import asdict
 from pathlib import Path
@@ -14,8 +14,9 @@ from pathlib import Path
 from django.core.management.base import CommandError
 
 from ..common import files
+from ..common.wording import listed
 from .certificates import AUTHORITY_DAYS, MEMBER_DAYS, file_stem, init_authority, issue_certificate
-from .site_plan import Plan, checked_host
+from .site_plan import BODY_LIMIT, Plan, checked_host
 
 RECORD = "site.json"
 """The plan, and a digest of each file as it was written."""
@@ -33,8 +34,15 @@ class SiteFolder:
         self._undo = ExitStack()
         try:
             record = json.loads(files.text_of((path / RECORD).read_bytes()))
-            founders, hosts = (tuple(map(checked_host, record[key])) for key in ("founders", "hosts"))
-            self.plan = Plan(record["name"], record["archive"], founders, hosts)
+            self.plan = Plan(
+                record["name"],
+                record["archive"],
+                tuple(map(checked_host, record["hosts"])),
+                record.get("label", ""),  # 0.2.0 wrote neither this key nor the following ones
+                tuple(record.get("domains", ())),
+                int(record.get("body_limit", BODY_LIMIT)),
+                tuple(record.get("beside", ())),
+            )
             self._digests = dict(record["digests"])
         except FileNotFoundError:
             return
@@ -52,12 +60,27 @@ class SiteFolder:
                 self._make_folder(self.path)
                 self._write_certificates(plan)
                 notes = [note for name, text in texts.items() if (note := self._update(name, text))]
+                notes += self._notes_on_own_files(plan)
                 self._put(self.path / RECORD, json.dumps({**asdict(plan), "digests": self._digests}, indent=2) + "\n")
                 self._undo.pop_all()
         except OSError as error:
             where = error.filename or self.path
             raise CommandError(f"{where} cannot be written: {error.strerror}. Nothing was changed.") from error
         return notes
+
+    def _notes_on_own_files(self, plan: Plan) -> Iterator[str]:
+        """Name the files that count for one machine only, which 0.2.0 wrote for every machine."""
+        hosts = dict.fromkeys((*(self.plan.hosts if self.plan else ()), *plan.hosts))
+        for shared in ("environment", f"{plan.name}.service"):
+            names = [f"{file_stem(host)}/{shared}" for host in hosts]
+            own = [name for name in names if (self.path / name).exists()]
+            edited = [name for name in own if _digest((self.path / name).read_bytes()) != self._digests.get(name)]
+            if own:
+                advice = f"{listed(edited)} had edits, which a new machine lacks" if edited else "None was edited"
+                yield (
+                    f"In {self.path}, {shared} is overridden by {listed(own)}. {advice}. Move what all machines "
+                    f"need to {self.path / shared}, and delete the rest."
+                )
 
     def _write_certificates(self, plan: Plan) -> None:
         authority, key = self.path / "authority.pem", self.path / "authority.key"
@@ -82,6 +105,7 @@ class SiteFolder:
 
     def _update(self, name: str, text: str) -> str | None:
         path, digest = self.path / name, _digest(text.encode())
+        self._make_folder(path.parent)
         written, self._digests[name] = self._digests.get(name), digest
         present = _digest(path.read_bytes()) if path.exists() else None
         if present in (None, written) and present != digest:
@@ -92,7 +116,7 @@ class SiteFolder:
         return None
 
     def _put(self, path: Path, text: str) -> None:
-        mode = 0o600 if path.name.startswith("environment") else 0o644
+        mode = 0o600 if path.name.startswith("environment") else 0o755 if path.suffix == ".sh" else 0o644
         if path.exists():
             self._undo.callback(_put_back, path, path.read_bytes())
         else:

@@ -5,11 +5,10 @@ from __future__ import annotations
 import ipaddress
 import json
 import re
-import shlex
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 from django.core.management.base import CommandError
 from django.db import DEFAULT_DB_ALIAS
@@ -20,8 +19,16 @@ from .certificates import file_stem
 from .served import CHECK_TIMEOUT, GRACE, NODE_STOP
 
 TEMPLATES = Path(__file__).with_name("init_templates")
+STEPS = Path(__file__).with_name("deploy_steps")
 RAFT_PORT = 7100
 WEB_PORT = 8000
+BODY_LIMIT = 101 * 2**20
+RESOLVERS = """
+# Host names are looked up again, so that a machine can move. Remove "resolvers dns" from a server that is not in DNS.
+resolvers dns
+    parse-resolv-conf
+    hold valid 5s
+"""
 
 
 def checked_host(text: str) -> str:
@@ -50,80 +57,147 @@ class Project:
     """What the files need to know of the settings.
 
     ``followers`` maps each alias that follows the default one to whether it is a cache. ``folders`` are those that
-    the service writes to besides its own, and ``domains`` the names under which visitors reach the site.
+    the service writes to besides its own, and ``archive_folder`` is the one of them that all machines share.
+    ``local`` has the paths within the project that are not deployed.
     """
 
     settings_module: str
     application: str
     has_tasks: bool
     followers: Mapping[str, bool]
-    folders: tuple[str, ...]
-    domains: tuple[str, ...]
+    folders: tuple[str, ...] = ()
+    archive_folder: str | None = None
+    local: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """A site: ``founders`` begin its group, and ``hosts`` are its machines now. ``archive`` is a key of STORAGES."""
+    """A site on the machines ``hosts``. ``archive`` is a key of STORAGES.
+
+    ``label`` tells the site from others on a load balancer, ``domains`` are the names under which visitors reach it,
+    and ``body_limit`` is the largest request in bytes. ``beside`` has the folders of its HAProxy's other sites.
+    """
 
     name: str
     archive: str | None
-    founders: tuple[str, ...]
     hosts: tuple[str, ...]
+    label: str
+    domains: tuple[str, ...] = ()
+    body_limit: int = BODY_LIMIT
+    beside: tuple[str, ...] = ()
 
-    def files(self, project: Project) -> dict[str, str]:
-        """Return the text of each file, by its path in the output folder."""
-        addresses = [with_port(host, WEB_PORT) for host in self.hosts]
-        servers = (f"    server {file_stem(host)} {with_port(host, WEB_PORT)} check" for host in self.hosts)
+    def files(self, project: Project, others: Sequence[Plan] = ()) -> dict[str, str]:
+        """Return the text of each file, by its path in the output folder. ``others`` are the sites of ``beside``."""
+        servers = (f"    server {with_port(host, WEB_PORT)} max_fails=1 fail_timeout=5s;" for host in self.hosts)
         found = {
             ".gitignore": "# This directory has private keys.\n*\n",
-            "haproxy.cfg": _render("haproxy.cfg", servers="\n".join(servers)),
+            "deploy.sh": _render("deploy.sh", name=self.name, hosts=" ".join(self.hosts), port=str(RAFT_PORT)),
+            **{f"{STEPS.name}/{path.name}": path.read_text("utf-8") for path in sorted(STEPS.glob("*.py"))},
+            "exclude": _render(
+                "exclude", paths="\n".join(re.sub(r"[\[*?\\]", "?", f"/{each}") for each in project.local)
+            ),
+            "environment": _render("environment", name=self.name),
+            f"{self.name}.service": self._unit(project),
+            "haproxy.cfg": self._haproxy(others),
             "nginx.conf": _render(
                 "nginx.conf",
-                name=self.name,
-                servers="\n".join(f"    server {address} max_fails=1 fail_timeout=5s;" for address in addresses),
-                domains=" ".join(project.domains) or "_",
+                label=self.label,
+                servers="\n".join(servers),
+                domains=" ".join(self.domains) or "_",
+                limit=str(self.body_limit),
             ),
         }
         for host in self.hosts:
-            stem = file_stem(host)
-            found[f"{stem}/environment"] = self._environment(project, host)
-            found[f"{stem}/{self.name}.service"] = self._unit(project, host)
-            folders = "".join(f" {shlex.quote(folder)}" for folder in project.folders)
-            found[f"{stem}/install.sh"] = _render("install.sh", name=self.name, host=host, stem=stem, folders=folders)
+            found[f"{file_stem(host)}/generated"] = self._variables(project, host)
+            found[f"{file_stem(host)}/machine.json"] = self._machine(project, host)
         return found
 
-    def _environment(self, project: Project, host: str) -> str:
-        members: dict[str, Any] = {"peers": [with_port(each, RAFT_PORT) for each in self.founders]}
-        if host not in self.founders:
-            members = {"peers": None, "join": [with_port(each, RAFT_PORT) for each in self.hosts if each != host]}
+    def _variables(self, project: Project, host: str) -> str:
         own = f"/etc/{self.name}/{file_stem(host)}"
         tls = {"certificate": f"{own}.pem", "key": f"{own}.key", "authority": f"/etc/{self.name}/authority.pem"}
         archive = {} if self.archive is None else {"archive": {"storage": self.archive}}
-        options = {"node": with_port(host, RAFT_PORT), **members, "tls": tls, "host": False, **archive}
+        # An empty node founds a cluster only with all its peers, and joins the cluster that one of them already has.
+        peers = [with_port(each, RAFT_PORT) for each in self.hosts]
+        options = {"node": with_port(host, RAFT_PORT), "peers": peers, "tls": tls, "host": False, **archive}
         databases = {DEFAULT_DB_ALIAS: {"NAME": f"/var/lib/{self.name}/db.sqlite3", "OPTIONS": options}}
         for alias, is_cache in project.followers.items():
             # Without a NAME, a follower's file lies beside that of the default database.
             databases[alias] = {"NAME": "", "OPTIONS": {} if is_cache else archive}
         lines = [
-            f"# The settings of the machine {host}. Both systemd and {self.name}-manage read this file.",
+            f"# The settings of the machine {host}, from raft init.",
             '# With "host": false, only raft serve hosts the nodes, so they stop when the service stops.',
             f"DJANGO_SETTINGS_MODULE={project.settings_module}",
+            f"MACHINE_HOST={host}",
+            f"MACHINE_BIND='{with_port(host, WEB_PORT)}'",
             *(f"{environment_variable(alias)}='{_json(value)}'" for alias, value in databases.items()),
         ]
         return "\n".join(lines) + "\n"
 
-    def _unit(self, project: Project, host: str) -> str:
+    def _machine(self, project: Project, host: str) -> str:
+        """Return what the steps of a deploy need to know."""
+        facts = {
+            "name": self.name,
+            "host": host,
+            "stem": file_stem(host),
+            "port": RAFT_PORT,
+            "folders": project.folders,
+            "archive": project.archive_folder,
+            "web": with_port(host, WEB_PORT),
+            "probe": "/raft/readyz?leader",
+            "page": "/",
+            "answer_seconds": 60,
+            "catch_up_seconds": 600,
+        }
+        return json.dumps(facts, indent=2) + "\n"
+
+    def _unit(self, project: Project) -> str:
         quoted = (re.sub(r'(["\\])', r"\\\1", folder).replace("%", "%%") for folder in project.folders)
         return _render(
             "unit.service",
             name=self.name,
             workers=str(int(project.has_tasks)),
-            bind=with_port(host, WEB_PORT),
             application=project.application,
             reload_seconds=f"{CHECK_TIMEOUT + GRACE + NODE_STOP:g}",
             stop_seconds=f"{GRACE + NODE_STOP:g}",
             writable="".join(f' "-{folder}"' for folder in quoted),
         )
+
+    def _haproxy(self, others: Sequence[Plan]) -> str:
+        backends = "".join([self._backends(""), *(other._backends(f"-{other.label}") for other in others)])
+        return _render(
+            "haproxy.cfg",
+            resolvers=RESOLVERS if " resolvers " in backends else "",
+            routes="".join(f"    {line}\n" for other in others for line in other._routes(self.domains)),
+            backends=backends,
+        )
+
+    def _backends(self, suffix: str) -> str:
+        servers = (
+            f"    server {file_stem(host)} {with_port(host, WEB_PORT)} check{' resolvers dns' * _is_in_dns(host)}"
+            for host in self.hosts
+        )
+        return _render("haproxy-backends.cfg", suffix=suffix, servers="\n".join(servers), limit=str(self.body_limit))
+
+    def _routes(self, taken: Sequence[str]) -> Iterator[str]:
+        """Yield HAProxy's rules that choose this site by its domains, except for the names that are ``taken``."""
+        acl, host = f"is_{self.label}", "req.hdr(host),field(1,:),lower"
+        for domain in self.domains:
+            yield f"acl {acl} {host} -m str {domain.removeprefix('.')}"
+            if domain.startswith("."):
+                yield f"acl {acl} {host} -m end {domain}"
+        if names := " ".join(domain.removeprefix(".") for domain in taken):
+            acl += f" !{{ {host} -m str {names} }}"
+        yield f"use_backend readers-{self.label} if {acl} METH_GET !{{ nbsrv(members-{self.label}) gt 0 }}"
+        yield f"use_backend members-{self.label} if {acl}"
+
+
+def _is_in_dns(host: str) -> bool:
+    """Guess whether HAProxy's resolver finds the host. It knows neither /etc/hosts nor search domains."""
+    if "." not in host or ":" in host or host.rpartition(".")[2].isdigit():
+        return False
+    with suppress(OSError):
+        return host not in re.sub(r"#.*", "", Path("/etc/hosts").read_text(errors="replace")).lower().split()
+    return True
 
 
 def _json(value: object) -> str:

@@ -2,7 +2,7 @@
 
 All hosts lie inside one outer set of namespaces, which has no link to this machine's network and ends with the test.
 A host's root is a tmpfs. It sees this machine's programs, but can change nothing outside the test's folder.
-``systemctl`` is :mod:`.systemctl`, and ``ssh`` enters the other host's namespaces.
+``systemctl`` is :mod:`.systemctl`, and ``ssh`` enters the other host's namespaces. :data:`STAND_INS` has the rest.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from .namespaces import NotAllowed
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 ENVIRONMENT = {"PATH": PATH, "HOME": "/root", "LANG": "C.UTF-8"}
 DEADLINE = 120.0
+COMMAND_DEADLINE = 900.0
 SHOWN = 60
 """Lines of each command's output that a failed test's report has."""
 CLONE_NEWNET = 0x40000000
@@ -66,17 +67,28 @@ pivot_root . old
 cd /
 umount --lazy old
 hostname "$name"
-ln -sf /hosts/ssh /hosts/systemctl /usr/local/bin/
+ln -sf /hosts/ssh /hosts/systemctl /hosts/systemd-run /hosts/journalctl /hosts/python3 /usr/local/bin/
 echo "$pid" >"/hosts/$name.pid"
 echo "$pid"
 cat
 """
 SSH = """#!/bin/sh
-while :; do case $1 in -t) shift ;; -l) shift 2 ;; *) break ;; esac; done
+while :; do case $1 in -t) shift ;; -l | -o) shift 2 ;; *) break ;; esac; done
 pid=$(cat "/hosts/${1#root@}.pid") || exit 255
 shift
 exec nsenter --target "$pid" --mount --net --pid --uts sh -c "cd /root; $*"
 """
+STAND_INS = {
+    "journalctl": '#!/bin/sh\ntail -n 25 "/hosts/$(hostname).log"\n',
+    # There is no package index, so every new virtualenv is the one that runs the tests, and its pip does nothing.
+    "python3": f"""#!/bin/sh
+[ "$1 $2" = "-m venv" ] || exec {os.path.realpath(sys.executable)} "$@"
+mkdir -p "$3/bin"
+ln -s {sys.prefix}/lib {sys.prefix}/pyvenv.cfg "$3"
+ln -s {sys.prefix}/bin/python {sys.prefix}/bin/gunicorn "$3/bin"
+ln -s /bin/true "$3/bin/pip"
+""",
+}
 
 
 class Failed(Exception):
@@ -95,7 +107,7 @@ class Hosts:
         systemctl = (
             f"#!{os.path.realpath(sys.executable)} -IS\n{Path(__file__).with_name('systemctl.py').read_text()}"
         )
-        for name, text in (("ssh", SSH), ("systemctl", systemctl)):
+        for name, text in {"ssh": SSH, "systemctl": systemctl, "systemd-run": systemctl, **STAND_INS}.items():
             (folder / "hosts" / name).write_text(text)
             (folder / "hosts" / name).chmod(0o755)
         try:
@@ -109,8 +121,9 @@ class Hosts:
         """Switch on a new host."""
         self._boot(address, "--net", "--pid", "--fork")
         link = f"to{len(self._pids)}"
-        self.run(f"ip link add {link} type veth peer name wire netns {self._pids[address]}")
-        self.run(f"ip link set {link} master bridge up")
+        wire = f"ip link add {link} type veth peer name wire netns {self._pids[address]}"
+        script = f"{wire}; ip link set {link} master bridge up"
+        subprocess.run([*self._in_outer(), "sh", "-ec", script], env=ENVIRONMENT, check=True)
         self.run(f"ip link set lo up; ip address add {address}/16 dev wire; ip link set wire up", on=address)
 
     def destroy(self, address: str) -> None:
@@ -189,7 +202,7 @@ class Hosts:
 
 
 def _converse(terminal: int, answers: dict[str, str]) -> str:
-    said, deadline = "", time.monotonic() + scaled(DEADLINE)
+    said, deadline = "", time.monotonic() + scaled(COMMAND_DEADLINE)
     while select.select([terminal], [], [], max(deadline - time.monotonic(), 0))[0]:
         try:
             said += os.read(terminal, 65536).decode(errors="replace").replace("\r", "")

@@ -21,7 +21,6 @@ from .starter import Started, Starter
 PAGE = ROOT / "docs" / "runbook.md"
 SETTINGS = "tests.process.runbook_settings"
 PATIENCE = 90.0
-RENEWED_DAYS = 1000
 VOTING = {"leader", "follower", "candidate"}
 SERVICES = ("shop-node", "shop-web")
 """The processes that stand for the service `shop` here: the node, and a child that writes."""
@@ -290,9 +289,7 @@ class Crew:
 
     def _do(self, line: Line, at: Machine, expected: int | None) -> None:
         program, *words = line.words
-        if "in the project" in line.note:  # the machines here have no generated files: only new code arrives
-            if program == "rsync" and words[-2] == ".":
-                at.starter = self.deployed
+        if "in the project" in line.note:  # the machines here have no generated files: see test_whole_stack
             return
         if program in {"shop-manage", "cp"}:
             words = [self._here(word, at) for word in words]
@@ -308,15 +305,7 @@ class Crew:
                 at.manage(*words, *answers, expected=expected)
             case "systemctl":
                 assert words[-1] == "shop", line
-                {"start": at.up, "stop": at.down, "disable": at.down, "reload": at.reload}[words[0]]()
-            case "sh":
-                assert words[0].endswith("/install.sh"), line
-                if not at.running:
-                    at.up()
-            case "/srv/shop/venv/bin/pip":
-                assert words[:2] == ["install", "--upgrade"]
-                assert not at.running
-                at.starter = self.upgraded
+                {"start": at.up, "stop": at.down, "disable": at.down}[words[0]]()
             case "cp":
                 subprocess.run([program, *words], check=True)
             case "mkdir":
@@ -356,8 +345,6 @@ class Crew:
             status = at.status()
             return _sound(status) and status is not None and len(status["members"]) == 3
 
-        if until == "it shows the new expiry":
-            return lambda: (at.status() or {})["certificate"]["expires"] > time.time() + RENEWED_DAYS * 86400 - 3600
         if until.startswith("lag 0"):
             return lag_0
         if until.startswith("there are three members and a leader"):

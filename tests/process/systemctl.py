@@ -17,6 +17,7 @@ import sys
 import time
 from contextlib import suppress
 from pathlib import Path
+from string import Template
 
 ONLY = {
     "Type": "notify",
@@ -33,6 +34,10 @@ READ = {
     *("ExecStart", "ExecReload", "RestartSec", "RestartPreventExitStatus", "TimeoutStartSec", "TimeoutStopSec"),
     "ReadWritePaths",
 }
+
+
+def variables_in(text: str) -> dict[str, str]:
+    return dict(word.split("=", 1) for word in shlex.split(text, comments=True))
 
 
 class Unit:
@@ -52,8 +57,7 @@ class Unit:
         runtime = Path("/run", given["RuntimeDirectory"])
         runtime.mkdir(exist_ok=True)
         os.chown(runtime, user.pw_uid, user.pw_gid)
-        lines = [given["Environment"], *Path(given["EnvironmentFile"]).read_text().splitlines()]
-        variables = dict(word.split("=", 1) for line in lines for word in shlex.split(line, comments=True))
+        variables = variables_in(given["Environment"] + "\n" + Path(given["EnvironmentFile"]).read_text())
         paths = [each for each in shlex.split(given["ReadWritePaths"]) if each[0] != "-" or Path(each[1:]).exists()]
         writable = [shlex.quote(each.removeprefix("-")) for each in (*paths, str(runtime), "/tmp", "/var/tmp")]
         script = [
@@ -61,7 +65,7 @@ class Unit:
             *(f"mount -o remount,bind,ro {path}" for path in ("/", "/etc", "/usr", "/mnt/backups", "/hosts")),
             f"cd {given['WorkingDirectory']}; umask {given['UMask']}",
             f"exec setpriv --no-new-privs --reuid={given['User']} --regid={given['Group']} --init-groups "
-            + shlex.join(shlex.split(given[directive])),
+            + shlex.join(shlex.split(Template(given[directive]).substitute(variables))),
         ]
         environment = {"PATH": os.environ["PATH"], "LANG": "C.UTF-8", "HOME": user.pw_dir, **variables, **more}
         return subprocess.Popen(["unshare", "--mount", "sh", "-ec", "\n".join(script)], env=environment)
@@ -132,8 +136,13 @@ def restart_haproxy() -> None:
 
 def main(words: list[str]) -> None:
     match words:
-        case ["daemon-reload"]:
+        case ["daemon-reload"] | ["enable", _]:
             pass
+        case ["is-active", name]:
+            sys.exit(0 if Path(f"/run/{name}.manager").exists() else 3)
+        case ["--quiet", "--pipe", "--wait", "--collect", file, *command]:  # called as systemd-run
+            text = Path(file.removeprefix("--property=EnvironmentFile=")).read_text()
+            os.execve(command[0], command, variables_in(text))
         case ["restart" | "reload", "haproxy"]:
             restart_haproxy()
         case ["start", name] | ["enable", "--now", name]:

@@ -12,9 +12,11 @@ import subprocess
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -31,9 +33,10 @@ PROGRAMS = {"haproxy": "haproxy", "nginx": "nginx-light"}
 """The programs, and Debian's packages of them."""
 
 HOSTS = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
-FILES = Plan("shop", None, HOSTS, HOSTS).files(
-    Project("shop.settings", "shop.wsgi", has_tasks=False, followers={}, folders=(), domains=("shop.example.com",))
-)
+PROJECT = Project("shop.settings", "shop.wsgi", has_tasks=False, followers={})
+LIMIT = 100_000
+BLOG = Plan("blog", None, ("10.0.0.4",), "blog", (".blog.example.com",), 2 * LIMIT)
+FILES = Plan("shop", None, HOSTS, "shop", ("shop.example.com",), LIMIT).files(PROJECT, [BLOG])
 
 
 class Member:
@@ -74,6 +77,7 @@ class Member:
             ready = self.state == "sound" or (self.state == "no leader" and "leader" not in request.path)
             return self._reply(request, 200 if ready else 503)
         self.served[request.command] += 1
+        request.rfile.read(int(request.headers.get("Content-Length", 0)))
         if self.state == "dies":  # in the midst of a request
             return None
         if "Upgrade" in request.headers:
@@ -93,17 +97,18 @@ class Member:
 
 
 class Site:
-    """Three members behind a balancer, which listens on ``port``."""
+    """Three members, and the only member of another site, behind a balancer, which listens on ``port``."""
 
-    def __init__(self, members: list[Member], port: int) -> None:
+    def __init__(self, members: list[Member], blog: Member, port: int) -> None:
+        self.blog = blog
         self.members = members
         self.port = port
 
-    def ask(self, method: str = "GET") -> int:
+    def ask(self, method: str = "GET", body: Any = None, **headers: str) -> int:
         """The status of a request by a visitor."""
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=20)
         try:
-            connection.request(method, "/", headers={"Host": "shop.example.com"})
+            connection.request(method, "/", body, {"Host": "shop.example.com", **headers})
             return connection.getresponse().status
         finally:
             connection.close()
@@ -127,11 +132,13 @@ def command_of(program: str, folder: Path, here: Callable[[str], str]) -> list[s
             text = text.replace("    user haproxy\n    group haproxy\n", "")
         config.write_text(text)
         return ["haproxy", "-db", "-f", str(config)]
-    (folder / "site.conf").write_text(here(FILES["nginx.conf"]).replace("/var/cache", str(folder)))
+    (folder / "site.conf").write_text(
+        here(FILES["nginx.conf"] + BLOG.files(PROJECT)["nginx.conf"]).replace("/var/cache", str(folder))
+    )
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     temporary = "".join(f"{kind}_temp_path {folder}/{kind};\n" for kind in kinds)
     (folder / "nginx.conf").write_text(
-        f"daemon off;\npid {folder}/pid;\nerror_log stderr;\nevents {{}}\n"
+        f"{'' if os.geteuid() else 'user root;'}daemon off;\npid {folder}/pid;\nerror_log stderr;\nevents {{}}\n"
         f"http {{\naccess_log off;\n{temporary}include site.conf;\n}}\n"
     )
     return ["nginx", "-p", str(folder), "-c", str(folder / "nginx.conf"), "-e", "stderr"]
@@ -143,7 +150,7 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
     program = request.param
     if shutil.which(program, path=f"{os.environ['PATH']}:/usr/sbin") is None:
         pytest.skip(f"{program} is not installed: apt-get install {PROGRAMS[program]}")
-    port, *ports = free_ports(4)
+    port, *ports = free_ports(5)
 
     def here(text: str) -> str:
         for number, each in enumerate(ports, 1):
@@ -155,7 +162,7 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
     balancer = subprocess.Popen(
         command_of(program, tmp_path, here), env={**os.environ, "PATH": f"{os.environ['PATH']}:/usr/sbin"}
     )
-    site = Site(members, port)
+    site = Site(members[:3], members[3], port)
     try:
         wait_until("the balancer answers", lambda: balancer.poll() is None and _answers(site))
         yield site
@@ -213,6 +220,22 @@ def test_without_a_majority_reads_go_on(site: Site) -> None:
     for _ in range(10):
         assert 200 not in site.asked(3, "POST")
         assert site.asked(6) == {200: 6}
+
+
+def test_two_sites_share_the_balancer(site: Site) -> None:
+    for host in ("blog.example.com", "WWW.blog.example.com:80"):
+        assert site.ask("POST", Host=host) == 200
+    assert site.ask("POST") == 200
+    assert (site.blog.served["POST"], sum(site.served("POST"))) == (2, 1)
+
+
+def test_an_upload_above_the_limit_of_its_site_reaches_no_member(site: Site) -> None:
+    assert site.ask("POST", **{"Content-Length": str(LIMIT + 1)}) == 413
+    with suppress(ConnectionError):  # the answer may come while the body is being sent
+        assert site.ask("POST", iter([b"x" * (LIMIT + 1)])) in (411, 413)
+    assert sum(site.served("POST")) == 0
+    assert site.ask("POST", b"x" * LIMIT) == site.ask("POST", iter([b"small"])) == 200
+    assert site.ask("POST", b"x" * (LIMIT + 1), Host="blog.example.com") == 200
 
 
 def test_websockets_pass(site: Site) -> None:

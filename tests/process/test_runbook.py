@@ -21,9 +21,9 @@ from .cluster import ROOT, SECRET, TESTPROJECT, wait_until
 from .runbook import (
     PAGE,
     PATIENCE,
-    RENEWED_DAYS,
     SETTINGS,
     Crew,
+    Line,
     Machine,
     Runbook,
     Written,
@@ -35,6 +35,7 @@ from .runbook import (
 )
 from .starter import Starter
 
+RENEWED_DAYS = 1000
 NEW_SECRET = "another secret for the tests, as long"
 THOROUGH = "RAFTSQLITE_SOAK_SECONDS" in os.environ
 """``make runbook``: every member moves to a new address, not only one, and the group keeps five members."""
@@ -114,8 +115,8 @@ class Writes:
 
 @pytest.mark.timeout(600)
 def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: Crew) -> None:
-    """The commands that run on machines come from the page. The nodes are upgraded to another version of the
-    package, with a protocol of its own."""
+    """The commands that run on machines come from the page, or are the steps of deploy.sh. The nodes are
+    upgraded to another version of the package, with a protocol of its own."""
     book, machines, writes = crew.book, crew.machines, Writes(crew)
     addresses = iter([f"127.0.0.1:{port}" for port in free_ports(20)])
     founders = [next(addresses) for _ in range(3)]
@@ -137,8 +138,11 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
 
     def add(member: Machine, address: str) -> None:
         crew.stands_for["10.0.0.4:7100"] = address
-        new = crew.machine(address, join=[member.address], **group)
-        crew.do(book.take("Add a machine"), member, on_the_new_machine=new)
+        peers = [*(each.address for each in machines if each.running), address]
+        crew.do(book.take("Add a machine"), member)
+        member.manage("raft", "add", address)
+        crew.machine(address, peers=peers, **group).up()
+        crew.do([Line(("shop-manage", "raft", "status"), "until 10.0.0.4 is a voter")], member)
 
     for _ in range(2):
         crew.begin("Add a machine")
@@ -164,29 +168,35 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
         crew.do(book.take("Move to a new address"), members[0], on_the_old_machine=leaving)
 
     crew.begin("Upgrade")
-    crew.do(book.take("Upgrade", 0), members[0])
     used = protocol_of(members[0])["used"]
     for machine in in_turn(members):
         assert protocol_of(members[0])["used"] == used
-        crew.do(book.take("Upgrade", 1), machine)
+        machine.down()
+        machine.starter = crew.upgraded
+        machine.up()
+        machine.manage("raft", "status", "--wait", str(PATIENCE))
     wait_until("the group uses the new protocol", lambda: protocol_of(members[0])["used"] == used + 1, PATIENCE)
-    crew.do(book.take("Upgrade", 2), members[0])
+    members[0].manage("migrate")
 
     crew.begin("Deploy your own code with a migration")
-    first, *others = members
-    crew.do(book.take("Deploy your own code with a migration", 0), first)
-    writes.wait_for_more()  # of the new code and of the old one
-    for machine in others:
-        crew.do(book.take("Deploy your own code with a migration", 1), machine)
-    writes.wait_for_more()
+    crew.do(book.take("Deploy your own code with a migration"), members[0])
+    for machine in members:
+        machine.starter = crew.deployed
+        if machine is members[0]:
+            machine.manage("migrate")
+        machine.reload()
+        writes.wait_for_more()  # of the new code and of the old one
 
     crew.begin("Renew a certificate")
     for name in ("certificate", "key"):
         Path(old[name]).unlink()
     folder = str(crew.folder / "authority")
     crew.desk.manage("raft", "cert", "issue", "127.0.0.1", "--dir", folder, "--days", str(RENEWED_DAYS))
-    for machine in members:
-        crew.do(book.take("Renew a certificate"), machine)
+    crew.do(book.take("Renew a certificate"), members[0])
+    later = time.time() + (RENEWED_DAYS - 1) * 86400
+    wait_until(
+        "all use it", lambda: all(each.status()["certificate"]["expires"] > later for each in members), PATIENCE
+    )
     writes.wait_for_more()
 
     crew.begin("A new authority and secret")  # docs/security.md
@@ -276,11 +286,10 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
     assert len(left) == 3
     for number, (machine, new) in enumerate(moved.items(), 1):
         crew.stands_for[f"10.0.0.{number}:7100=10.0.2.{number}:7100"] = f"{machine.address}={new}"
-    stop, readdress, start = book.take("All addresses change")
+    stop, *_, readdress, start = book.take("All addresses change")
     for machine in left:
         crew.do([stop], machine)
     for machine, machine.address in moved.items():
-        machine.options.pop("join", None)
         machine.options |= {"node": machine.address, "peers": list(moved.values())}
         crew.do([readdress], machine)
     for machine in left:

@@ -9,7 +9,6 @@ import ssl
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
-from functools import partial
 from pathlib import Path
 
 import django
@@ -39,9 +38,7 @@ class Site:
         self.machines: list[str] = []
 
     def buy(self, address: str) -> None:
-        """A new machine. It has no package index, so it comes with the virtualenv that runs the tests."""
         self.hosts.add(address)
-        self.hosts.run(f"mkdir /srv/shop; ln -s {sys.prefix} /srv/shop/venv", on=address)
         self.machines.append(address)
 
     def lose(self, address: str) -> None:
@@ -55,10 +52,15 @@ class Site:
     def browser(self, address: str = WORKSTATION) -> Browser:
         return self._stack.enter_context(closing(Browser(self.hosts, address)))
 
+    def install(self) -> None:
+        """There is no package index, so the project gets the virtualenv that runs the tests."""
+        self.hosts.run(f"ln -s {sys.prefix} shop/venv")
+
     def follow_the_tutorial(self) -> None:
         for address in ("10.0.0.1", "10.0.0.2", "10.0.0.3"):
             self.buy(address)
-        self.hosts.run(f"mkdir shop; ln -s {sys.prefix} shop/venv")
+        self.hosts.run("mkdir shop")
+        self.install()
         _, start = blocks(TUTORIAL, "The project")
         self.type(start)
         for name, code in re.findall(r"`(shop/\w+\.py)`:\n\n```python\n(.*?)```", TUTORIAL, re.DOTALL):
@@ -70,7 +72,7 @@ class Site:
         wait_until("the site is there", self.visitor.log_in, DEADLINE, every=0.2)
         self.writer = self._stack.enter_context(closing(Writer(self.browser())))
 
-    def follow(self, script: str, on: str, new: str = "") -> str:
+    def follow(self, script: str, on: str) -> str:
         """Run a block of the runbook, each line where its comment says, and return the last line's output."""
         said = ""
         for line in script.splitlines():
@@ -83,7 +85,7 @@ class Site:
             elif found := re.match(r"until (\S+) is a voter", comment):
                 self.until(line, on, rf"{found[1]}:7100 .* yes$[\s\S]*{found[1]}:7200 .* yes$")
             else:
-                said = self.hosts.run(line, on=new if "the new machine" in comment else on, answers=ANSWERS)
+                said = self.hosts.run(line, on=on, answers=ANSWERS)
         return said
 
     def until(self, line: str, on: str, pattern: str) -> None:
@@ -142,32 +144,25 @@ urlpatterns += [path("release/", release)]
 FIRST = "10.0.0.1"
 
 
-def has_new_code(browser: Browser) -> bool:
-    return browser.ask("/release/") == (200, "second")
-
-
 def deploy(site: Site) -> None:
     site.type("mkdir shop/migrations; touch shop/migrations/__init__.py")
     site.hosts.write("/root/shop/shop/migrations/0001_initial.py", MIGRATION)
     site.hosts.write("/root/shop/shop/models.py", "")
     site.hosts.write("/root/shop/shop/settings.py", 'INSTALLED_APPS += ["shop"]\n')
     site.hosts.write("/root/shop/shop/urls.py", VIEW)
-    first, others = blocks(RUNBOOK, "Deploy your own code with a migration")
+    site.follow(*blocks(RUNBOOK, "Deploy your own code with a migration"), FIRST)
     for address in site.machines:
-        site.follow(first if address == FIRST else others.replace("10.0.0.2", address), address)
-        browser = site.browser(f"{address}:8000")
-        wait_until(f"{address} has the new code", partial(has_new_code, browser), DEADLINE)
+        assert site.browser(f"{address}:8000").ask("/release/") == (200, "second")
     assert "stopped hosting" not in site.hosts.journals(sys.maxsize)
 
 
-def replace_a_machine_and_lose_another(site: Site) -> None:
+def replace_a_machine(site: Site) -> None:
     site.lose("10.0.0.2")
     site.buy("10.0.0.4")
-    site.follow(*blocks(RUNBOOK, "Add a machine"), FIRST, new="10.0.0.4")
+    site.follow(blocks(RUNBOOK, "Add a machine")[0].replace(" 10.0.0.2", ""), FIRST)
     site.follow(*blocks(RUNBOOK, "A machine is dead"), FIRST)
     site.update_the_balancer()
     site.until("shop-manage raft status", FIRST, r"\AAll is well")
-    site.lose("10.0.0.3")
 
 
 def renew_a_certificate(site: Site) -> None:
@@ -176,10 +171,14 @@ def renew_a_certificate(site: Site) -> None:
 
     browser = site.browser()
     (old,) = presented()
-    site.follow(*blocks(RUNBOOK, "Renew a certificate"), FIRST)
+    site.follow(blocks(RUNBOOK, "Renew a certificate")[0].replace("10.0.0.2", "10.0.0.4"), FIRST)
     new = ssl.PEM_cert_to_DER_cert(site.type(f"cat machines/{FIRST}/{FIRST}.pem"))
     assert new != old
     wait_until("both nodes present the new certificate", lambda: presented() == {new}, DEADLINE, every=0.5)
+
+
+def lose_another_machine(site: Site) -> None:
+    site.lose("10.0.0.3")
 
 
 def restore(site: Site) -> None:
@@ -201,7 +200,7 @@ def recover_from_a_lost_quorum(site: Site) -> None:
     for address in ("10.0.0.5", "10.0.0.6"):
         site.buy(address)
         script = add.replace("10.0.0.1 10.0.0.2 10.0.0.3 10.0.0.4", f"{FIRST} 10.0.0.5 10.0.0.6")
-        site.follow(script.replace("10.0.0.4", address), FIRST, new=address)
+        site.follow(script.replace("10.0.0.4", address), FIRST)
     site.follow(finish, FIRST)
     site.update_the_balancer()
     site.until("shop-manage raft status", FIRST, r"\AAll is well")
@@ -225,11 +224,10 @@ def site(tmp_path: Path) -> Iterator[Site]:
         print(hosts.journals())
 
 
-def test_the_tutorial_takes_at_most_15_commands_and_15_lines_of_settings() -> None:
-    """From startproject to the load balancer. A command in the loop counts three times."""
-    scripts = [*blocks(TUTORIAL, "The project")[1:], *blocks(TUTORIAL, "The machines")]
-    lines = "".join([*scripts, *blocks(TUTORIAL, "The load balancer")]).splitlines()
-    assert sum(3 if line.startswith("  ") else not line.startswith(("for ", "done")) for line in lines) <= 15
+def test_the_tutorial_takes_at_most_10_commands_and_15_lines_of_settings() -> None:
+    """From an empty directory to the load balancer."""
+    sections = ("The project", "The machines", "The load balancer")
+    assert sum(len(script.splitlines()) for each in sections for script in blocks(TUTORIAL, each)) <= 10
     assert len([line for line in blocks(TUTORIAL, "The project", "python")[0].splitlines() if line]) <= 15
 
 
@@ -247,8 +245,9 @@ def test_three_hosts_go_through_the_tutorial_and_the_runbook_as_printed(site: Si
 
     for step in (
         deploy,
-        replace_a_machine_and_lose_another,
+        replace_a_machine,
         renew_a_certificate,
+        lose_another_machine,
         restore,
         recover_from_a_lost_quorum,
     ):

@@ -5,10 +5,8 @@ from __future__ import annotations
 import json
 import os
 import re
-import shlex
 import subprocess
 import sys
-import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -46,24 +44,7 @@ def containers(pod: str) -> list[dict[str, Any]]:
     return found
 
 
-def run_fly(script: str, folder: Path, *arguments: str, group: str = "node1", **programs: str) -> str:
-    """What a script for Fly.io prints, with shell scripts in the place of programs that it calls."""
-    instead = folder / "programs"
-    instead.mkdir(exist_ok=True)
-    for name, text in programs.items():
-        (instead / name).write_text(f"#!/bin/sh\n{text}\n")
-        (instead / name).chmod(0o755)
-    return subprocess.run(
-        ["sh", str(DEPLOY / "fly" / script), *arguments],
-        env={"PATH": f"{instead}:{os.environ['PATH']}", "FLY_APP_NAME": "site", "FLY_PROCESS_GROUP": group},
-        capture_output=True,
-        text=True,
-        check=True,
-        timeout=30,
-    ).stdout
-
-
-def environments(folder: Path) -> Iterator[tuple[str, str]]:
+def environments() -> Iterator[tuple[str, str]]:
     """``RAFTSQLITE_DEFAULT`` of every process that the files start, and where it is from."""
     for name, service in compose().items():
         yield f"compose {name}", service["environment"]["RAFTSQLITE_DEFAULT"]
@@ -71,20 +52,12 @@ def environments(folder: Path) -> Iterator[tuple[str, str]]:
         for container in containers(pod):
             (text,) = [each["value"] for each in container["env"] if each["name"] == "RAFTSQLITE_DEFAULT"]
             yield f"{pod} {container['name']}", text
-    for group in tomllib.loads((DEPLOY / "fly" / "fly.toml").read_text())["processes"]:
-        given = run_fly("start.sh", folder, group=group, chown="exit 0", setpriv='printf "%s" "$RAFTSQLITE_DEFAULT"')
-        yield f"fly {group}", given
 
 
-def commands() -> dict[str, list[str]]:
-    """What the image of deploy/docker and a machine of Fly.io run."""
+def options_of_image() -> Any:
+    """The arguments of ``raft serve`` in the image of deploy/docker."""
     (image,) = re.findall(r"^CMD (.*)$", (DEPLOY / "docker" / "Dockerfile").read_text(), re.MULTILINE)
-    (fly,) = re.findall(r"^ *set -- (.*)$", (DEPLOY / "fly" / "start.sh").read_text(), re.MULTILINE)
-    return {"image": json.loads(image), "fly": shlex.split(fly)}
-
-
-def options_of(where: str) -> Any:
-    words = commands()[where]
+    words = json.loads(image)
     assert words[:4] == ["python", "manage.py", "raft", "serve"]
     return raft.Command().create_parser("manage.py", "raft").parse_args(words[3:])
 
@@ -92,7 +65,7 @@ def options_of(where: str) -> Any:
 def test_every_process_is_given_settings_without_a_fault(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("RAFTSQLITE_DEFAULT", raising=False)
     seen = []
-    for where, text in environments(tmp_path):
+    for where, text in environments():
         # The paths are those of a machine that this one is not.
         here = re.sub(r'"(/[^"]*)"', lambda match: json.dumps(str(tmp_path) + match[1]), text)
         settings = json.loads(here)
@@ -109,52 +82,32 @@ def test_every_process_is_given_settings_without_a_fault(tmp_path: Path, monkeyp
             assert (node.discovery.expect, node.address[:4]) == (3, "raft"), where
         assert node.tls is not None, where
         seen.append((where, node.address))
-    assert len(seen) == 3 + 2 + 3
-    assert len({address for where, address in seen if where.startswith("fly")}) == 3
+    assert len(seen) == 3 + 2
     assert len({address for where, address in seen if where.startswith("compose node")}) == 3
 
 
 @pytest.mark.slow
-def test_gunicorn_takes_each_of_its_command_lines(tmp_path: Path) -> None:
-    for where in commands():
-        program, *words = options_of(where).command
-        done = subprocess.run(
-            [sys.executable, "-m", program, "--check-config", *words],
-            cwd=ROOT / "testproject",
-            env={**os.environ, "TESTPROJECT_DATA": str(tmp_path), "DJANGO_SETTINGS_MODULE": "project.settings"},
-            capture_output=True,
-            text=True,
-            timeout=60,
-            check=False,
-        )
-        assert done.returncode == 0, f"{words}: {done.stderr}"
+def test_gunicorn_takes_the_command_line_of_the_image(tmp_path: Path) -> None:
+    program, *words = options_of_image().command
+    done = subprocess.run(
+        [sys.executable, "-m", program, "--check-config", *words],
+        cwd=ROOT / "testproject",
+        env={**os.environ, "TESTPROJECT_DATA": str(tmp_path), "DJANGO_SETTINGS_MODULE": "project.settings"},
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
+    assert done.returncode == 0, f"{words}: {done.stderr}"
 
 
 def test_every_platform_gives_the_web_server_and_then_the_node_the_time_to_end() -> None:
-    image, fly = options_of("image"), options_of("fly")
-    for options in (image, fly):
-        assert int(options.command[options.command.index("--graceful-timeout") + 1]) < options.grace
+    image = options_of_image()
+    assert int(image.command[image.command.index("--graceful-timeout") + 1]) < image.grace
     assert {service["stop_grace_period"] for service in compose().values()} == {f"{image.grace + NODE_STOP:g}s"}
     (web,) = pod_template()["containers"]
     until_no_requests_come = int(web["lifecycle"]["preStop"]["exec"]["command"][1])
     assert pod_template()["terminationGracePeriodSeconds"] == until_no_requests_come + image.grace + NODE_STOP
-    assert tomllib.loads((DEPLOY / "fly" / "fly.toml").read_text())["kill_timeout"] == fly.grace + NODE_STOP
-
-
-def test_a_release_goes_to_one_machine_of_fly_after_the_other(tmp_path: Path) -> None:
-    """All from one image."""
-    told = run_fly("deploy.sh", tmp_path, fly='echo "$@"').splitlines()
-    build, *updates = [shlex.split(line) for line in told]
-    image = f"registry.fly.io/site:{build[-1]}"
-    assert build[:-1] == ["deploy", "--build-only", "--push", "--image-label"]
-    groups = tomllib.loads((DEPLOY / "fly" / "fly.toml").read_text())["processes"]
-    assert updates == [["deploy", "--image", image, "--process-groups", group] for group in groups]
-
-
-def test_a_command_on_a_machine_of_fly_has_the_settings_and_the_user_of_the_site(tmp_path: Path) -> None:
-    told = run_fly("start.sh", tmp_path, "python", "manage.py", "migrate", setpriv='echo "$RAFTSQLITE_DEFAULT" "$@"')
-    assert "node1.process.site.internal:7100" in told
-    assert told.split()[-6:] == ["--reuid=site", "--regid=site", "--clear-groups", "python", "manage.py", "migrate"]
 
 
 def test_members_are_found_before_they_are_ready_and_started_together() -> None:

@@ -1,4 +1,4 @@
-"""``manage.py raft init`` writes the certificates, services and load balancer files for a site's machines."""
+"""``manage.py raft init`` writes a site's certificates, service, deploy script and load balancer files."""
 
 from __future__ import annotations
 
@@ -6,10 +6,12 @@ import os
 import re
 import shlex
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from django.apps import apps
 from django.conf import settings
+from django.core.files.storage import storages
 from django.core.management.base import CommandError
 from django.db import DEFAULT_DB_ALIAS
 from django.http.request import validate_host
@@ -19,16 +21,17 @@ from ...checks.caches import only_caches
 from ...common.wording import listed
 from ...configuration.following import with_followers
 from ...status import aliases
+from ...storage import GroupStorage
 from ..arguments import Verbs, add_settings
-from ..certificates import file_stem, require_cryptography
+from ..certificates import require_cryptography
 from ..context import Context
 from ..site_folder import NAME, SiteFolder
-from ..site_plan import RAFT_PORT, Plan, Project, checked_host, with_port
+from ..site_plan import BODY_LIMIT, RAFT_PORT, Plan, Project, checked_host, with_port
 
 
 def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
-    parser = verbs.add_parser("init", help="write certificates, services and load balancer files for the machines")
+    parser = verbs.add_parser("init", help="write certificates, the service, deploy.sh and load balancer files")
     parser.add_argument(
         "hosts",
         nargs="+",
@@ -42,6 +45,15 @@ def add(verbs: Verbs) -> None:
         "--name", help="the name of the service, its user and its directories; default: the project's name"
     )
     parser.add_argument("--dir", default="machines", metavar="DIR", help="where the files go; default: %(default)s")
+    parser.add_argument(
+        "--beside",
+        nargs="*",
+        metavar="DIR",
+        help="the directories of other sites that haproxy.cfg also serves; default: those of the last run",
+    )
+    parser.add_argument(
+        "--replace", action="store_true", help="the hosts replace all of the site's machines, or their addresses"
+    )
     add_settings(parser)
 
 
@@ -50,9 +62,11 @@ def run(context: Context) -> None:
     require_cryptography()
     folder = SiteFolder(Path(context.options["dir"]))
     plan = _plan(context, folder)
-    notes = folder.write(plan, plan.files(_project(plan.name)))
+    notes = folder.write(plan, plan.files(_project(plan), _other_sites(folder, plan)))
     context.write(
-        f"{folder.path} has a directory for each machine, and a file each for HAProxy and nginx.\n"
+        f"{folder.path} has deploy.sh, the machines' certificates, and a file each for HAProxy and nginx.\n"
+        f"Your own variables go into {folder.path / 'environment'}, and the web server's command is in "
+        f"{folder.path / plan.name}.service.\n"
         f"Keep {folder.path / 'authority.key'} private: anyone who has it can create members."
     )
     for note in (*notes, *_warnings(plan)):
@@ -71,21 +85,54 @@ def _plan(context: Context, folder: SiteFolder) -> Plan:
     archive = context.options["archive"] or (before.archive if before else None)
     if archive is not None and archive not in settings.STORAGES:
         raise CommandError(f"--archive {archive} is not a key of STORAGES, which has {listed(settings.STORAGES)}")
-    if before is None:
-        return Plan(name, archive, hosts, hosts)
-    if name != before.name or set(hosts).isdisjoint(before.hosts):
+    if before and (name != before.name or (set(hosts).isdisjoint(before.hosts) and not context.options["replace"])):
         raise CommandError(
             f"{folder.path} belongs to the site {before.name} on {' '.join(before.hosts)}. To add a machine, name it "
-            "together with those that stay. For a new site, name another directory with --dir."
+            "together with those that stay. If none stays, add --replace. For a new site, name another "
+            "directory with --dir."
         )
-    return Plan(name, archive, before.founders, hosts)
+    if (folder.path / "manage.py").exists():
+        raise CommandError(
+            f"{folder.path} is the project, which goes to all machines: name a directory for the keys alone"
+        )
+    beside = before.beside if before else ()
+    if context.options["beside"] is not None:
+        beside = tuple(
+            os.path.relpath(Path(each).resolve(), folder.path.resolve()) for each in context.options["beside"]
+        )
+    directory = folder.path.resolve().name
+    label = re.sub(r"[^A-Za-z0-9]", "_", name if directory in ("machines", name) else f"{name}_{directory}")
+    domains = tuple(host.lower() for host in settings.ALLOWED_HOSTS if re.fullmatch(r"[A-Za-z0-9.-]+", host))
+    return Plan(name, archive, hosts, label, domains, _body_limit(), beside)
+
+
+def _body_limit() -> int:
+    """Return the size of the largest upload that a storage accepts, with room for the rest of the form."""
+    found = [storages[alias] for alias, each in settings.STORAGES.items() if "raftsqlite" in each["BACKEND"]]
+    return max((each.max_bytes + 2**20 for each in found if isinstance(each, GroupStorage)), default=BODY_LIMIT)
+
+
+def _other_sites(folder: SiteFolder, plan: Plan) -> list[Plan]:
+    sites = [plan]
+    for path in (Path(os.path.normpath(folder.path.resolve() / each)) for each in plan.beside):
+        other = SiteFolder(path).plan
+        if other is None or not other.label:
+            raise CommandError(f"--beside {path}: first run raft init for that site, or write --beside without it")
+        taken = {"localhost", "127.0.0.1", *(domain for site in sites for domain in site.domains)}
+        if not (domains := tuple(domain for domain in other.domains if domain not in taken)):
+            raise CommandError(
+                f"--beside {path}: that site has no domain of its own. Add one to ALLOWED_HOSTS, and run raft init."
+            )
+        label = f"{other.label}_{len(sites)}" if any(site.label == other.label for site in sites) else other.label
+        sites.append(replace(other, domains=domains, label=label))
+    return sites[1:]
 
 
 def _settings_module() -> str:
     return os.environ.get("DJANGO_SETTINGS_MODULE", "")
 
 
-def _project(name: str) -> Project:
+def _project(plan: Plan) -> Project:
     if DEFAULT_DB_ALIAS not in aliases():
         raise CommandError(f'DATABASES["{DEFAULT_DB_ALIAS}"]["ENGINE"] must be "django_raftsqlite"')
     group = with_followers(DEFAULT_DB_ALIAS)
@@ -97,19 +144,32 @@ def _project(name: str) -> Project:
     for setting, value in (("DJANGO_SETTINGS_MODULE", _settings_module()), ("WSGI_APPLICATION", module)):
         if not all(part.isidentifier() for part in value.split(".")):
             raise CommandError(f"{setting} must be a dotted path, as startproject writes it")
+    folders = dict(_storage_folders())
+    archive = plan.archive or (settings.DATABASES[DEFAULT_DB_ALIAS].get("OPTIONS", {}).get("archive") or {}).get(
+        "storage"
+    )
+    uploads = [path for alias, path in folders.items() if alias != "staticfiles"]
+    names = [
+        settings.MEDIA_ROOT,
+        *(each.get("NAME") for each in settings.DATABASES.values() if "sqlite" in each["ENGINE"]),
+    ]
+    local = [_within_project(path) for path in (*uploads, *names) if path and str(path).isprintable()]
+    on_machines = {
+        alias: str(Path("/srv", plan.name, _within_project(path) or path)) for alias, path in folders.items()
+    }
     return Project(
         settings_module=_settings_module(),
         application=f"{module}:{attribute}",
         has_tasks=apps.is_installed("django_tasks_db"),
         followers={alias: only_caches(alias) for alias in group[1:]},
-        folders=tuple(dict.fromkeys(_storage_folders(name))),
-        domains=tuple(host for host in settings.ALLOWED_HOSTS if re.fullmatch(r"[A-Za-z0-9.-]+", host)),
+        folders=tuple(dict.fromkeys(on_machines.values())),
+        archive_folder=on_machines.get(archive or ""),
+        local=tuple(dict.fromkeys(str(path) for path in local if path is not None and path.parts)),
     )
 
 
-def _storage_folders(name: str) -> Iterator[str]:
-    """Yield the folders of the local storages, as they will be called on the machines."""
-    project = Path(getattr(settings, "BASE_DIR", ".")).absolute()
+def _storage_folders() -> Iterator[tuple[str, str]]:
+    """Yield the alias and the folder of each local storage."""
     for alias, storage in settings.STORAGES.items():
         location = storage.get("OPTIONS", {}).get("location") or settings.MEDIA_ROOT
         if location and storage["BACKEND"].endswith(".FileSystemStorage"):
@@ -117,8 +177,14 @@ def _storage_folders(name: str) -> Iterator[str]:
                 raise CommandError(
                     f'the directory of STORAGES["{alias}"], {str(location)!r}, has a control character'
                 )
-            path = project / location
-            yield str(Path("/srv", name, path.relative_to(project)) if path.is_relative_to(project) else path)
+            yield alias, str(location)
+
+
+def _within_project(name: str | Path) -> Path | None:
+    """Return a path relative to the project, or None if it lies outside."""
+    project = Path(getattr(settings, "BASE_DIR", ".")).absolute()
+    path = project / name
+    return path.relative_to(project) if path.is_relative_to(project) else None
 
 
 def _warnings(plan: Plan) -> Iterator[str]:
@@ -128,6 +194,8 @@ def _warnings(plan: Plan) -> Iterator[str]:
         yield 'Add "localhost" to ALLOWED_HOSTS: the load balancer\'s health checks use that name.'
     if not is_valid_path("/raft/readyz"):
         yield 'Add path("raft/", include("django_raftsqlite.urls")) to the URLs: the load balancer asks there.'
+    if Path(".env").exists():
+        yield "deploy.sh does not copy .env. Write the variables that the machines need into the file environment."
     if plan.archive is None and not settings.DATABASES[DEFAULT_DB_ALIAS].get("OPTIONS", {}).get("archive"):
         yield "No backups will be taken. Run this again with --archive and a key of STORAGES."
 
@@ -135,26 +203,11 @@ def _warnings(plan: Plan) -> Iterator[str]:
 def _next_commands(folder: Path, before: Plan | None, plan: Plan) -> Iterator[str]:
     known: Sequence[str] = () if before is None else before.hosts
     new, gone = [host for host in plan.hosts if host not in known], [host for host in known if host not in plan.hosts]
-    member = next((host for host in plan.hosts if host in known), plan.hosts[0])
-    manage = f"root@{member} {plan.name}-manage"
+    member = next((host for host in plan.hosts if host in known), None)
     if not Path("requirements.txt").exists():
         yield "pip freeze > requirements.txt"
-    for host in new or (() if gone else plan.hosts):
-        if before is not None and host in new:
-            yield f"ssh {manage} raft add {shlex.quote(with_port(host, RAFT_PORT))}"
-        target = f"root@{with_port(host, 0).removesuffix('0')}/srv/{plan.name}"
-        words = ["rsync", "-rlpt", "--exclude", "/venv", "--exclude", f"/{_top(folder)}", "."]
-        yield shlex.join([*words, str(folder / file_stem(host)), target])
-        yield f"ssh root@{host} sh /srv/{plan.name}/{file_stem(host)}/install.sh"
-    if before is None:
-        yield f"ssh {manage} migrate"
-    for host in gone:
-        yield f"ssh {manage} raft remove {shlex.quote(with_port(host, RAFT_PORT))}"
+    yield shlex.join(["sh", str(folder / "deploy.sh")])
+    for host in gone if member else ():
+        yield f"ssh root@{member} {plan.name}-manage raft remove {shlex.quote(with_port(host, RAFT_PORT))}"
     if new or gone:
         yield f"# and give {folder / 'haproxy.cfg'} or {folder / 'nginx.conf'} to the load balancer"
-
-
-def _top(folder: Path) -> Path:
-    """Return the folder's path within the project, by which rsync leaves the authority's key behind."""
-    path = folder.resolve()
-    return path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else Path(path.name)

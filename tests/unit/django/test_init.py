@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import errno
+import hashlib
 import io
 import json
-import shlex
+import os
+import re
 import shutil
 import subprocess
 import sys
@@ -47,7 +49,7 @@ def content(folder: Path) -> dict[str, bytes | None]:
 
 def node_of(machine: Path) -> Any:
     """The configuration that a machine's environment gives, as the shell reads it."""
-    script = '. ./environment; printf %s "$RAFTSQLITE_DEFAULT"'
+    script = '. ./generated; printf %s "$RAFTSQLITE_DEFAULT"'
     text = subprocess.run(["sh", "-c", script], cwd=machine, capture_output=True, text=True, check=True).stdout
     text = text.replace("/etc/shop", str(machine)).replace("/var/lib/shop", str(machine))
     return configure("default", {"ENGINE": "django_raftsqlite", **json.loads(text)}).node
@@ -60,15 +62,15 @@ def test_each_machine_gets_valid_settings_and_only_its_own_key(folder: Path) -> 
         node = node_of(folder / stem)
         assert (node.address, node.peers, node.host) == (address, peers, False)
         assert list((folder / stem).glob("*.key")) == [node.tls.key]
-        assert f"sh /srv/shop/{stem}/install.sh" in said
     for secret in (*folder.rglob("*.key"), *folder.rglob("environment")):
         assert secret.stat().st_mode & 0o777 == 0o600
-    assert "'root@[fd00::3]:/srv/shop'" in said
+    assert "sh machines/deploy.sh" in said
+    assert [path.parent for name in ("environment", "shop.service") for path in folder.rglob(name)] == [folder] * 2
 
 
 def test_a_later_machine_joins_and_nothing_that_was_edited_is_replaced(folder: Path) -> None:
     init(*THREE)
-    for name in ("10.0.0.1/environment", "nginx.conf"):
+    for name in ("environment", "shop.service", "nginx.conf"):
         with (folder / name).open("a") as file:
             file.write("# mine\n")
     before = content(folder)
@@ -77,13 +79,14 @@ def test_a_later_machine_joins_and_nothing_that_was_edited_is_replaced(folder: P
 
     said = init("10.0.0.1", "fd00::3", "10.0.0.4")
     after = content(folder)
-    assert {name for name in before if after[name] != before[name]} == {"haproxy.cfg", "site.json"}
+    assert {name for name in before if after[name] != before[name]} == {
+        *("haproxy.cfg", "site.json", "deploy.sh", "10.0.0.1/generated", "fd00--3/generated")
+    }
     assert "nginx.conf was edited" in said
     for name in ("haproxy.cfg", "nginx.conf.new"):
         assert "10.0.0.4:8000" in (folder / name).read_text()
         assert "db2" not in (folder / name).read_text()
-    assert node_of(folder / "10.0.0.4").join == ("10.0.0.1:7100", "[fd00::3]:7100")
-    assert "raft add 10.0.0.4:7100" in said
+    assert node_of(folder / "10.0.0.4").peers == ("10.0.0.1:7100", "[fd00::3]:7100", "10.0.0.4:7100")
     assert "raft remove db2.example.com:7100" in said
 
 
@@ -143,16 +146,89 @@ def test_the_folder_of_one_site_is_not_used_for_another_or_without_its_authority
     assert not (folder / "10.0.0.4").exists()
 
 
+def test_all_machines_can_be_replaced_and_the_edits_stay(folder: Path) -> None:
+    init(*THREE)
+    (folder / "environment").write_text("MINE=1")
+    assert "raft remove" not in init("10.0.2.1", "--replace")
+    assert (folder / "environment").read_text() == "MINE=1"
+
+
+def test_a_folder_of_0_2_0_keeps_its_files_and_edits_that_a_new_machine_lacks_are_named(folder: Path) -> None:
+    init(*THREE)
+    own = {f"10.0.0.1/{name}": name.encode() for name in ("environment", "shop.service", "install.sh")}
+    digests = {name: hashlib.sha256(data).hexdigest() for name, data in own.items()}
+    record = {"name": "shop", "archive": None, "founders": THREE, "hosts": THREE, "digests": digests}
+    (folder / "site.json").write_text(json.dumps(record))
+    own["10.0.0.1/shop.service"] = b"uvicorn"
+    for name, data in own.items():
+        (folder / name).write_bytes(data)
+    said = init(*THREE, "10.0.0.4")
+    assert own.items() <= content(folder).items()
+    assert said.count("had edits, which a new machine lacks") == 1
+    assert re.search(r"10.0.0.1/shop.service. had edits", said)
+
+
+def test_one_haproxy_serves_another_site_only_under_a_domain_of_its_own(folder: Path) -> None:
+    with override_settings(ALLOWED_HOSTS=["localhost", "staging.example.com"]):
+        init("10.9.0.1", "--dir", "staging")
+        with pytest.raises(CommandError, match="no domain of its own"):
+            init(*THREE, "--beside", "staging")
+    with override_settings(ALLOWED_HOSTS=["localhost", "shop.example.com"]):
+        init(*THREE, "--beside", "staging")
+        init(*THREE, "10.0.0.4")
+    text = (folder / "haproxy.cfg").read_text()
+    assert "backend members-shop_staging" in text
+    assert set(re.findall(r"server (\S+) .* resolvers dns", text)) == {"db2.example.com"}
+
+
+@pytest.mark.skipif(shutil.which("rsync") is None, reason="rsync is not installed")
+def test_a_deploy_copies_no_other_key_no_database_and_no_upload(tmp_path: Path) -> None:
+    """Here, ssh runs rsync's other end in a folder, and fails at the first step, which ends the deploy."""
+    project, machine = tmp_path / "project", tmp_path / "machine"
+    shipped = [
+        "manage.py",
+        "requirements.txt",
+        "static/a.css",
+        "shop/fixtures/site.json",
+        "shop/media/a.js",
+        "ca.pem",
+    ]
+    secret = [".git/HEAD", ".env", "db.sqlite3", "db.sqlite3.raft/log", "media/a.png", "env/pyvenv.cfg", "old/a.key"]
+    for name in (*shipped, *secret):
+        (project / name).parent.mkdir(parents=True, exist_ok=True)
+        (project / name).write_text("[]")
+    (project / "private.pem").write_text("-----BEGIN PRIVATE KEY-----")
+    os.chdir(project)
+    with override_settings(BASE_DIR=project, MEDIA_ROOT=project / "media"):
+        init(*THREE)
+        init("10.9.0.1", "10.9.0.2", "--dir", "[staging] site")
+    (tmp_path / "ssh").write_text(
+        f"""#!/bin/sh
+        case $* in *"-m deploy_steps"*) exit 9 ;; *"rsync --server"*) ;; *) exit 0 ;; esac
+        exec $(echo "$*" | sed 's|.*rsync --server|rsync --server|; s|/var/lib/shop-deploy|{machine}|')
+        """
+    )
+    (tmp_path / "ssh").chmod(0o755)
+    machine.mkdir()
+    environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    done = subprocess.run(
+        ["sh", "[staging] site/deploy.sh"], env=environment, capture_output=True, text=True, timeout=60, check=False
+    )
+    assert (done.returncode, done.stdout.count("was not changed")) == (1, 2), done
+    assert {name for name, data in content(machine / "project").items() if data} == set(shipped)
+    assert [path.name for path in machine.rglob("*.key")] == ["10.9.0.1.key"]
+
+
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd is not installed")
 def test_systemd_accepts_the_unit_whatever_the_folder_of_a_storage_is_called(folder: Path) -> None:
     location = '/mnt/100% "safe" it\'s'
     storage = {"BACKEND": "django.core.files.storage.FileSystemStorage", "OPTIONS": {"location": location}}
     with override_settings(STORAGES={**settings.STORAGES, "backups": storage}):
         init("10.0.0.1", "--archive", "backups")
-    unit = folder / "10.0.0.1" / "shop.service"
+    unit = folder / "shop.service"
     assert f"\nRestartPreventExitStatus={REMOVED}\n" in unit.read_text()
     assert '"-/mnt/100%% \\"safe\\" it\'s"' in unit.read_text()
-    assert shlex.quote(location) in unit.with_name("install.sh").read_text()
+    assert json.loads((folder / "10.0.0.1/machine.json").read_text())["archive"] == location
     unit.write_text(unit.read_text().replace("/srv/shop/venv/bin/python", sys.executable))
     done = subprocess.run(
         ["systemd-analyze", "verify", unit], capture_output=True, text=True, timeout=60, check=False

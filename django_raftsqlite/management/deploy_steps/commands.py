@@ -1,0 +1,52 @@
+"""Runs the commands of a step, and waits for their effects."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+import time
+from collections.abc import Callable
+from pathlib import Path
+from time import monotonic  # noqa: TID251 - no project's tests run in this process
+from typing import Any
+
+STAGE = Path(__file__).resolve().parents[2]
+COMMAND_TIMEOUT = 1800.0
+
+
+class Failure(Exception):
+    """A step cannot go on. The text says why, and what to do."""
+
+
+ERRORS = (Failure, OSError, ValueError, subprocess.TimeoutExpired)
+"""What ends a step with a message."""
+
+
+def execute(*words: str | Path, timeout: float = COMMAND_TIMEOUT, cwd: Path = STAGE) -> tuple[int, str, str]:
+    """Run a command, and return its exit status, its output and its errors."""
+    done = subprocess.run(words, cwd=cwd, capture_output=True, timeout=timeout, check=False)  # noqa: S603
+    return done.returncode, done.stdout.decode(errors="replace"), done.stderr.decode(errors="replace")
+
+
+def run(*words: str | Path, timeout: float = COMMAND_TIMEOUT, cwd: Path = STAGE) -> str:
+    """Run a command, and return its output. Raises Failure with its last lines."""
+    status, output, errors = execute(*words, timeout=timeout, cwd=cwd)
+    if status:
+        command = " ".join(str(word) for word in words if "\n" not in str(word))
+        raise Failure("\n    ".join([f"{command} has failed:", *(output + errors).splitlines()[-25:]]))
+    return output
+
+
+def wait(seconds: float, problem: Callable[[], str | None]) -> str | None:
+    """Wait until ``problem()`` is None. Return the last problem if that takes more than ``seconds``."""
+    deadline = monotonic() + seconds
+    while (found := problem()) is not None and monotonic() < deadline:
+        time.sleep(0.5)
+    return found
+
+
+def parse_json(output: str) -> Any:
+    """Parse a command's output. The project's settings may have printed lines before it. Raises ValueError."""
+    found = re.search(r'^[\[{](\]|$|")', output, re.MULTILINE)
+    return json.loads(output[found.start() if found else 0 :])

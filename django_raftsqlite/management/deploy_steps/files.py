@@ -1,0 +1,180 @@
+"""Changes a machine's files so that the change can be undone, and recognizes files that were edited there."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import pwd
+import re
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from .commands import STAGE
+
+
+@dataclass(frozen=True)
+class File:
+    """What a path should hold: these bytes, a copy of that file, or a symbolic link to that text."""
+
+    content: bytes | Path | str
+    mode: int = 0o644
+    owned_by_service: bool = False
+
+    def digest(self) -> str | None:
+        """Return what :func:`digest_of` will return for the path."""
+        if isinstance(self.content, Path):
+            return digest_of(self.content)
+        return f"link {self.content}" if isinstance(self.content, str) else hashlib.sha256(self.content).hexdigest()
+
+
+def digest_of(path: Path) -> str | None:
+    """Return a text that identifies the content of a file or the target of a link, or None if there is neither."""
+    if path.is_symlink():
+        return f"link {path.readlink()}"
+    if not path.is_file():
+        return None
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
+
+
+def text_of(path: Path) -> str:
+    """Return the text of a file as an editor may have saved it, or an empty text if there is no such file."""
+    data = path.read_bytes() if path.exists() else b""
+    text = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig", "surrogateescape")
+    return "".join(f"{line}\n" for line in re.split(r"\r\n?|\n", text.rstrip("\r\n")) if text)
+
+
+def lines_of(text: str) -> set[str]:
+    """Return the lines that are neither empty nor comments."""
+    return {line for line in map(str.strip, text.splitlines()) if line[:1] not in ("", "#")}
+
+
+class Files:
+    """The files that deploys have installed, and the journal that undoes an unfinished deploy, even after a crash.
+
+    ``state["files"]`` has the digest of each installed file, and ``state["texts"]`` the text of those that people
+    edit. ``state["undo"]`` maps each path that has changed since to its copy in ``previous``, or to None if it is
+    new. ``state["written"]`` has the digests that those paths were given.
+    """
+
+    def __init__(self, project: Path, user: str) -> None:
+        self._project, self._user = project, user
+        self.state: dict[str, Any] = {"files": {}, "texts": {}, "undo": {}, "written": {}}
+        with suppress(FileNotFoundError):
+            self.state |= json.loads((STAGE / "state.json").read_bytes())
+
+    def save(self, **changes: Any) -> None:
+        """Change the state, durably."""
+        self.state |= changes
+        with (STAGE / "state.new").open("w") as file:
+            json.dump(self.state, file)
+            file.flush()
+            os.fsync(file.fileno())
+        (STAGE / "state.new").replace(STAGE / "state.json")
+
+    def changes(self, wanted: dict[Path, File]) -> dict[Path, File | None]:
+        """Return the paths that have to change. None marks a file that only an earlier deploy shipped."""
+        gone = [path for path in map(Path, {*self.state["files"], *self.state["written"]}) if path not in wanted]
+        changed = {path: file for path, file in wanted.items() if self._differs(path, file)}
+        return {**{path: None for path in sorted(gone) if digest_of(path)}, **changed}
+
+    def is_edited(self, path: Path, file: File | None) -> bool:
+        """Return whether the path holds something that no deploy has put there, and that ``file`` lacks."""
+        name, present = str(path), digest_of(path)
+        if present in (None, self.state["files"].get(name), file and file.digest()):
+            return False
+        if present in self.state["written"].get(name, ()):
+            return False
+        if file is not None and isinstance(file.content, bytes):
+            before, now = lines_of(self.state["texts"].get(name, "")), lines_of(text_of(path))
+            new = lines_of(file.content.decode(errors="surrogateescape"))
+            return not (now - before <= new and (before - now).isdisjoint(new))
+        return bool(self.state["files"])  # before the first deploy, the files came by plain rsync
+
+    def apply(self, changes: dict[Path, File | None]) -> None:
+        """Keep a copy of each path, and then change them all."""
+        undo, written = self.state["undo"], self.state["written"]
+        if changes and not undo:
+            shutil.rmtree(STAGE / "previous", ignore_errors=True)
+            (STAGE / "previous").mkdir()
+        for path, file in changes.items():
+            if str(path) not in undo:
+                copy = STAGE / "previous" / f"{len(undo)}-{path.name}"[:200] if digest_of(path) else None
+                if copy is not None:
+                    self._copy(path, copy)
+                undo[str(path)] = copy and str(copy)
+            written.setdefault(str(path), []).append(file and file.digest())
+        os.sync()
+        self.save()
+        for path, file in changes.items():
+            if file is None:
+                self._remove(path)
+            else:
+                self._put(path, file)
+
+    def commit(self, wanted: dict[Path, File], **changes: Any) -> None:
+        """Record the files as installed, and close the journal."""
+        files = {str(path): file.digest() for path, file in wanted.items()}
+        texts = {str(path): text_of(path) for path, file in wanted.items() if isinstance(file.content, bytes)}
+        os.sync()
+        self.save(files=files, texts=texts, undo={}, written={}, **changes)
+
+    def restore(self) -> None:
+        """Put the previous files back, and close the journal."""
+        undo = self.state["undo"]
+        for name in [name for name in undo if undo[name] is None]:
+            self._remove(Path(name))
+        for name in [name for name in undo if undo[name] is not None]:
+            with self._replacing(Path(name)) as draft:
+                self._copy(Path(undo[name]), draft)
+        os.sync()
+        self.save(undo={}, written={})
+
+    @staticmethod
+    def _differs(path: Path, file: File) -> bool:
+        return digest_of(path) != file.digest() or not (path.is_symlink() or path.stat().st_mode & 0o777 == file.mode)
+
+    def _put(self, path: Path, file: File) -> None:
+        user = pwd.getpwnam(self._user)
+        with self._replacing(path) as draft:
+            if isinstance(file.content, str):
+                draft.symlink_to(file.content)
+                return
+            draft.touch(0o600)
+            if isinstance(file.content, bytes):
+                draft.write_bytes(file.content)
+            else:
+                shutil.copy2(file.content, draft)
+            os.chown(draft, user.pw_uid if file.owned_by_service else 0, user.pw_gid)
+            draft.chmod(file.mode)
+
+    @staticmethod
+    @contextmanager
+    def _replacing(path: Path) -> Iterator[Path]:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        draft = path.with_name(".deploy-draft")
+        draft.unlink(missing_ok=True)
+        try:
+            yield draft
+            draft.replace(path)
+        finally:
+            draft.unlink(missing_ok=True)
+
+    @staticmethod
+    def _copy(source: Path, target: Path) -> None:
+        target.unlink(missing_ok=True)
+        shutil.copy2(source, target, follow_symlinks=False)
+        os.lchown(target, source.lstat().st_uid, source.lstat().st_gid)
+
+    def _remove(self, path: Path) -> None:
+        if digest_of(path) is not None:
+            path.unlink()
+        with suppress(OSError):  # the first directory that is not empty stays
+            for folder in path.parents:
+                if self._project in folder.parents:
+                    folder.rmdir()

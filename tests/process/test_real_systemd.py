@@ -1,0 +1,146 @@
+"""The tutorial and ``deploy.sh`` on Debian hosts with real systemd, sshd and pip: ``make real-deploy``."""
+
+from __future__ import annotations
+
+import os
+import re
+import threading
+import time
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+
+import pytest
+
+from . import test_whole_stack as steps
+from .debian_hosts import DebianHosts, prepare
+from .hosts import Failed
+from .test_whole_stack import FIRST, TUTORIAL, Site, blocks
+
+DEPLOY = "sh machines/deploy.sh"
+COMMIT = "git add --all; git -c user.name=owner -c user.email=owner@example.com commit --quiet --message release"
+VALUES = ["p9(e3u!d6s)$xb8y#g2j@f7", "smtp://mail.example.com/?tls=1&timeout=5", "Corner Shop's"]
+
+
+class DebianSite(Site):
+    def install(self) -> None:
+        self.type(blocks(TUTORIAL, "The project")[0].replace("# on Django 5.2, also", ""))
+
+    def fails(self, script: str, pattern: str) -> str:
+        with pytest.raises(Failed, match=f"(?s){pattern}") as caught:
+            self.type(script)
+        return str(caught.value)
+
+    def releases(self) -> set[tuple[int, str]]:
+        return {self.browser(f"{address}:8000").ask("/release/") for address in self.machines}
+
+
+@contextmanager
+def requests_succeed(site: Site, name: str) -> Iterator[None]:
+    """A visitor asks the load balancer for a page ten times a second, and gets it every time."""
+    statuses, over, browser, began = Counter(), threading.Event(), site.browser(), time.monotonic()
+
+    def ask() -> None:
+        while not over.wait(0.1):
+            statuses[browser.ask("/admin/login/")[0]] += 1
+
+    thread = threading.Thread(target=ask)
+    thread.start()
+    try:
+        yield
+    finally:
+        over.set()
+        thread.join()
+    print(f"RESULT {name}: {time.monotonic() - began:.0f} s, statuses {dict(statuses)}")
+    assert set(statuses) == {200}
+    site.check(name)
+
+
+def a_good_deploy(site: DebianSite) -> None:
+    steps.deploy(site)
+    site.type(COMMIT)
+
+
+def a_release_that_does_not_load(site: DebianSite) -> None:
+    site.type("echo 'import a_missing_package' >>shop/wsgi.py; touch shop/added.py")
+    said = site.fails(DEPLOY, "No module named 'a_missing_package'")
+    assert said.count("has the previous release; it answers") == 3
+    site.hosts.run("test ! -e /srv/shop/shop/added.py; shop-manage check", on=FIRST)
+    site.type("git checkout .; git clean --force")
+
+
+def a_release_whose_web_server_dies(site: DebianSite) -> None:
+    site.type("echo 'raise SystemExit(\"a wrong configuration\")' >gunicorn.conf.py")
+    said = site.fails(DEPLOY, "web ended with exit status 1 with the new code.*a wrong configuration")
+    assert said.count("has the previous release; it answers") == 3
+    site.type("git clean --force")
+
+
+def a_release_whose_front_page_fails(site: DebianSite) -> None:
+    site.hosts.write("/root/shop/shop/urls.py", 'urlpatterns += [path("", lambda request: 1 / 0)]\n')
+    assert site.fails(DEPLOY, "8000/ answers 500").count("has the previous release; it answers") == 3
+    assert site.browser(f"{FIRST}:8000").ask("/")[0] == 404
+    site.type("git checkout .")
+
+
+def a_rollback(site: DebianSite) -> None:
+    site.hosts.run("echo mine >/srv/shop/shop/migrations/notes.txt", on=FIRST)
+    site.type(f"git checkout --quiet HEAD^; {DEPLOY}")
+    assert {status for status, _ in site.releases()} == {404}
+    assert site.hosts.run("ls /srv/shop/shop/migrations", on=FIRST).split() == ["notes.txt"]
+
+
+def variables_and_edits_on_a_machine(site: DebianSite) -> None:
+    site.hosts.write("/etc/shop/environment", "BY_HAND=1\n", on="10.0.0.2")
+    site.fails(DEPLOY, "10.0.0.2: edited on this machine: /etc/shop/environment")
+    lines = [f'V0="{VALUES[0]}"', f"V1={VALUES[1]}", f'V2="{VALUES[2]}"', "BY_HAND=1", ""]
+    site.hosts.write("/root/shop/machines/environment", "\r\n".join(lines))
+    site.type(DEPLOY)
+    service = site.hosts.run("tr '\\0' '\\n' </proc/$(systemctl show -P MainPID shop)/environ", on=FIRST)
+    command = site.hosts.run("shop-manage shell -v0 -c 'import os; os.system(\"env\")'", on=FIRST)
+    for said in (service, command):
+        assert [value for _, value in sorted(re.findall(r"^V(\d)=(.*)$", said, re.MULTILINE))] == VALUES
+
+
+def a_new_machine(site: DebianSite) -> None:
+    steps.replace_a_machine(site)
+    assert "BY_HAND=1" in site.hosts.run("cat /etc/shop/environment", on="10.0.0.4")
+    assert site.hosts.run("find /srv/shop/ -name .venvs -prune -o -name '*.key' -print", on="10.0.0.4") == ""
+
+
+def a_new_commit_of_the_same_version(site: DebianSite) -> None:
+    site.hosts.run("git clone --quiet /wheels/raftsqlite.git package; cd package; git checkout --quiet -B next")
+    site.hosts.run(f"cd package; echo '# next' >>django_raftsqlite/views.py; {COMMIT}")
+    site.hosts.run("git clone --quiet --bare package /mnt/backups/package.git")
+    commit = site.hosts.run("git -C package rev-parse HEAD").strip()
+    line = f"django-raftsqlite @ git+file:///mnt/backups/package.git@{commit}"
+    said = site.type(f"sed -i 's|^django-raftsqlite.*|{line}|' requirements.txt; {DEPLOY}")
+    assert re.findall("stopping|migrating", said) == ["stopping"] * 3 + ["migrating"]
+    for address in site.machines:
+        site.hosts.run("grep '^# next' /srv/shop/venv/lib/*/site-packages/django_raftsqlite/views.py", on=address)
+
+
+@pytest.mark.skipif("RAFTSQLITE_DEBIAN" not in os.environ, reason="make real-deploy runs this test")
+@pytest.mark.timeout(3600)
+def test_deploys_on_real_systemd_lose_no_request(tmp_path: Path) -> None:
+    debian = Path(os.environ["RAFTSQLITE_DEBIAN"]).absolute()
+    prepare(debian)
+    with closing(DebianHosts(tmp_path, debian)) as hosts, ExitStack() as stack:
+        site = DebianSite(hosts, stack)
+        site.follow_the_tutorial()
+        site.check("the tutorial")
+        site.type(f"git init --quiet; printf 'venv\\n__pycache__\\n' >.gitignore; {COMMIT}")
+        for step in (
+            a_good_deploy,
+            a_release_that_does_not_load,
+            a_release_whose_web_server_dies,
+            a_release_whose_front_page_fails,
+            a_rollback,
+            variables_and_edits_on_a_machine,
+            a_new_machine,
+            steps.renew_a_certificate,
+            a_new_commit_of_the_same_version,
+        ):
+            with requests_succeed(site, step.__name__):
+                step(site)
