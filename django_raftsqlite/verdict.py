@@ -9,16 +9,18 @@ import time
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
-from .checks.caches import only_caches
 from .checks.certificates import SOON
+from .checks.coverage import uncovered
 from .checks.node import BACKUP_AGE, CLOCKS_APART
 from .common.wording import catching_up, left_archive, seconds, size
 from .configuration.following import followed_by, port_offset, shifted
+from .configuration.purposes import only_caches
 from .node.status_types import ArchiveStatus, BackupStatus, MemberStatus, NodeStatus
 from .status import has_begun, has_leader, votes
 
 OLD_READER = 60.0
 LARGE_WAL = 64 * 1024 * 1024
+DRILL_AGE = 7 * 86400.0
 ABORT_SHOWN = 86400.0
 """Seconds for which a write that the group aborted is mentioned."""
 
@@ -46,6 +48,9 @@ def judge(groups: Mapping[str, NodeStatus | str], now: float | None = None) -> V
     findings = {
         alias: sorted(_of_group(alias, groups, now), key=lambda finding: not finding.grave) for alias in groups
     }
+    for gap in uncovered():
+        if not (gap.excused_by_backups and _has_recent_backup(groups.get(gap.alias), now)):
+            findings.setdefault(gap.alias, []).append(Finding(f"{gap.text} {gap.advice}"))
     grave = any(finding.grave for each in findings.values() for finding in each)
     state = (
         "Something is not working" if grave else "Something to look at" if any(findings.values()) else "All is well"
@@ -54,6 +59,11 @@ def judge(groups: Mapping[str, NodeStatus | str], now: float | None = None) -> V
         return Verdict(f"{state}: {_brief(*groups.values())}.", grave, findings)
     briefs = "; ".join(f"in {alias}, {_brief(status)}" for alias, status in groups.items())
     return Verdict(f"{state}: {briefs}.", grave, findings)
+
+
+def _has_recent_backup(status: NodeStatus | str | None, now: float) -> bool:
+    last = status.get("last_backup") if isinstance(status, dict) else None
+    return last is not None and now - last["time"] <= BACKUP_AGE
 
 
 def _brief(status: NodeStatus | str) -> str:
@@ -97,6 +107,9 @@ def findings_of(status: NodeStatus, now: float, *, needs_backup: bool = True) ->
         yield Finding(str(snapshots["problem"]))
     yield from _of_certificate(status, now)
     yield from _of_archive(status.get("archive"), status.get("last_backup"))
+    if archive := status.get("archive"):
+        yield from _of_storage(archive, status["leader"])
+        yield from _of_drills(archive.get("drills") or {}, now)
     applying = status.get("applying")
     if applying:
         what = applying["statement"] or "a transaction"
@@ -166,6 +179,30 @@ def _of_archive(archive: ArchiveStatus | None, backup: BackupStatus | None) -> I
         yield Finding(
             f"The archive lacks what was committed before log index {archive['gap']}: take a backup, because "
             "point-in-time recovery is incomplete until the next one."
+        )
+
+
+def _of_storage(archive: ArchiveStatus, leader: str | None) -> Iterator[Finding]:
+    for address, problem in sorted((archive.get("unshared") or {}).items()):
+        yield Finding(
+            f"{address} does not find what {leader or 'the leader'} has archived, so these machines do not share the "
+            f"storage for backups. Check its mount or its settings on both, then take a backup: {problem}"
+        )
+    if unset := archive.get("unset"):
+        yield Finding(
+            f'{", ".join(unset)} runs without OPTIONS["archive"], so nothing is archived while it leads. Give it the '
+            "settings and the release of this machine."
+        )
+
+
+def _of_drills(drills: Mapping[str, float], now: float) -> Iterator[Finding]:
+    passed, failed, skipped = (drills.get(outcome, 0.0) for outcome in ("passed", "failed", "skipped"))
+    if failed > passed:
+        yield Finding(f"The last drill failed, {seconds(now - failed)} ago. `manage.py raft drill` says why.")
+    elif skipped > passed and now - passed > DRILL_AGE:
+        yield Finding(
+            "The weekly drill was skipped, because no machine has room for two more copies of the database. Free "
+            "some disk space, or run `manage.py raft drill` on another machine."
         )
 
 

@@ -2,21 +2,47 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import closing, suppress
 from math import inf
+from typing import NamedTuple
 
-from ..node.log.archive_segments import BadSegment, LogEntry, SegmentName, decode_segment, folder_of, parse_name
+from ..common.clock import monotonic
+from ..node.api import ArchiveConfig
+from ..node.log.archive_segments import (
+    BLOCK_BITS,
+    BadSegment,
+    LogEntry,
+    SegmentName,
+    decode_segment,
+    folder_of,
+    parse_name,
+)
 from ..sqlite.aborts import Abort, aborts_in
-from ..sqlite.entry import decode_entry
+from ..sqlite.entry import ItemKind, decode_entry
 from ..sqlite.machine import StateMachine
 from .manifest import Manifest
 from .ownership import Left, Owner, OwnerDescription
 from .places import Place
 
+UPLOAD = 2.0
+"""Seconds that an upload may take, on top of the archive's two intervals."""
+LOOK_EVERY = 0.5
+
+_BEGINNINGS = frozenset({ItemKind.BEGIN_ARCHIVE, ItemKind.LINEAGE})
+_WRITES = frozenset({ItemKind.TRANSACTION, ItemKind.PARTED_TRANSACTION, ItemKind.SEEN, ItemKind.RESTORE})
+
 
 class NoMoment(Exception):
     """The state of that moment cannot be restored. The text says why."""
+
+
+class End(NamedTuple):
+    """The newest entry of an archive. ``clock`` is the newest time in its segment, in milliseconds, or 0."""
+
+    last: int
+    clock: int
 
 
 class Log:
@@ -33,17 +59,67 @@ class Log:
         self._archive = bytes.fromhex(archive)
         self._digests = {each.index: each.digest for each in backups if each.archive == archive}
         self._last, self._next = inf, None
+        self._aborts: dict[SegmentName, dict[int, Abort]] = {}  # of the segments that were read
         if left is not None and archive in left:
             self._last, following = left[archive]
             self._next = Log(place, following, backups, left)
 
-    def segments(self) -> list[SegmentName]:
-        """Return the segments, in the order of their entries."""
-        root = folder_of(self._archive)
-        names = [
-            parse_name(name) for folder in self._place.folders(root) for name in self._place.names(f"{root}/{folder}")
-        ]
-        return sorted(name for name in names if name is not None and name.first <= self._last)
+    def segments(self, first: int = 0, last: float = inf) -> list[SegmentName]:
+        """Return the segments that hold entries from ``first`` to ``last``, in the order of their entries."""
+        last, folders = min(last, self._last), self._folders()
+        # A segment lies in the folder of its first entry, so it may reach into the following folders.
+        lowest = max((start for start in folders if start <= first - (1 << BLOCK_BITS)), default=0)
+        names = [name for start in folders if lowest <= start <= last for name in self._names(folders[start])]
+        return sorted(name for name in names if name.last >= first and name.first <= last)
+
+    def _folders(self) -> dict[int, str]:
+        """Return the archive's folders by the lowest index that a segment in them can begin with."""
+        root, found = folder_of(self._archive), {}
+        for folder in self._place.folders(root):
+            with suppress(ValueError):
+                found[int(folder, 16) << BLOCK_BITS] = f"{root}/{folder}"
+        return found
+
+    def _names(self, folder: str) -> list[SegmentName]:
+        return [name for each in self._place.names(folder) if (name := parse_name(each)) is not None]
+
+    def end(self) -> End:
+        """Return where the archive ends, which is at 0 if it has no segment."""
+        if self._next is not None and (end := self._next.end()).last:
+            return end
+        for _, folder in sorted(self._folders().items(), reverse=True):
+            if names := [name for name in self._names(folder) if name.first <= self._last]:
+                newest = max(names, key=lambda name: name.last)
+                last, clocks = int(min(newest.last, self._last)), [0]
+                with suppress(BadSegment):
+                    clocks += [_clock(payload) for index, _, payload in self._read(newest) if index <= last]
+                return End(last, max(clocks))
+        return End(0, 0)
+
+    def wait(self, enough: Callable[[End], bool], timeout: float) -> End:
+        """Return where the archive ends, as soon as that is ``enough`` or ``timeout`` seconds have passed."""
+        deadline = monotonic() + timeout
+        while not enough(end := self.end()) and monotonic() < deadline:
+            time.sleep(LOOK_EVERY)
+        return end
+
+    def is_unwritten(self, limit: int) -> bool:
+        """Return whether the archive shows that nothing was written from its beginning until the clock ``limit``."""
+        names = self.segments(0, min(self._folders(), default=0) + (1 << BLOCK_BITS))
+        if not names:
+            return True
+        begun = False
+        with suppress(NoMoment):
+            for _, _, payload in self.entries(names[0].first):
+                kinds = {item.kind for item in decode_entry(payload).items} if payload else set()
+                if not (begun := begun or bool(kinds & _BEGINNINGS)):
+                    return False
+                if _clock(payload) > limit:
+                    break
+                if kinds & _WRITES:
+                    return False
+            return True
+        return False
 
     def entries(self, first: int) -> Iterator[LogEntry]:
         """Yield the entries from ``first`` on, without a gap and each once, up to the end of what is archived.
@@ -61,19 +137,23 @@ class Log:
     def _entries(self, first: int) -> Iterator[LogEntry]:
         wanted = first
         broken = ""
-        names = self.segments()
+        names = self.segments(first)
+        overlaps = _overlaps(names)
         for name in names:
             if name.last < wanted:
                 continue
             if name.first > wanted:
-                raise NoMoment(f"the archive lacks the log entries {wanted} to {name.first - 1}{broken}")
+                raise NoMoment(
+                    f"the archive lacks the log entries {wanted} to {name.first - 1}{broken}. The last state before "
+                    f"that gap is --to-index {wanted - 1}"
+                )
             try:
                 entries = self._read(name)
             except BadSegment as error:
                 # Another one may hold the same entries: this one was begun by a leader that died.
                 broken = f"; of {name}: {error}"
                 continue
-            parted = self._parted(name, entries, names)
+            parted = self._parted(entries, overlaps.get(name, ()))
             for entry in entries:
                 if entry[0] > self._last:
                     return
@@ -86,44 +166,44 @@ class Log:
                     yield entry
             wanted, broken = name.last + 1, ""
 
-    def _parted(self, name: SegmentName, entries: list[LogEntry], names: list[SegmentName]) -> int | None:
+    def _parted(self, entries: list[LogEntry], overlapping: Iterable[SegmentName]) -> int | None:
         """Return the first entry of which another segment has something else."""
         found = []
-        for other in names:
-            if other != name and other.first <= name.last and other.last >= name.first:
-                with suppress(BadSegment):
-                    theirs = {entry[0]: entry for entry in self._read(other)}
-                    found += [entry[0] for entry in entries if theirs.get(entry[0], entry) != entry]
+        for other in overlapping:
+            with suppress(BadSegment):
+                theirs = {entry[0]: entry for entry in self._read(other)}
+                found += [entry[0] for entry in entries if theirs.get(entry[0], entry) != entry]
         return min(found, default=None)
 
     def clocks(self, first: int) -> Iterator[tuple[int, int]]:
-        """The entries from ``first`` on that can be read, whatever lies between: index, and clock in milliseconds."""
-        for index, payload in self._payloads(first):
-            if clock := decode_entry(payload).clock:
-                yield index, clock
-
-    def aborts(self, first: int) -> dict[int, dict[int, Abort]]:
-        """Return the decisions from ``first`` on, by the entries that they are about and then by their own indexes.
-
-        A decision lies behind its entry, and may lie behind the moment that is restored.
-        """
-        found: dict[int, dict[int, Abort]] = {}
-        for index, abort in aborts_in(self._payloads(first)).items():
-            found.setdefault(abort.entry, {})[index] = abort
-        return found
-
-    def _payloads(self, first: int) -> Iterator[tuple[int, bytes]]:
+        """Yield the index and the clock, in milliseconds, of the entries from ``first`` on. Gaps are passed over."""
         wanted = first
-        for name in self.segments():
+        for name in self.segments(first):
             if name.last < wanted:
                 continue
             with suppress(BadSegment):
                 for index, _, payload in self._read(name):
-                    if wanted <= index <= self._last and payload:
-                        yield index, payload
+                    if wanted <= index <= self._last and (clock := _clock(payload)):
+                        yield index, clock
                 wanted = name.last + 1
         if self._next is not None:
-            yield from self._next._payloads(max(first, int(self._last) + 1))
+            yield from self._next.clocks(max(first, int(self._last) + 1))
+
+    def aborts(self, first: int, last: float = inf, without: range = range(0)) -> dict[int, dict[int, Abort]]:
+        """Return the decisions from ``first`` to ``last``, by the entries that they are about and by their indexes.
+
+        A decision lies behind its entry, and may lie behind the moment that is restored. The log indexes ``without``
+        are known to hold none, so their segments are not read.
+        """
+        found = {} if self._next is None else self._next.aborts(max(first, int(self._last) + 1), last, without)
+        for name in self.segments(first, last):
+            if name not in self._aborts and not (max(name.first, first) in without and name.last in without):
+                with suppress(BadSegment):
+                    self._read(name)
+            for index, abort in self._aborts.get(name, {}).items():
+                if first <= index <= self._last:
+                    found.setdefault(abort.entry, {})[index] = abort
+        return found
 
     def compare(self, machine: StateMachine) -> None:
         """Compare what the entries lead to with what was backed up."""
@@ -139,7 +219,32 @@ class Log:
 
     def _read(self, name: SegmentName) -> list[LogEntry]:
         with closing(self._place.open(name.path(self._archive))) as file:
-            return decode_segment(name, self._archive, file.read())
+            entries = decode_segment(name, self._archive, file.read())
+        if name not in self._aborts:
+            self._aborts[name] = aborts_in((index, payload) for index, _, payload in entries)
+        return entries
+
+
+def upload_seconds(config: ArchiveConfig | None) -> float:
+    """Return the time within which a working archive receives a committed entry."""
+    return UPLOAD + (0 if config is None else 2 * config.interval)
+
+
+def _clock(payload: bytes) -> int:
+    return decode_entry(payload).clock if payload else 0
+
+
+def _overlaps(names: Iterable[SegmentName]) -> dict[SegmentName, list[SegmentName]]:
+    """Return the other segments with which a segment shares entries. ``names`` are in order."""
+    found: dict[SegmentName, list[SegmentName]] = {}
+    reaching: list[SegmentName] = []
+    for name in names:
+        reaching = [other for other in reaching if other.last >= name.first]
+        for other in reaching:
+            found.setdefault(name, []).append(other)
+            found.setdefault(other, []).append(name)
+        reaching.append(name)
+    return found
 
 
 def prune_archive(backups: Iterable[Manifest], archive: Place, owner: Owner) -> int:
@@ -154,9 +259,12 @@ def prune_archive(backups: Iterable[Manifest], archive: Place, owner: Owner) -> 
     for name in {each.archive for each in backups if owner.whose(each) is OwnerDescription.OWN} - {None, *following}:
         assert name is not None
         oldest = min(each.index for each in backups if each.archive == name)
-        for segment in Log(archive, name).segments():
+        log = Log(archive, name)
+        # An archive's first time tells until when the end of an earlier archive was the database's state.
+        first_time = next(log.clocks(0), (0, 0))[0] if len(known - {None}) > 1 else 0
+        for segment in log.segments(last=oldest):
             # The backup's own entry gives its time.
-            if segment.last < oldest:
+            if first_time < segment.first and segment.last < oldest:
                 archive.delete(segment.path(bytes.fromhex(name)))
                 removed += 1
     return removed

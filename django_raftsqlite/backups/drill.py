@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import tempfile
 import time
-from contextlib import AbstractContextManager, closing, suppress
+from contextlib import AbstractContextManager, closing
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -13,9 +13,10 @@ from pathlib import Path
 from ..common import files, wording
 from ..common.clock import monotonic
 from ..node.api import NodeConfig
+from ..node.log.archive_watch import drill_note, read_drills
 from ..sqlite.connections import open_plainly
 from ..sqlite.tables import State, load_state
-from .archived_log import Log
+from .archived_log import Log, upload_seconds
 from .exporting import export
 from .keeping import choose, find_backups
 from .manifest import SUFFIX, Manifest
@@ -26,9 +27,7 @@ from .progress import SILENT, Progress
 from .restoring import RestoreFailed, fetch_backup, restore_errors
 from .taking import scratch_folder
 
-UPLOAD = 2.0
-"""Seconds that an upload may take, on top of the archive's two intervals."""
-LOOK_EVERY = 0.5
+_OUTCOMES = {True: "passed", False: "failed", None: "skipped"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +65,8 @@ class Drill:
                 return Passed(newest, None, monotonic() - began)
             name, held = self._present(newest)
             wanted = max(newest.index, 0 if held is None else held.applied_index)
-            end = self._wait_for(Log(self.archive, name), wanted)
+            log = Log(self.archive, name)
+            end = log.wait(lambda end: end.last >= wanted, upload_seconds(self.config.archive)).last
             own = self.owner.restorable(each.manifest for each in found if each.manifest is not None)
             earlier = [each for each in own if each.archive == newest.archive and each.index < newest.index]
             if earlier and end >= newest.index:
@@ -107,13 +107,6 @@ class Drill:
             )
         return name, _state_of(self.config.name) if here else None
 
-    def _wait_for(self, log: Log, index: int) -> int:
-        """Return the archive's last index, as soon as it has ``index`` or should have had it."""
-        deadline = monotonic() + UPLOAD + (2 * self.config.archive.interval if self.config.archive else 0)
-        while (end := max((each.last for each in log.segments()), default=0)) < index and monotonic() < deadline:
-            time.sleep(LOOK_EVERY)
-        return end
-
     def _compare(self, earlier: Manifest, newest: Manifest, folder: Path) -> None:
         """Check that the archive leads from one backup to the next. Only few entries may follow the newest one."""
         try:
@@ -144,18 +137,16 @@ def _state_of(path: Path) -> State:
         return load_state(reader)
 
 
-def note_drill(config: NodeConfig, *, passed: bool) -> None:
-    """Note the time of a drill for the metrics, if this machine has a node. Raises OSError."""
+def note_drill(config: NodeConfig, *, passed: bool | None) -> None:
+    """Note the time of a drill for the status and the metrics, if this machine has a node. Raises OSError.
+
+    ``passed`` is None for a drill that was skipped for lack of room.
+    """
     if config.folder.is_dir():
-        files.put(_note(config.name, passed), repr(time.time()), durable=False, mode=config.mode, shared=True)
+        note = drill_note(config.folder, _OUTCOMES[passed])
+        files.put(note, repr(time.time()), durable=False, mode=config.mode, shared=True)
 
 
 def last_drill(name: Path | str, *, passed: bool) -> float | None:
     """Return the Unix time of this machine's last drill with that outcome, for the database file ``name``."""
-    with suppress(OSError, ValueError):
-        return float(_note(name, passed).read_text())
-    return None
-
-
-def _note(name: Path | str, passed: bool) -> Path:
-    return Path(f"{name}.raft", "drill-passed" if passed else "drill-failed")
+    return read_drills(Path(f"{name}.raft")).get(_OUTCOMES[passed])

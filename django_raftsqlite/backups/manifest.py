@@ -63,6 +63,11 @@ class Manifest:
         """Return ``id``, or what replaces it in manifests that have none."""
         return self.id or hashlib.sha256(f"{self.file} {self.time} {self.sha256}".encode()).hexdigest()[:32]
 
+    @property
+    def origin(self) -> str:
+        """Sixteen hexadecimal digits that the backups of one database share, as far as their manifests tell."""
+        return hashlib.sha256((self.database or self.archive or self.alias).encode()).hexdigest()[:16]
+
     def encode(self) -> bytes:
         """Return the content of the manifest's file."""
         return json.dumps(asdict(self), indent=2).encode() + b"\n"

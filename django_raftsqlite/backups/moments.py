@@ -2,35 +2,51 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
+from math import inf
 from pathlib import Path
 
 import apsw
 
 from ..node.api import NodeConfig
+from ..sqlite.aborts import Abort
+from ..sqlite.copying import need_space
 from ..sqlite.entry import decode_entry
 from ..sqlite.errors import NodeFault
 from ..sqlite.machine import StateMachine
-from .archived_log import Log, NoMoment
+from .archived_log import End, Log, NoMoment
 from .keeping import fetch
 from .manifest import Manifest
 from .ownership import Left
 from .places import Place
 from .progress import SILENT, Progress
 
+_EPOCH = datetime.fromtimestamp(0, UTC)
+
 
 @dataclass(frozen=True, slots=True)
 class Target:
     """A moment: the state after the log entry ``index``, or that of ``time`` (aware): after the last entry that the
-    leader wrote down at that time or before. One of them is None."""
+    leader wrote down at that time or before. Without either, it is the end of the archive."""
 
     index: int | None = None
     time: datetime | None = None
 
     def __str__(self) -> str:
-        return f"log index {self.index}" if self.time is None else self.time.isoformat()
+        if self.time is not None:
+            return self.time.isoformat()
+        return "the end of the archive" if self.index is None else f"log index {self.index}"
+
+    def is_within(self, end: End) -> bool:
+        """Return whether an archive with this end holds all entries of the moment."""
+        if self.time is not None:
+            return end.clock > _clock(self.time)
+        return self.index is not None and end.last >= self.index
+
+
+NEWEST = Target()
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,12 +75,23 @@ class _Run:
 
     def __str__(self) -> str:
         return (
-            f"--to-index {self.last}: entries {self.first} to {self.last}, {_time(self.began)} to {_time(self.ended)}"
+            f"--to-index {self.last}: entries {self.first} to {self.last}, "
+            f"{time_of(self.began)} to {time_of(self.ended)}"
         )
 
 
-def _time(clock: int) -> datetime:
-    return datetime.fromtimestamp(clock / 1000, UTC)
+def time_of(clock: int) -> datetime:
+    """Return the time of an entry's clock."""
+    return _EPOCH + timedelta(milliseconds=clock)
+
+
+def _clock(time: datetime) -> int:
+    return (time - _EPOCH) // timedelta(milliseconds=1)
+
+
+def written(time: datetime) -> str:
+    """Return a time as ``--to`` takes it."""
+    return time.isoformat(timespec="milliseconds")
 
 
 def find_index(clocks: Iterable[tuple[int, int]], time: datetime) -> tuple[int, bool] | None:
@@ -75,7 +102,7 @@ def find_index(clocks: Iterable[tuple[int, int]], time: datetime) -> tuple[int, 
     """
     runs: list[_Run] = []
     passed, index, within = None, 0, False
-    limit = (time - datetime.fromtimestamp(0, UTC)) // timedelta(milliseconds=1)
+    limit = _clock(time)
     for index, clock in clocks:
         if clock > limit:
             passed, within = passed or index, False
@@ -102,61 +129,138 @@ class Kept:
     """What a moment is restored from: ``backups`` of one database, oldest first, in a ``place``, and its log's
     archive.
 
-    ``left`` is as for :class:`~.ownership.Owner`.
+    ``left`` is as for :class:`~.ownership.Owner`. ``current`` names the archive that the database writes now, and
+    ``without_aborts`` has log indexes in that archive that are known to hold no abort.
     """
 
     place: Place
     backups: list[Manifest]
     archive: Place
     left: Mapping[str, Left] = field(default_factory=dict)
+    current: str | None = None
+    without_aborts: range = range(0)
+
+    def log_of(self, archive: str) -> Log:
+        """Return the log that begins in this archive."""
+        return Log(self.archive, archive, self.backups, self.left)
+
+    def last_of(self, archive: str) -> str:
+        """Return the archive in which a log that begins in ``archive`` continues now."""
+        while archive in self.left:
+            archive = self.left[archive].next
+        return archive
 
 
 def replay(config: NodeConfig, kept: Kept, target: Target, path: Path, progress: Progress = SILENT) -> Reached:
     """Write the state of a moment to ``path``.
 
     Entries are applied as every node applies them; a backup that was taken on the way must have the same digest.
-    Raises NoMoment, NoBackup, PlaceError, OSError.
+    Raises NoMoment, NoBackup, NoSpace, PlaceError, OSError.
     """
     usable = [each for each in kept.backups if each.archive is not None]
     if not usable:
         raise NoMoment("no backup of this database has been taken since the archive was started: take one")
+    later = [] if kept.current is None else [kept.current]
     for name in dict.fromkeys(each.archive for each in reversed(usable)):
         assert name is not None
-        log = Log(kept.archive, name, usable, kept.left)
-        found = _base([each for each in usable if each.archive == name], log, target, progress)
+        log = kept.log_of(name)
+        backups = sorted((each for each in usable if each.archive == name), key=lambda each: each.index)
+        found = _base(backups, log, target, progress)
         if found is not None:
             base, end = found
+            if end is None and target.time is not None:
+                _check_later(kept, name, later, target.time)
+            need_space(path.parent, 2 * base.database_size)  # the check makes a second copy
             with progress.step(f"fetching {base.file} from {kept.place}", base.size) as told:
                 fetch(kept.place, base, path, told)
             progress.say(f"applying the log entries from {base.index + 1} on")
-            return _apply(config, log, base, end, path)
+            following = min((each.index for each in backups if end is not None and each.index > end), default=inf)
+            without = kept.without_aborts if kept.last_of(name) == kept.current else range(0)
+            aborts = {} if end == base.index else log.aborts(base.index + 1, following, without)
+            return _apply(config, log, base, end, path, aborts=aborts)
         if target.index is not None and name not in {left.next for left in kept.left.values()}:
             break  # a log that was restarted uses its indexes again: take the newest
+        later.append(name)
     oldest = min(usable, key=lambda each: each.moment)
     raise NoMoment(
         f"there is no backup from before {target}: the oldest one is from {oldest.time}, log index {oldest.index}"
     )
 
 
+def _check_later(kept: Kept, name: str, later: Iterable[str], time: datetime) -> None:
+    """Raise NoMoment unless the end of the archive ``name`` was still the database's state at ``time``."""
+    others = {each for each in later if kept.last_of(each) != kept.last_of(name)}
+    if all(kept.log_of(each).is_unwritten(_clock(time)) for each in others):
+        return
+    if _clock(time) > (end := kept.log_of(name).end()).clock:
+        raise NoMoment(
+            f"no backup leads to {time.isoformat()}: the database was rebuilt or recovered before that time, and has "
+            "no backup from in between. Choose the time of a later backup, or the last state before the rebuild: "
+            f"--to {written(time_of(end.clock))}"
+        )
+
+
 def _base(
     backups: list[Manifest], log: Log, target: Target, progress: Progress
 ) -> tuple[Manifest, int | None] | None:
     """Return the newest backup from before the moment, and its index: None where that is the end of the archive."""
-    backups.sort(key=lambda each: each.index)
-    if target.time is None:
-        before = [each for each in backups if each.index <= (target.index or 0)]
-        return (before[-1], target.index) if before else None
-    progress.say("reading the times of all log entries since the oldest backup")
-    found = find_index(log.clocks(backups[0].index), target.time)
-    if found is None:
-        return None
-    index, passed = found
-    # What is not archived yet has no time but that of the machine that took the backup.
-    before = [each for each in backups if each.index <= index or (not passed and each.moment <= target.time)]
-    return (before[-1], index if passed else None) if before else None
+    if target.time is not None:
+        progress.say("reading the times of the log entries since the preceding backup")
+        return _base_by_time(backups, log, target.time)
+    before = [each for each in backups if target.index is None or each.index <= target.index]
+    return (before[-1], target.index) if before else None
 
 
-def _apply(config: NodeConfig, log: Log, base: Manifest, end: int | None, path: Path) -> Reached:
+def _base_by_time(backups: list[Manifest], log: Log, time: datetime) -> tuple[Manifest, int | None] | None:
+    """The backups' times only tell where to begin reading. The clocks of the entries decide."""
+    preceding = max((number for number, each in enumerate(backups) if each.moment <= time), default=0)
+    for number in range(preceding, -1, -1):
+        window = _Window(backups[number:], time)
+        found = find_index(window.read(log), time)
+        # An entry that the archive lacks has no time but that of the machine that took the backup.
+        dated = [each for each in backups[number:] if each.index <= window.latest or each.moment <= time]
+        if found is not None and not found[1]:
+            return (dated[-1], None) if dated else None
+        end = window.passed - 1
+        if before := [each for each in dated if each.index <= end]:
+            return before[-1], end
+    return None
+
+
+class _Window:
+    """The entries from the first of ``backups`` up to the backup that follows ``time``.
+
+    After :meth:`read`, ``latest`` is the last entry up to that time and ``passed`` the first one after it, or 0.
+    """
+
+    def __init__(self, backups: list[Manifest], time: datetime) -> None:
+        self._backups, self._time = backups, time
+        self.latest = self.passed = 0
+
+    def read(self, log: Log) -> Iterator[tuple[int, int]]:
+        """Yield the index and the clock of each entry."""
+        limit, last = _clock(self._time), inf
+        for index, clock in log.clocks(self._backups[0].index):
+            yield index, clock
+            if clock <= limit:
+                self.latest = index
+            elif not self.passed:
+                self.passed = index
+                later = (each.index for each in self._backups if each.index >= index and each.moment > self._time)
+                last = min(later, default=inf)
+            if index >= last:
+                return
+
+
+def _apply(
+    config: NodeConfig,
+    log: Log,
+    base: Manifest,
+    end: int | None,
+    path: Path,
+    *,
+    aborts: Mapping[int, Mapping[int, Abort]],
+) -> Reached:
     """Apply the entries up to ``end``, or all."""
     try:
         machine = StateMachine(path, config.registrars, mode=config.mode, durable=False)
@@ -165,7 +269,6 @@ def _apply(config: NodeConfig, log: Log, base: Manifest, end: int | None, path: 
     clock, index = 0, base.index
     try:
         replays = end is None or end > base.index
-        aborts = log.aborts(base.index + 1) if replays else {}
         for index_, term, payload in log.entries(base.index + 1) if replays else ():
             if payload:
                 machine.apply(index_, term, payload, aborts=aborts.get(index_))
@@ -176,7 +279,7 @@ def _apply(config: NodeConfig, log: Log, base: Manifest, end: int | None, path: 
                 break
         if end is not None and index < end:
             raise NoMoment(f"the archive ends at log index {index}")
-        return Reached(base, index, _time(clock) if clock else None, end is not None, machine.digest.hex())
+        return Reached(base, index, time_of(clock) if clock else None, end is not None, machine.digest.hex())
     except NodeFault as error:
         raise NoMoment(f"the log entry after {machine.applied_index} cannot be applied: {error}") from error
     finally:

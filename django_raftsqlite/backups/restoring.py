@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import apsw
 
@@ -26,6 +26,8 @@ from .moments import Kept, Reached, Target, replay
 from .places import Place, PlaceError
 from .progress import SILENT, Progress
 from .taking import scratch_folder
+
+T = TypeVar("T")
 
 TIMEOUT = 600.0
 """Seconds that any one step of a restore may take: a part of it on its way, or its application."""
@@ -93,31 +95,34 @@ def restore_errors() -> Iterator[None]:
 
 
 def fetch_backup(place: Place, manifest: Manifest, progress: Progress, target: Path) -> None:
-    """Write a backup's database to ``target``. Raises NoBackup, PlaceError and OSError."""
+    """Write a backup's database to ``target``. Raises NoBackup, NoSpace, PlaceError and OSError."""
+    need_space(target.parent, 2 * manifest.database_size)  # the check makes a second copy
     with progress.step(f"fetching {manifest.file} from {place}", manifest.size) as told:
         fetch(place, manifest, target, told)
 
 
 @contextmanager
-def from_backup(config: NodeConfig, place: Place, manifest: Manifest, progress: Progress = SILENT) -> Iterator[Ready]:
-    """Fetch a backup and check it. Raises RestoreFailed."""
-    get = partial(fetch_backup, place, manifest, progress)
-    with _prepared(config, get, progress, manifest.database_size) as ready:
-        yield ready
+def from_fetched(
+    config: NodeConfig, fetch: Callable[[Path], T], progress: Progress = SILENT
+) -> Iterator[tuple[Ready, T]]:
+    """Check the database that ``fetch`` writes, and yield it with the result of ``fetch``. Raises RestoreFailed."""
+    results: list[T] = []
+    with _prepared(config, lambda path: results.append(fetch(path)), progress, 0) as ready:
+        yield ready, results[0]
 
 
 @contextmanager
+def from_backup(config: NodeConfig, place: Place, manifest: Manifest, progress: Progress = SILENT) -> Iterator[Ready]:
+    """Fetch a backup and check it. Raises RestoreFailed."""
+    with from_fetched(config, partial(fetch_backup, place, manifest, progress), progress) as (ready, _):
+        yield ready
+
+
 def from_moment(
     config: NodeConfig, kept: Kept, target: Target, progress: Progress = SILENT
-) -> Iterator[tuple[Ready, Reached]]:
+) -> AbstractContextManager[tuple[Ready, Reached]]:
     """Make the state of a moment. Raises RestoreFailed."""
-    reached: list[Reached] = []
-
-    def get(path: Path) -> None:
-        reached.append(replay(config, kept, target, path, progress))
-
-    with _prepared(config, get, progress, 0) as ready:
-        yield ready, reached[0]
+    return from_fetched(config, partial(replay, config, kept, target, progress=progress), progress)
 
 
 @contextmanager

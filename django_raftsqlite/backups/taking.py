@@ -166,7 +166,7 @@ class _Taking:
         config = self.config
         open_node(config).readers.permit()  # not before the file is as new as it ever was
         generation = SuspectMarker(config.folder).permit()
-        moment = datetime.now(UTC).replace(microsecond=0)
+        moment = datetime.now(UTC)
         with self.progress.step("copying", config.name.stat().st_size) as told:
             copied = copy_database(config.name, copy, config.mode, lambda: told(BYTES_AT_ONCE))
         if SuspectMarker(config.folder).permit() != generation:
@@ -178,7 +178,7 @@ class _Taking:
         return Manifest(
             file=made if self.name is None else self.name,
             alias=self.alias,
-            time=moment.isoformat(),
+            time=moment.isoformat(timespec="milliseconds"),
             index=state.applied_index,
             term=state.applied_term,
             lineage=state.lineage.hex(),

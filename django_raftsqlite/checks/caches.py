@@ -14,6 +14,7 @@ from django.utils.module_loading import import_string
 from ..cache.backend import group_caches
 from ..cache.registry import wrapper_of
 from ..configuration import configure
+from ..configuration.purposes import only_caches as only_caches  # noqa: PLC0414 - this is its older path
 from ..middleware import SessionConsistencyMiddleware
 
 IN_THE_CACHE = ("django.contrib.sessions.backends.cache", "django.contrib.sessions.backends.cached_db")
@@ -52,11 +53,6 @@ def of_caches() -> Iterator[checks.CheckMessage]:
                 hint='Add "django_raftsqlite.middleware.SessionConsistencyMiddleware" above SessionMiddleware.',
                 id="raftsqlite.E014",
             )
-
-
-def only_caches(alias: str) -> bool:
-    """Return whether a database was set up for a GroupCache, and so needs no backup."""
-    return alias != DEFAULT_DB_ALIAS and alias in group_caches().values()
 
 
 def is_a(path: str, kind: type) -> bool:

@@ -71,6 +71,6 @@ def of_backups(alias: str, status: NodeStatus) -> Iterator[checks.CheckMessage]:
         return
     yield checks.Warning(
         f"{alias}: {text} Replication does not protect against an accidental DELETE.",
-        hint="Run manage.py raft backup every day, and test raft restore once.",
+        hint=f'Give it OPTIONS["archive"] and run raft serve, or run raft backup DIR --database {alias} every day.',
         id="raftsqlite.W012",
     )

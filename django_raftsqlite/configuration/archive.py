@@ -22,11 +22,11 @@ HOLD = 1024 * 1024 * 1024
 def read_archive(given: Given) -> ArchiveConfig | None:
     """Return the settings of the archive, or None if the log is not archived."""
     archive = given.option("archive")
-    if archive is None:
+    if archive is None or archive is False:
         return None
     advice = (
         'Write {"storage": alias, "interval": seconds}, with an alias of STORAGES that all nodes share, such as '
-        '{"storage": "backups", "interval": 10}.'
+        '{"storage": "backups", "interval": 10}, or False for no archive.'
     )
     if not isinstance(archive, Mapping):
         given.problem("E005", "archive", f"is {kind(archive)}.", advice)

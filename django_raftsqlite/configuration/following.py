@@ -24,6 +24,7 @@ from ..node.status_types import NodeStatus
 from .environment import merge_environment
 from .given import Given
 from .members import LOCALHOST
+from .purposes import only_caches
 
 ENGINE = "django_raftsqlite"
 PORT_OFFSET = 100
@@ -32,7 +33,8 @@ HIGHEST_PORT = 65535
 DERIVED = ("node", "peers", "join", "role", "secret", "tls")
 """Options that a follower cannot have, since they come from the first group."""
 INHERITED = ("group", "readmit", "mode", "host", "timeout", "election_timeout", "priority", "zone")
-"""Options that a follower takes from the first group, unless it has its own."""
+"""Options that a follower takes from the first group, unless it has its own. It also takes ``archive``,
+unless it holds only caches."""
 
 Databases = Mapping[str, MutableMapping[str, Any]]
 
@@ -111,7 +113,8 @@ def read_follows(given: Given, databases: Databases) -> str | None:
             given.problem("E003", option, f'is given, but "follows" takes it from {follows!r}.', "Remove it.")
     theirs = _options(follows, databases)
     own = {option: value for option, value in given.options.items() if value is not None and option not in DERIVED}
-    given.options = {option: theirs.get(option) for option in INHERITED} | own
+    inherited = INHERITED if only_caches(given.alias) else (*INHERITED, "archive")
+    given.options = {option: theirs.get(option) for option in inherited} | own
     return str(follows)
 
 

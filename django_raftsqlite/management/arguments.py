@@ -13,10 +13,16 @@ from ..common.addresses import parse_address
 Verbs: TypeAlias = "_SubParsersAction[ArgumentParser]"
 """What ``add_subparsers()`` returns."""
 
+ARCHIVED = "every cluster that has an archive, or the database default if you name a place"
 
-def add_database(parser: ArgumentParser) -> None:
-    """Add ``--database``, and the options with which Django finds the settings."""
-    parser.add_argument("--database", default=DEFAULT_DB_ALIAS, metavar="ALIAS", help=f"default: {DEFAULT_DB_ALIAS}")
+
+def add_database(parser: ArgumentParser, otherwise: str | None = None) -> None:
+    """Add ``--database``, and the options with which Django finds the settings.
+
+    ``otherwise`` describes what a verb covers without the option, which is then None instead of "default".
+    """
+    default = None if otherwise else DEFAULT_DB_ALIAS
+    parser.add_argument("--database", default=default, metavar="ALIAS", help=f"default: {otherwise or default}")
     add_settings(parser)
 
 

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import sys
 from argparse import ArgumentParser, ArgumentTypeError
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from datetime import datetime
 from pathlib import Path
+from typing import NamedTuple
 
 import apsw
 from django.core.management.base import CommandError
 from django.db import DatabaseError
+from django.utils.timezone import get_default_timezone
 
 from ..backups.archived_log import prune_archive
 from ..backups.keeping import NoBackup, find_backups, prune
@@ -20,8 +23,10 @@ from ..backups.places import Folder, Place, PlaceError, storage_place
 from ..backups.progress import Progress
 from ..backups.restoring import TIMEOUT, Ready, RestoreFailed, is_empty
 from ..backups.taking import BackupFailed
+from ..backups.times import parse_moment
 from ..cache.restores import empty_caches
 from ..exceptions import Error
+from ..storage.history import group_storages
 from .arguments import add_timeout
 from .context import Context
 
@@ -32,7 +37,7 @@ def add_storage(parser: ArgumentParser) -> None:
 
 
 def add_replacing(parser: ArgumentParser) -> None:
-    """Add the arguments that :func:`replace_content` reads."""
+    """Add the arguments that :func:`replace_contents` reads."""
     parser.add_argument("--yes", action="store_true", help="do not ask")
     add_timeout(parser, TIMEOUT, "how long any one step may take")
 
@@ -42,6 +47,14 @@ def at_least_one(text: str) -> int:
     if not text.isdecimal() or int(text) < 1:
         raise ArgumentTypeError(f"{text!r} is not a number of 1 or more")
     return int(text)
+
+
+def moment(text: str) -> datetime:
+    """Parse a point in time, for argparse."""
+    try:
+        return parse_moment(text, get_default_timezone())
+    except ValueError as error:
+        raise ArgumentTypeError(str(error)) from error
 
 
 @contextmanager
@@ -69,14 +82,22 @@ def owner_for(context: Context) -> Owner:
 
 
 def destination(context: Context, *, reading: bool = False) -> tuple[Place, str | None]:
-    """Return the place that DEST or ``--storage`` names, and the file's name if one was given."""
+    """Return the place that DEST or ``--storage`` names, and the file's name if one was given.
+
+    Without either, the place is the archive's storage.
+    """
     dest, storage = context.options["dest"], context.options["storage"]
     if storage is not None:
         if dest is not None:
             raise CommandError("give a DEST or --storage, not both")
         return storage_place(storage, context.alias), None
     if dest is None:
-        raise CommandError("give a destination: a DEST, or --storage with one of STORAGES")
+        if context.config.archive is not None:
+            return context.config.archive.open(), None
+        raise CommandError(
+            'give a destination: a DEST, or --storage with one of STORAGES. OPTIONS["archive"] is not set for '
+            f"{context.alias}"
+        )
     path = Path(dest).absolute()
     if path.is_dir():
         return Folder(path, context.config.mode), None
@@ -113,29 +134,53 @@ def _tell_of_others(context: Context, place: Place, left: Sequence[Manifest], ow
         )
 
 
-def replace_content(context: Context, ready: Ready, what: str) -> None:
-    """Replace the group's content by ``ready``, which ``what`` describes. Ask first if anything would be lost."""
-    if not context.options["yes"] and not is_empty(context.config, context.options["timeout"]):
-        _ask(context, what)
-    lineage = ready.restore(context.options["timeout"])
-    context.inform(f"{context.alias} holds the content of {what}, on all members (lineage {lineage[:8]}).")
-    try:
-        for name in empty_caches(context.alias):
-            context.inform(f'The cache "{name}" was emptied, except for sessions and locks.')
-    except DatabaseError as error:
-        context.inform(f"The cache was not emptied ({error}). When its cluster answers, call cache.clear().")
+class Replacement(NamedTuple):
+    """The content that is ``ready`` for a cluster, and ``what`` it is. ``begin`` is called before it is sent."""
+
+    cluster: Context
+    ready: Ready
+    what: str
+    begin: Callable[[], object] = lambda: None
 
 
-def _ask(context: Context, what: str) -> None:
-    name = context.config.name.name
+def replace_contents(replacements: Sequence[Replacement]) -> None:
+    """Replace the content of each cluster. Ask before the first is changed, if anything would be lost in any."""
+    precious = [each for each in replacements if not _is_safe(each.cluster)]
+    if precious:
+        _ask(precious)
+    for number, each in enumerate(replacements):
+        cluster = each.cluster
+        if number and each not in precious and not _is_safe(cluster):  # it was written to meanwhile
+            _ask([each])
+        each.begin()
+        each.ready.restore(cluster.options["timeout"])
+        cluster.inform(f"{cluster.alias} holds the content of {each.what}, on all members.")
+        if cluster.alias in group_storages():
+            continue
+        try:
+            for name in empty_caches(cluster.alias):
+                cluster.inform(f'The cache "{name}" was emptied, except for sessions and locks.')
+        except DatabaseError as error:
+            cluster.inform(f"The cache was not emptied ({error}). When its cluster answers, call cache.clear().")
+
+
+def _is_safe(cluster: Context) -> bool:
+    return cluster.options["yes"] or is_empty(cluster.config, cluster.options["timeout"])
+
+
+def _ask(replacements: Sequence[Replacement]) -> None:
+    names = [each.cluster.config.name.name for each in replacements]
     if not sys.stdin.isatty():
-        raise CommandError(f"all content of {name} would be replaced: add --yes, or run this in a terminal")
-    try:
-        answer = input(
-            f"Everything in {context.alias} ({name}), on all members, will be "
-            f"replaced by {what}.\nType the database's file name, {name}, to continue: "
+        raise CommandError(
+            f"all content of {' and '.join(names)} would be replaced: add --yes, or run this in a terminal"
         )
+    lines = [
+        f"Everything in {each.cluster.alias} ({name}), on all members, will be replaced by {each.what}.\n"
+        for each, name in zip(replacements, names, strict=True)
+    ]
+    try:
+        answer = input(f"{''.join(lines)}Type the database's file name, {names[-1]}, to continue: ")
     except (KeyboardInterrupt, EOFError):
         raise CommandError("nothing was changed") from None
-    if answer.strip() != name:
+    if answer.strip() != names[-1]:
         raise CommandError("nothing was changed")

@@ -15,6 +15,7 @@ import django
 from django.conf import settings
 from django.db import connections
 
+from ..backups.places import OpenStorage
 from ..common.unhooked import UnhookedConnection
 from ..sqlite.functions import FunctionRegistry, Registrar
 from ..status import aliases
@@ -27,14 +28,16 @@ PACKAGE = Path(__file__).parents[1]
 def fingerprint() -> dict[str, str]:
     """Return a digest of each part, under the name that messages use for it. Raises ImproperlyConfigured."""
     configs = {alias: configuration_of(alias).node for alias in aliases()}
-    archived = [connections.settings[alias]["OPTIONS"]["archive"] for alias in configs if configs[alias].archive]
+    openers = [config.archive.open for config in configs.values() if config.archive is not None]
     parts = {
         "the version of django-raftsqlite": [_file_digest(path) for path in sorted(PACKAGE.rglob("*.py"))],
         "the version of Django": django.__version__,
         "the version of APSW": apsw.apsw_version(),
         "DATABASES": {alias: _without_host(connections.settings[alias]) for alias in configs},
         "TIME_ZONE": settings.TIME_ZONE,
-        "the archive's storage": [settings.STORAGES[archive["storage"]] for archive in archived],
+        "the archive's storage": [
+            settings.STORAGES[each.storage] for each in openers if isinstance(each, OpenStorage)
+        ],
         "the SQL functions": {alias: _sources(config.registrars) for alias, config in configs.items()},
     }
     return {name: _digest(value) for name, value in parts.items()}

@@ -14,11 +14,13 @@ from ..backups.keeping import find_backups
 from ..backups.manifest import Manifest
 from ..backups.ownership import Owner, OwnerDescription
 from ..backups.places import Place
+from ..backups.restoring import is_empty
 from ..backups.taking import take_backup
 from ..configuration.following import with_followers
 from ..locks import lock
 from ..statistics import analyze
 from ..status import aliases, node_of
+from . import uploads
 from .backups import backup_errors, owner_for, remove_old
 from .context import Context, configuration_of
 
@@ -94,7 +96,7 @@ def _take_if_due(context: Context, since: datetime, until: datetime, keep: int) 
             return done[-1]
         if not own and not owner.restored:
             _check_for_lost_database(owner, manifests, place)
-        if owner.empty:
+        if owner.empty and not has_content(context, place):
             return None
         manifest = take_backup(alias, config, place, compress=True, schedule=SCHEDULE)
         context.inform(f"took the nightly backup {manifest.file} in {place}")
@@ -102,6 +104,18 @@ def _take_if_due(context: Context, since: datetime, until: datetime, keep: int) 
         remove_old(context, place, keep, schedule=SCHEDULE)
     _update_statistics(context)
     return manifest
+
+
+def has_content(context: Context, place: Place) -> bool:
+    """Return whether a cluster whose file was empty has something to back up, once it has caught up.
+
+    The files of a site that is in use get their tables now, unless the cluster may have to be restored instead.
+    """
+    if not is_empty(context.config, context.config.timeout):
+        return True
+    site = uploads.site_of(context.alias)
+    in_use = site in aliases() and not owner_for(context.of(site)).empty
+    return in_use and not find_backups(place) and uploads.create_tables(context.alias)
 
 
 def _update_statistics(context: Context) -> None:
@@ -116,9 +130,8 @@ def _update_statistics(context: Context) -> None:
 def _check_for_lost_database(owner: Owner, manifests: list[Manifest], place: Place) -> None:
     """Refuse the first backup of what may be a lost database's replacement, since a restore would prefer it."""
     if any(each.alias == owner.alias for each in manifests):
-        where = f"--storage ALIAS --database {owner.alias}"
         raise CommandError(
-            f"the backups in {place} are those of another database, which this one may have to replace. Restore one "
-            f"of them (manage.py raft restore {where}), or confirm that this database is new by taking its first "
-            f"backup yourself (manage.py raft backup {where})"
+            f"the backups in {place} are those of another database, which this one may have to replace. Restore them "
+            "(manage.py raft restore), or confirm that this database is new by taking its first backup yourself "
+            f"(manage.py raft backup --database {owner.alias})"
         )

@@ -27,7 +27,8 @@ GROUPS = {
     "Back up and restore": {
         "backup": "take a backup",
         "backups": "list the backups",
-        "restore": "go back to a backup, or to a point in time",
+        "restore": "go back to a point in time, or rebuild a lost site",
+        "rows": "bring back single rows from a point in time",
         "drill": "prove that a restore would work",
         "load": "replace the database with a plain SQLite file",
     },

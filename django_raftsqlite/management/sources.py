@@ -1,4 +1,4 @@
-"""Where the verbs ``restore`` and ``drill`` find the backups and the archive."""
+"""Where the verbs ``restore``, ``rows`` and ``drill`` find the backups and the archive."""
 
 from __future__ import annotations
 
@@ -15,12 +15,20 @@ from .context import Context
 
 
 def source(context: Context) -> tuple[Place, str | None]:
-    """Return the place that SOURCE or ``--storage`` names, and the file's name (None for the newest)."""
-    named, storage = context.options["source"], context.options["storage"]
+    """Return the place that SOURCE or ``--storage`` names, and the file's name (None for the newest).
+
+    Without either, the place is the archive's storage.
+    """
+    named, storage = context.options.get("source"), context.options.get("storage")
     if storage is not None:
         return storage_place(storage, context.alias), named
     if named is None:
-        raise CommandError("name what to restore: a SOURCE, or --storage with one of STORAGES")
+        if context.config.archive is not None:
+            return context.config.archive.open(), None
+        raise CommandError(
+            f'name what to restore: a SOURCE, or --storage with one of STORAGES. OPTIONS["archive"] is not set for '
+            f"{context.alias}"
+        )
     path = Path(named).absolute()
     if path.is_dir():
         within = path / "raftsqlite" / context.alias  # as in a copy of a whole storage
@@ -31,14 +39,6 @@ def source(context: Context) -> tuple[Place, str | None]:
             f"cluster's content with it: manage.py raft load {shlex.quote(named)}"
         )
     return Folder(path.parent), path.name
-
-
-def source_or_archive(context: Context) -> tuple[Place, str | None]:
-    """As :func:`source`, but use the archive's storage if the arguments name no place."""
-    archive = context.config.archive
-    if archive is not None and context.options["source"] is None and context.options["storage"] is None:
-        return archive.open(), None
-    return source(context)
 
 
 def archive_beside(context: Context, place: Place) -> Place | None:

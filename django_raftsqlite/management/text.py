@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import TypedDict
@@ -37,6 +37,33 @@ def render_verdict(verdict: Verdict) -> str:
         for finding in findings
     ]
     return "\n".join([verdict.summary, *lines])
+
+
+def render_overview(clusters: Mapping[str, NodeStatus], now: float) -> str:
+    """Return a line for each cluster, and the members of the first one."""
+
+    def ago(time: float | None) -> str:
+        return "-" if time is None else f"{seconds(max(now - time, 0.0))} ago"
+
+    rows = [("database", "leader", "applied", "protocol", "archive", "backup", "drill")]
+    for alias, status in clusters.items():
+        archive, backup = status.get("archive"), status.get("last_backup")
+        rows.append(
+            (
+                alias,
+                status["leader"] or "none",
+                str(status["applied_index"]),
+                _protocol(status["protocol"]),
+                "-" if archive is None else f"{known(archive['behind'])} behind",
+                ago(None if backup is None else backup["time"]),
+                ago(None if archive is None else (archive.get("drills") or {}).get("passed")),
+            )
+        )
+    first = next(iter(clusters.values()))
+    placement = [f"{label}: {text}" for label, text in _placement(first)] if _is_ranked(first) else []
+    return "\n".join(
+        [*table(rows), "", *_members(first), *placement, "", "For more: manage.py raft status --details"]
+    )
 
 
 def render(alias: str, status: NodeStatus) -> str:
@@ -97,13 +124,21 @@ def render(alias: str, status: NodeStatus) -> str:
         pairs.append(("STUCK", f"refuses writes, and keeps retrying: {status['stuck']}"))
     pairs += [("UNDECIDED", undecided["text"])] if (undecided := status.get("undecided")) else []
     pairs += [("DIFFERS", reason) for reason in (status.get("differs") or {}).values()]
-    ranked = any(member.get("priority") not in (None, 1) or member.get("zone") for member in status["members"])
-    pairs += _placement(status) if ranked else ()
+    pairs += _placement(status) if _is_ranked(status) else ()
     applying = status.get("applying")
     if applying:
         pairs.append(("applying", f"{applying['statement'] or 'a transaction'} (for {applying['seconds']:.0f} s)"))
     width = max(len(label) for label, _ in pairs)
     lines = [f"{label:<{width}}  {value}" for label, value in pairs]
+    return "\n".join([*lines, "", *_members(status)])
+
+
+def _is_ranked(status: NodeStatus) -> bool:
+    return any(member.get("priority") not in (None, 1) or member.get("zone") for member in status["members"])
+
+
+def _members(status: NodeStatus) -> Iterable[str]:
+    ranked = _is_ranked(status)
     heading = ("member", "role", "reachable", "applied", "lag", "version", "digest", "voter")
     members = [(*heading, *(("priority", "zone") if ranked else ()))]
     members += [
@@ -120,7 +155,7 @@ def render(alias: str, status: NodeStatus) -> str:
         )
         for member in status["members"]
     ]
-    return "\n".join([*lines, "", *table(members)])
+    return table(members)
 
 
 def at_work(status: NodeStatus) -> str:

@@ -142,7 +142,11 @@ class LockStatus(TypedDict):
 
 
 class ArchiveStatus(TypedDict):
-    """The archive of the log. ``index`` is its newest entry, and ``behind`` counts the entries that it lacks."""
+    """The archive of the log. ``index`` is its newest entry, and ``behind`` counts the entries that it lacks.
+
+    ``unshared`` has the error of each member that cannot read what the leader writes, and ``unset`` the members that
+    have no archive. ``drills`` has the Unix time of the last drill that "passed", "failed" or was "skipped".
+    """
 
     name: str | None
     begun: int | None
@@ -152,6 +156,9 @@ class ArchiveStatus(TypedDict):
     left: str | None
     segments: int
     problem: str | None
+    unshared: dict[str, str]
+    unset: list[str]
+    drills: dict[str, float]
 
 
 class CertificateStatus(TypedDict):

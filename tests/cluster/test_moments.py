@@ -298,7 +298,7 @@ def test_a_backup_that_the_entries_do_not_lead_to_is_found(trio: Group, place: F
 
     fetch(place, first, path)
     with pytest.raises(NoMoment, match="digest of a backup differs"):
-        moments._apply(trio.configs[0], log, first, index, path)
+        moments._apply(trio.configs[0], log, first, index, path, aborts={})
 
 
 def test_a_storage_that_is_down_stops_nobody_and_the_log_waits_for_it(tmp_path: Path, place: Folder) -> None:

@@ -20,9 +20,10 @@ SETTINGS = """
 SECRET_KEY = "x" * 50
 INSTALLED_APPS = ["django_raftsqlite"]
 STORAGES = {"backups": {"BACKEND": "django.core.files.storage.FileSystemStorage", "OPTIONS": {"location": "../kept"}}}
+CACHES = {"default": {"BACKEND": "django_raftsqlite.cache.GroupCache"}}
 ARCHIVE = {"archive": {"storage": "backups"}}
 DATABASES = {
-    "files": {"ENGINE": "django_raftsqlite", "OPTIONS": {"follows": "default", **ARCHIVE}},
+    "files": {"ENGINE": "django_raftsqlite", "OPTIONS": {"follows": "default"}},
     "default": {"ENGINE": "django_raftsqlite", "NAME": "db.sqlite3", "OPTIONS": ARCHIVE},
     "cache": {"ENGINE": "django_raftsqlite", "OPTIONS": {"follows": "default", "port_offset": 200}},
 }

@@ -35,6 +35,7 @@ from ..verbs import (
     remove,
     restore,
     retry,
+    rows,
     serve,
     snapshot,
     status,
@@ -84,6 +85,7 @@ VERBS: dict[str, Verb] = {
     "backup": backup,
     "backups": backups,
     "restore": restore,
+    "rows": rows,
     "drill": drill,
     "load": load,
     "files": files,
@@ -117,7 +119,7 @@ class Command(BaseCommand):
         parser.description = f"{self.help}\n\n{self._overview}"
         parser.formatter_class = Formatter
 
-    def handle(self, *_args: Any, verb: str | None, database: str = DEFAULT_DB_ALIAS, **options: Any) -> None:
+    def handle(self, *_args: Any, verb: str | None, **options: Any) -> None:
         if verb is None:
             raise CommandError(f"write a verb.\n\n{self._overview}", returncode=2)
-        VERBS[verb].run(Context(self, database, options))
+        VERBS[verb].run(Context(self, options.get("database") or DEFAULT_DB_ALIAS, options))

@@ -7,10 +7,11 @@ import sys
 from django.core.management.base import CommandError
 
 from ...backups.taking import take_backup
-from .. import nightly
-from ..arguments import Verbs, add_database
-from ..backups import add_storage, at_least_one, backup_errors, destination, progress_for, remove_old
+from .. import drills, nightly
+from ..arguments import ARCHIVED, Verbs, add_database
+from ..backups import add_storage, at_least_one, backup_errors, destination, owner_for, progress_for, remove_old
 from ..context import Context
+from ..scope import covered, for_each, is_site_wide, tell_left_out
 
 
 def add(verbs: Verbs) -> None:
@@ -18,7 +19,9 @@ def add(verbs: Verbs) -> None:
     parser = verbs.add_parser(
         "backup", help="copy the live database to a directory, a file or a storage, with a manifest; writes continue"
     )
-    parser.add_argument("dest", nargs="?", metavar="DEST", help="an existing directory, or a new file")
+    parser.add_argument(
+        "dest", nargs="?", metavar="DEST", help="an existing directory, or a new file; default: the archive's storage"
+    )
     parser.add_argument("--compress", action="store_true", help="with gzip")
     parser.add_argument(
         "--keep",
@@ -33,17 +36,35 @@ def add(verbs: Verbs) -> None:
         help="do what raft serve does every night: back up each cluster that has an archive, unless a machine has "
         f"done so since that time, and keep {nightly.KEEP} such backups or --keep",
     )
+    parser.add_argument(
+        "--drill",
+        action="store_true",
+        help="with --nightly: afterwards, run a drill, unless one has passed on some machine in the last week",
+    )
     add_storage(parser)
-    add_database(parser)
+    add_database(parser, ARCHIVED)
 
 
 @backup_errors()
 def run(context: Context) -> None:
-    """Take a backup, then remove the old ones that ``--keep`` does not keep."""
+    """Back up each cluster that the arguments cover."""
     if context.options["nightly"] is not None:
         _run_nightly(context)
         return
+    if context.options["drill"]:
+        raise CommandError("--drill needs --nightly. To run a drill now: manage.py raft drill")
+    clusters = covered(context)
+    for_each(clusters, _back_up)
+    tell_left_out(context, "backup", [each.alias for each in clusters])
+
+
+@backup_errors()
+def _back_up(context: Context) -> None:
+    """Take a backup, then remove the old ones that ``--keep`` does not keep."""
     place, name = destination(context)
+    if is_site_wide(context) and owner_for(context).empty and not nightly.has_content(context, place):
+        context.inform(f"{context.alias} is empty, so it was not backed up.")
+        return
     manifest = take_backup(
         context.alias,
         context.config,
@@ -63,6 +84,9 @@ def _run_nightly(context: Context) -> None:
         raise CommandError("--nightly uses the storage of each cluster's archive: leave out DEST and --storage")
     if not nightly.archived_aliases():
         raise CommandError('--nightly has nothing to back up: no database has OPTIONS["archive"]')
-    if not nightly.take_due_backups(context, options["nightly"], options["keep"] or nightly.KEEP):
+    complete = nightly.take_due_backups(context, options["nightly"], options["keep"] or nightly.KEEP)
+    if options["drill"]:
+        drills.run_due_drills(context)
+    if not complete:
         context.inform("the first nightly backup waits until the database has tables")
         sys.exit(nightly.NOT_YET)

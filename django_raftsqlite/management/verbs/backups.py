@@ -5,20 +5,22 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from dataclasses import asdict
+from typing import Any
 
 from ...backups.keeping import adopt, find_backups
 from ...backups.places import Place
 from ...node.registry import open_node
-from ..arguments import Verbs, add_database, add_format
+from ..arguments import ARCHIVED, Verbs, add_database, add_format
 from ..backups import add_storage, backup_errors, destination, owner_for
 from ..context import Context
+from ..scope import covered, for_each, names_place, tell_left_out
 from ..text import table
 
 
 def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
     parser = verbs.add_parser("backups", help="list the backups in a directory or a storage")
-    parser.add_argument("dest", nargs="?", metavar="DEST", help="a directory")
+    parser.add_argument("dest", nargs="?", metavar="DEST", help="a directory; default: the archive's storage")
     parser.add_argument(
         "--adopt",
         nargs="+",
@@ -27,36 +29,50 @@ def add(verbs: Verbs) -> None:
     )
     add_format(parser)
     add_storage(parser)
-    add_database(parser)
+    add_database(parser, ARCHIVED)
 
 
 @backup_errors()
 def run(context: Context) -> None:
     """List the backups, or adopt those that ``--adopt`` names."""
-    place, _ = destination(context, reading=True)
     if context.options["adopt"] is not None:
-        _adopt(context, place, context.options["adopt"])
+        _adopt(context, destination(context, reading=True)[0], context.options["adopt"])
         return
-    found, owner = find_backups(place), owner_for(context)
+    clusters = covered(context)
     if context.options["format"] == "json":
-        shown = [
-            {
-                "name": each.name,
-                "problem": each.problem,
-                "of": each.manifest and owner.whose(each.manifest).value,
-                "manifest": each.manifest and asdict(each.manifest),
-            }
-            for each in found
-        ]
-        context.write(json.dumps(shown, indent=2))
-        return
+        context.write(json.dumps([each for cluster in clusters for each in _described(cluster)], indent=2))
+    else:
+        for_each(clusters, _list)
+    tell_left_out(context, "backups", [each.alias for each in clusters])
+
+
+def _described(context: Context) -> list[dict[str, Any]]:
+    owner = owner_for(context)
+    return [
+        {
+            "name": each.name,
+            "problem": each.problem,
+            "of": each.manifest and owner.whose(each.manifest).value,
+            "manifest": each.manifest and asdict(each.manifest),
+            "alias": context.alias,
+        }
+        for each in find_backups(destination(context, reading=True)[0])
+    ]
+
+
+@backup_errors()
+def _list(context: Context) -> None:
+    place, _ = destination(context, reading=True)
+    found, owner = find_backups(place), owner_for(context)
+    if not names_place(context):
+        context.write(f"{context.alias}, in {place}:")
     rows = [["backup", "taken", "log index", "size", "database", "node", "of"]]
     for each in found:
         manifest = each.manifest
         if manifest is not None:
             sizes = [f"{size / 2**20:.1f} MiB" for size in (manifest.size, manifest.database_size)]
             rows.append([each.name, manifest.time, str(manifest.index), *sizes, manifest.node])
-            rows[-1].append(owner.whose(manifest).value)
+            rows[-1].append("the restored database" if owner.is_source(manifest) else owner.whose(manifest).value)
     if len(rows) > 1:
         context.write("\n".join(table(rows)))
     else:

@@ -5,15 +5,12 @@ from __future__ import annotations
 from argparse import ArgumentTypeError
 from datetime import timedelta
 
-from django.core.management.base import CommandError
-
-from ...backups.drill import Drill, Passed, note_drill
 from ...backups.times import parse_duration
-from ...common import wording
-from ..arguments import Verbs, add_database
-from ..backups import add_storage, backup_errors, owner_for, progress_for
+from ..arguments import ARCHIVED, Verbs, add_database
+from ..backups import add_storage
 from ..context import Context
-from ..sources import archive_beside, source_or_archive
+from ..drills import MAX_AGE, drill, has_nothing_to_restore
+from ..scope import covered, for_each, tell_left_out
 
 
 def add(verbs: Verbs) -> None:
@@ -27,40 +24,26 @@ def add(verbs: Verbs) -> None:
     parser.add_argument(
         "--max-age",
         type=_duration,
-        default=timedelta(days=2),
+        default=MAX_AGE,
         metavar="AGE",
         help="fail if the newest backup is older, such as 26h; default: 2d",
     )
     add_storage(parser)
-    add_database(parser)
+    add_database(parser, ARCHIVED)
 
 
 def run(context: Context) -> None:
-    """Run the drill, and note its outcome for the metrics."""
-    context.check_database()
-    passed = None
-    try:
-        passed = _drill(context)
-    except CommandError as error:
-        raise CommandError(f"the drill failed: {error}", returncode=error.returncode) from error
-    finally:
-        try:
-            note_drill(context.config, passed=passed is not None)
-        except OSError as error:
-            context.command.stderr.write(f"the result of this drill was not recorded for the metrics: {error}")
-    what = passed.backup.file
-    if passed.reached is not None:
-        what += f" and the archive up to log index {passed.reached.index}"
-    context.inform(f"The drill passed: {what} took {wording.seconds(passed.seconds)} to fetch, restore and check.")
+    """Run the drill on each cluster that the arguments cover."""
+    clusters = covered(context)
 
+    def run_one(cluster: Context) -> None:
+        if cluster is not context and has_nothing_to_restore(cluster):
+            cluster.inform(f"{cluster.alias} is empty and has no backup, so it needs no drill.")
+        else:
+            drill(cluster, context.options["max_age"])
 
-@backup_errors()
-def _drill(context: Context) -> Passed:
-    place, name = source_or_archive(context)
-    if name is not None:
-        raise CommandError(f"a drill takes a directory of backups or --storage, and {name} is not a directory")
-    drill = Drill(context.config, owner_for(context), place, archive_beside(context, place), progress_for(context))
-    return drill.run(context.options["max_age"])
+    for_each(clusters, run_one)
+    tell_left_out(context, "drill", [each.alias for each in clusters])
 
 
 def _duration(text: str) -> timedelta:

@@ -15,8 +15,9 @@ from ...storage.backend import group_storage
 from ...storage.store import Store
 from ...storage.transfer import Transfer
 from ..arguments import Verbs
-from ..backups import progress_for
+from ..backups import moment, progress_for
 from ..context import Context
+from ..uploads import restore_names
 
 
 def add(verbs: Verbs) -> None:
@@ -25,7 +26,11 @@ def add(verbs: Verbs) -> None:
     actions = files.add_subparsers(dest="action", required=True, metavar="ACTION")
     importing = actions.add_parser("import", help="copy a directory into the storage; run it again to continue")
     exporting = actions.add_parser("export", help="copy all files into a directory; run it again to continue")
-    undelete = actions.add_parser("undelete", help="bring back deleted files, after a restore of the site")
+    undelete = actions.add_parser("undelete", help="bring back deleted files whose names are free")
+    restore = actions.add_parser(
+        "restore", help="give each name back to its file of a past moment, as raft restore does"
+    )
+    restore.add_argument("--to", required=True, type=moment, metavar="TIME", help="such as 2026-12-24T10:42:00Z")
     sweep = actions.add_parser("sweep", help="remove expired files and abandoned uploads now, not within the hour")
     for action in (importing, exporting):
         action.add_argument(
@@ -35,7 +40,7 @@ def add(verbs: Verbs) -> None:
     undelete.add_argument(
         "--since", required=True, metavar="TIME", help="files deleted since then, such as 2026-12-24T10:42:00Z"
     )
-    for action in (importing, exporting, undelete, sweep):
+    for action in (importing, exporting, undelete, restore, sweep):
         action.add_argument(
             "--storage", default="default", metavar="ALIAS", help="a key of STORAGES; default: default"
         )
@@ -46,8 +51,11 @@ def add(verbs: Verbs) -> None:
 def run(context: Context) -> None:
     """Run the action. Raises CommandError, also if it had to skip a file."""
     try:
-        store = group_storage(context.options["storage"]).store
-        {"undelete": _undelete, "sweep": _sweep}.get(context.options["action"], _transfer)(context, store)
+        storage, action = group_storage(context.options["storage"]), context.options["action"]
+        if action == "restore":
+            restore_names(context, storage, context.options["to"])
+        else:
+            {"undelete": _undelete, "sweep": _sweep}.get(action, _transfer)(context, storage.store)
     except ImproperlyConfigured as error:
         raise CommandError(str(error)) from error
     except DatabaseError as error:
@@ -77,7 +85,9 @@ def _undelete(context: Context, store: Store) -> None:
     outcomes = list(store.undelete(since.timestamp()))
     skipped = [name for name, done in outcomes if not done]
     for name in skipped:
-        context.command.stderr.write(f"skipped {name!r}: another file has this name now. Delete that file first")
+        context.command.stderr.write(
+            f"skipped {name!r}: another file has this name now. See raft files restore --help"
+        )
     context.inform(f"{len(outcomes) - len(skipped)} brought back")
     if skipped:
         raise CommandError(f"{len(skipped)} skipped, for the reasons above")

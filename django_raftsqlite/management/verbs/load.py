@@ -2,25 +2,49 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
 from pathlib import Path
+
+from django.core.management.base import CommandError
 
 from ...backups.restoring import from_file
 from ..arguments import Verbs, add_database
-from ..backups import add_replacing, backup_errors, progress_for, replace_content
+from ..backups import Replacement, add_replacing, backup_errors, progress_for, replace_contents
 from ..context import Context
+from ..scope import with_data
 
 
 def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
     parser = verbs.add_parser("load", help="replace the cluster's entire content with any SQLite file")
-    parser.add_argument("source", metavar="FILE", help="a SQLite file, such as one of django.db.backends.sqlite3")
+    parser.add_argument(
+        "source",
+        metavar="FILE",
+        help="a SQLite file, such as one of django.db.backends.sqlite3, or the directory of raft restore --into",
+    )
     add_replacing(parser)
-    add_database(parser)
+    add_database(parser, "default, or each database that has a file in the directory")
 
 
 @backup_errors()
 def run(context: Context) -> None:
-    """Replace the group's content by the file."""
-    path = Path(context.options["source"])
-    with from_file(context.config, path, progress_for(context)) as ready:
-        replace_content(context, ready, str(path))
+    """Replace the cluster's content by the file, or that of each cluster by its file in the directory."""
+    source = Path(context.options["source"])
+    paths = _files_in(context, source) if source.is_dir() else {context.alias: source}
+    with ExitStack() as stack:
+        replacements = []
+        for alias, path in reversed(paths.items()):
+            cluster = context.of(alias)
+            ready = stack.enter_context(from_file(cluster.config, path, progress_for(cluster)))
+            replacements.append(Replacement(cluster, ready, str(path)))
+        replace_contents(replacements)
+
+
+def _files_in(context: Context, folder: Path) -> dict[str, Path]:
+    wanted = with_data() if context.options["database"] is None else [context.alias]
+    found = {path.stem: path for path in sorted(folder.glob("*.sqlite3"))}
+    if not found.keys() & wanted:
+        raise CommandError(f"the directory {folder} has no file {' or '.join(f'{each}.sqlite3' for each in wanted)}")
+    for alias in found.keys() - wanted:
+        context.inform(f"{found[alias]} is left out: this command loads {', '.join(wanted)}.")
+    return {alias: found[alias] for alias in wanted if alias in found}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import sys
 import time
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 from django.core.exceptions import ImproperlyConfigured
@@ -17,7 +18,7 @@ from ...status import Demands, aliases, awaits_founders, has_leader, obstacles
 from ...verdict import judge
 from ..arguments import Verbs, add_database, add_format
 from ..context import Context
-from ..text import render, render_verdict
+from ..text import render, render_overview, render_verdict
 
 WATCH_POLL = 1.0
 WAIT_POLL = 0.2
@@ -29,8 +30,8 @@ def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "status",
-        help="show whether all clusters are healthy, and the details of one cluster and those that follow it; exit "
-        "status 1 if one of those has no reachable leader",
+        help="show whether all clusters are healthy, and the details of those that are not; exit status 1 if the "
+        "cluster, or one that follows it, has no reachable leader",
     )
     add_format(parser)
     parser.add_argument(
@@ -41,7 +42,8 @@ def add(verbs: Verbs) -> None:
         "exit status 1 if that takes longer",
     )
     parser.add_argument("--watch", action="store_true", help="show it again every second, until Ctrl-C")
-    add_database(parser)
+    parser.add_argument("--details", action="store_true", help="show the details of healthy clusters, too")
+    add_database(parser, "default; if you name one, its details are shown")
 
 
 def run(context: Context) -> None:
@@ -73,13 +75,22 @@ def _show(context: Context) -> bool:
         told = {alias: {"error": each} if isinstance(each, str) else each for alias, each in followers.items()}
         context.write(json.dumps({**own, "followers": told} if told else own, indent=2))
     else:
-        shown = {context.alias: own, **followers}
-        tables = [render(alias, each) for alias, each in shown.items() if not isinstance(each, str)]
-        context.write("\n\n".join([render_verdict(judge(groups)), *tables]))
+        context.write(_text(context, groups, machine))
     return has_leader(own) and all(
         not isinstance(each, str) and (has_leader(each) or awaits_founders(alias, each))
         for alias, each in followers.items()
     )
+
+
+def _text(context: Context, groups: Mapping[str, NodeStatus | str], machine: Sequence[str]) -> str:
+    """Return the verdict, a line for each healthy cluster, and the details of the others among ``machine``."""
+    verdict = judge(groups)
+    asked = context.options.get("details") or context.options.get("database") is not None
+    running = {alias: each for alias, each in groups.items() if not isinstance(each, str)}
+    detailed = [alias for alias in machine if alias in running and (asked or verdict.findings[alias])]
+    brief = {} if asked else {alias: each for alias, each in running.items() if alias not in detailed}
+    overview = [render_overview(brief, time.time())] if brief else []
+    return "\n\n".join([render_verdict(verdict), *overview, *(render(alias, running[alias]) for alias in detailed)])
 
 
 def _status_of_other(group: Context) -> NodeStatus | str | None:

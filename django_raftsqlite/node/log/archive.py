@@ -31,6 +31,7 @@ from .archive_segments import (
     folder_of,
     parse_name,
 )
+from .archive_watch import Drills, StorageCheck
 from .compaction import Hold
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -100,6 +101,9 @@ class Archiver:
         self._doubted = b""  # one that may be so
         self._known: set[SegmentName] = set()  # what was compared, or written, lately; the worker's
         self._first = 0
+        self._written: str | None = None  # the path of the newest segment, while this node leads
+        self._check = StorageCheck(self._worker, self._touch)
+        self._drills = Drills(driver.config.log.parent)
         self.archived: int | None = None
         self.gap: int | None = None
         self.problem: str | None = None
@@ -116,6 +120,10 @@ class Archiver:
     def status(self, view: RaftView) -> dict[str, Any]:
         """For the node's status. ``behind`` counts the entries that are not archived yet."""
         archive = self._applier.archive
+        reports = {each: told.get("archive") for each, told in self._core.heard().items()}
+        others = {each: told for each, told in reports.items() if isinstance(told, dict)}
+        unshared = {each: told.get("unshared") for each, told in others.items()}
+        unshared[self._driver.config.address] = self._check.problem
         return {
             "name": None if archive is None else archive.name.hex(),
             "begun": None if archive is None else archive.begun,
@@ -125,12 +133,16 @@ class Archiver:
             "left": None if archive is None or not archive.left else archive.left.hex(),
             "segments": self.segments,
             "problem": self.problem,
+            "unshared": {each: problem for each, problem in unshared.items() if problem},
+            "unset": sorted(reports.keys() - others.keys()),
+            "drills": self._drills.newest(others.values()),
         }
 
     def told(self, view: RaftView) -> dict[str, Any]:
         """Return this node's report for the others. About the archive, the leader's word counts."""
         said = {"index": self.archived, "gap": self.gap, "problem": self.problem, "sure": self._sure}
-        return {**said, "has": self._missing.has(view)}
+        own = {"written": self._written, "unshared": self._check.problem, "drills": self._drills.own()}
+        return {**said, **own, "has": self._missing.has(view)}
 
     def hold(self, view: RaftView) -> Hold:
         """Return which entries are still to be archived, if need be by this node as the next leader."""
@@ -151,10 +163,11 @@ class Archiver:
     def _tick(self, view: RaftView) -> None:
         now, self._first = monotonic(), view.first_index
         if view.role != "leader" or not view.established:
-            self._follow()
+            self._follow(view)
             return
         if self._led is None or self._led[0] != view.term:
             self._led = view.term, view.commit_index
+            self._check.lead()
         if self._busy or now < self._due or self._applier.applied.index < self._led[1]:
             return
         archive = self._applier.archive
@@ -173,13 +186,19 @@ class Archiver:
         else:
             self._ship(archive, view)
 
-    def _follow(self) -> None:
+    def _follow(self, view: RaftView) -> None:
         self._term, self._due, self._failures, self._sure = None, 0.0, 0, False
-        self._parted, self._doubted = None, b""
+        self._parted, self._doubted, self._written = None, b"", None
         self._missing.drop()
         said = self._core.told_by_leader("archive")
         if isinstance(said, dict) and said.get("sure"):
             self.archived, self.gap, self.problem = said["index"], said["gap"], said["problem"]
+            self._check.follow(view.leader, said.get("written"))
+
+    def _touch(self, path: str) -> None:
+        """Read the beginning of a file in the storage. The worker's thread."""
+        with self._opened().open(path) as file:
+            file.read(1)
 
     # Where to continue ---------------------------------------------------------------------------------------
 
@@ -300,6 +319,7 @@ class Archiver:
                 self._part(archive, name, view)
                 return
             self.segments += 1
+            self._written = name.path(archive.name)
             self.archived = max(self.archived or 0, name.last)
             if self.gap is not None and name.first < self.gap:
                 self.gap = None  # an earlier leader's word, who was lost before anything was archived behind it

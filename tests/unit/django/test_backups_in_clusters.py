@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+import time
+from contextlib import closing
 from dataclasses import replace
+from functools import partial
 
 import pytest
 from django.core.management.base import CommandError
 
+from django_raftsqlite.backups.places import Folder
+from django_raftsqlite.node.api import ArchiveConfig
+from django_raftsqlite.node.log import archive_watch
 from django_raftsqlite.node.registry import close_node
-from tests.support.nodes import group, read, write
+from django_raftsqlite.verdict import findings_of
+from tests.support.nodes import Group, eventually, group, read, write
 from tests.support.ports import free_ports
 
 from .test_backups import command
@@ -31,3 +38,33 @@ def test_a_machine_that_has_just_joined_asks_before_it_replaces_the_cluster(tmp_
         finally:
             close_node(new.name)
         assert read(live.nodes[0], "SELECT x FROM t") == [("live",)]
+
+
+def test_every_member_names_the_machine_that_does_not_share_the_storage(tmp_path, monkeypatch):
+    monkeypatch.setattr(archive_watch, "CHECK_AGAIN", 0.05)
+    monkeypatch.setattr(archive_watch, "CHECK_EVERY", 0.05)
+    shared, local = Folder(tmp_path / "shared"), Folder(tmp_path / "local")
+    mounted = [shared] * 3
+
+    class Mount:
+        def __init__(self, number):
+            self._number = number
+
+        def __getattr__(self, name):
+            return getattr(mounted[self._number], name)
+
+    def named():
+        texts = [" ".join(each.text for each in findings_of(node.status(), time.time())) for node in trio.nodes]
+        return [[peer for peer in trio.peers if f"{peer} does not find what" in text] for text in texts]
+
+    with closing(Group(tmp_path, 3, durable=False)) as trio:
+        for number, config in enumerate(trio.configs):
+            trio.configs[number] = replace(config, archive=ArchiveConfig(partial(Mount, number), 0.05, 10**6))
+            trio.restart(number)
+        write(trio.nodes[0], "CREATE TABLE t (x)")
+        odd = trio.follower()
+        mounted[odd] = local
+        write(trio.nodes[0], "INSERT INTO t VALUES (1)")
+        eventually(lambda: named() == [[trio.peers[odd]]] * 3, "all members name the machine without the mount")
+        mounted[odd] = shared
+        eventually(lambda: named() == [[]] * 3, "the mount is back")

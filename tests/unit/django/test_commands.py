@@ -363,7 +363,7 @@ def test_a_leader_counts_only_in_reach(changed: dict[str, Any], expected: bool) 
 def test_status_tells_of_the_node_that_this_process_hosts() -> None:
     connections["default"].ensure_connection()
     connections["default"].connection.execute("SELECT 1")
-    assert "leader         localhost" in shown("status")
+    assert "leader         localhost" in shown("status", "--details")
     status = json.loads(shown("status", "--format", "json"))
     assert (status["role"], status["host"]["pid"]) == ("leader", os.getpid())
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 import sqlite3
 from contextlib import closing
@@ -13,11 +14,12 @@ from zoneinfo import ZoneInfo
 import pytest
 from django.core.management.base import CommandError
 
-from django_raftsqlite.backups import drill
+from django_raftsqlite.backups import archived_log
 from django_raftsqlite.backups.drill import last_drill
 from django_raftsqlite.backups.places import Folder
 from django_raftsqlite.backups.times import parse_duration, parse_moment
 from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
+from django_raftsqlite.node.log.archive_segments import parse_name
 from django_raftsqlite.node.registry import close_node, open_node
 from tests.support.nodes import eventually, read, write
 
@@ -78,8 +80,8 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Site:
 
 @pytest.fixture
 def site(original: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
-    monkeypatch.setattr(drill, "UPLOAD", 0.0)
-    monkeypatch.setattr(drill, "LOOK_EVERY", 0.05)
+    monkeypatch.setattr(archived_log, "UPLOAD", 0.0)
+    monkeypatch.setattr(archived_log, "LOOK_EVERY", 0.05)
     return Site(shutil.copytree(original.folder, tmp_path / "site"), original.states)
 
 
@@ -123,6 +125,51 @@ def test_a_backup_and_a_typed_moment_go_into_files_and_the_node_stays_as_it_is(s
     states = list(site.states.values())
     assert (rows_of(tmp_path / "backup"), rows_of(tmp_path / "now")) == (states[2], states[-1])
     assert site.config.name.read_bytes() == before
+
+
+def test_a_restore_reads_only_the_segments_between_the_backups_around_its_target(
+    site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """And the newest segment, to say what lies beyond."""
+    first, second = (json.loads(Path(f"{path}.json").read_text()) for path in site.backups())
+    opened: set[str] = set()
+    original = Folder.open
+    monkeypatch.setattr(Folder, "open", lambda self, name: opened.add(Path(name).name) or original(self, name))
+    between = datetime.fromisoformat(first["time"]) + timedelta(milliseconds=1)
+    after = datetime.fromisoformat(second["time"]) + timedelta(milliseconds=1)
+    for number, (target, lowest, highest) in enumerate(
+        [
+            (["--to-index", str(min(site.states))], first["index"], second["index"]),
+            (["--to", between.isoformat()], first["index"], second["index"]),
+            (["--to", after.isoformat()], second["index"], max(site.states)),
+        ]
+    ):
+        opened.clear()
+        said = command(laptop(tmp_path), "restore", str(site.kept), *target, "--into", str(tmp_path / str(number)))
+        assert "later log entries" in said
+        read = [parse_name(path.name) for path in site.segments()[:-1] if path.name in opened]
+        assert read and all(name.last >= lowest and name.first <= highest for name in read)
+
+
+def test_the_listed_time_of_an_older_releases_backup_can_be_restored(site: Site, tmp_path: Path) -> None:
+    """That time is cut to seconds, so the backup has entries from after it."""
+    path = Path(f"{site.backups()[0]}.json")
+    manifest = json.loads(path.read_text())
+    listed = datetime.fromisoformat(manifest["time"]).replace(microsecond=0).isoformat()
+    path.write_text(json.dumps({**manifest, "time": listed}))
+    assert listed in command(site.config, "backups")
+    command(site.config, "restore", "--to", listed, "--into", str(tmp_path / "past"))
+    assert rows_of(tmp_path / "past") == []
+
+
+def test_a_time_in_a_gap_is_refused_and_never_gives_the_next_backup(site: Site, tmp_path: Path) -> None:
+    first, second = (json.loads(Path(f"{path}.json").read_text()) for path in site.backups())
+    for path in site.segments():
+        if parse_name(path.name).last > first["index"] and parse_name(path.name).first <= second["index"]:
+            path.unlink()
+    before = datetime.fromisoformat(second["time"]) - timedelta(milliseconds=1)
+    with pytest.raises(CommandError, match="the archive lacks the log entries"):
+        command(site.config, "restore", "--to", before.isoformat(), "--into", str(tmp_path / "past"))
 
 
 def test_a_developers_own_database_does_not_hide_the_backups(site: Site, tmp_path: Path) -> None:

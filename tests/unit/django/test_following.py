@@ -6,10 +6,13 @@ import json
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
+from django.test import override_settings
 
 from django_raftsqlite.checks.following import wrong_offset
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.configuration.following import founders_of, with_followers
+from django_raftsqlite.verdict import judge
 
 PEERS = ["127.0.0.1:7100", "127.0.0.2:7100", "127.0.0.3:7100"]
 SITE = {"node": PEERS[0], "peers": PEERS, "secret": "a secret of some length"}
@@ -39,6 +42,40 @@ def test_a_follower_takes_its_name_address_and_credentials_from_the_first_group(
     assert (node.name, node.address) == (tmp_path / "db-cache.sqlite3", "127.0.0.1:7200")
     assert (node.secret, node.group, node.host, node.peers) == (SITE["secret"], "shop", False, ())
     assert node.wal_limit != 2**21
+
+
+@pytest.mark.parametrize(
+    ("holds", "own", "interval"),
+    [
+        ("", {}, 5),
+        ("files", {}, 5),
+        ("cache files", {}, 5),
+        ("cache", {}, None),
+        ("files", {"archive": False}, None),
+        ("cache", {"archive": {"storage": "default", "interval": 7}}, 7),
+    ],
+)
+def test_a_follower_inherits_the_archive_unless_it_holds_only_caches_or_opts_out(project, holds, own, interval):
+    cache = {"BACKEND": "django_raftsqlite.cache.GroupCache", "LOCATION": "more" if "cache" in holds else "other"}
+    files = {"BACKEND": "django_raftsqlite.storage.GroupStorage"}
+    files["OPTIONS"] = {"database": "more" if "files" in holds else "other"}
+    with override_settings(CACHES={"default": cache}, STORAGES={"default": files}):
+        archive = node_of(
+            project({**SITE, "archive": {"storage": "default", "interval": 5}}, more=own), "more"
+        ).archive
+    assert (archive and (archive.interval, archive.open.alias)) == (interval and (interval, "more"))
+
+
+def test_the_verdict_names_a_standalone_cache_beside_a_cluster(project, tmp_path, monkeypatch):
+    databases = project()
+    monkeypatch.setattr(connections, "settings", databases)
+    with override_settings(CACHES={"default": {"BACKEND": "django_raftsqlite.cache.GroupCache"}}):
+        assert judge({}).findings == {}
+        databases["cache"] = {"ENGINE": "django_raftsqlite", "NAME": tmp_path / "cache.sqlite3"}
+        (finding,) = judge({}).findings["cache"]
+        assert "each machine has its own cache" in finding.text
+        databases["default"]["OPTIONS"] = {}
+        assert judge({}).findings == {}
 
 
 def test_a_machine_has_its_priority_and_zone_in_all_its_groups(project):

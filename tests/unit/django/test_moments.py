@@ -116,3 +116,12 @@ def test_clocks_are_read_over_gaps(tmp_path: Path) -> None:
     assert [index for index, _ in log.clocks(2)] == [2, 5, 6]
     with pytest.raises(NoMoment, match="lacks the log entries 3 to 4"):
         list(indexes(log))
+
+
+def test_a_segment_is_found_from_the_folder_that_it_reaches_into(tmp_path: Path) -> None:
+    place, border = Folder(tmp_path), 3 << 16
+    for first, last in [(1, 2), (border - 2, border + 2), (border + 3, border + 4), (2 * border, 2 * border)]:
+        keep(place, *map(entry, range(first, last + 1)))
+    log = Log(place, ARCHIVE)
+    assert [name.first for name in log.segments(border + 1, border + 3)] == [border - 2, border + 3]
+    assert log.end() == (2 * border, 2000 * border)

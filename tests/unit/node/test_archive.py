@@ -8,6 +8,7 @@ import io
 import itertools
 import random
 from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
 from types import SimpleNamespace
 from typing import IO, Any
 
@@ -128,6 +129,7 @@ class Member:
     """An archiver whose jobs run when they are asked for. This stands in for its driver and its applier."""
 
     motions = ()
+    config = SimpleNamespace(address="me", log=Path("/nonexistent/log"))
 
     def __init__(self, store: MemoryStore, log: FakeLog) -> None:
         self.log = log

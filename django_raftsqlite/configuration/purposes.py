@@ -1,0 +1,34 @@
+"""What the project's CACHES and STORAGES keep in a database.
+
+The settings are read without importing a backend, since the backends import the configuration.
+"""
+
+from __future__ import annotations
+
+from django.conf import settings
+from django.db import DEFAULT_DB_ALIAS
+
+FOREIGN = ("django.", "storages.", "whitenoise.")
+"""Backends in these packages are no subclasses of GroupCache or GroupStorage. Any other backend may be one."""
+
+
+def holds_cache(alias: str) -> bool:
+    """Return whether a cache uses this database."""
+    return settings.configured and any(
+        (cache.get("LOCATION") or "cache") == alias and not str(cache.get("BACKEND")).startswith(FOREIGN)
+        for cache in settings.CACHES.values()
+    )
+
+
+def holds_files(alias: str) -> bool:
+    """Return whether a storage keeps its files in this database."""
+    return settings.configured and any(
+        (storage.get("OPTIONS") or {}).get("database", "files") == alias
+        and not str(storage.get("BACKEND")).startswith(FOREIGN)
+        for storage in settings.STORAGES.values()
+    )
+
+
+def only_caches(alias: str) -> bool:
+    """Return whether a database was set up for a cache and nothing else, and so needs no backup."""
+    return alias != DEFAULT_DB_ALIAS and holds_cache(alias) and not holds_files(alias)

@@ -1,0 +1,97 @@
+"""What each member finds out about the backups on its own machine, and reports to the others."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from ...common.clock import monotonic
+from ..threads import Stopped, Worker
+
+CHECK_EVERY = 60.0
+"""Seconds between a member's requests to the storage, while the leader uploads."""
+CHECK_AGAIN = 2.0
+"""Seconds until a failed request is repeated. The segment may just have been pruned."""
+READ_EVERY = 5.0
+"""Seconds for which the notes of the drills are not read again."""
+
+
+class StorageCheck:
+    """Checks that this machine's storage has the segment that the leader wrote last.
+
+    A directory whose mount is missing takes writes like any other, so only another machine can notice that it is not
+    shared. ``problem`` is the error of the last two attempts, or None. The loop thread owns everything, and ``read``
+    runs on the ``worker``.
+    """
+
+    def __init__(self, worker: Worker, read: Callable[[str], object]) -> None:
+        self._worker, self._read = worker, read
+        self._busy = False
+        self._due = 0.0
+        self._failures = 0
+        self._leader: str | None = None
+        self._found: str | None = None
+        self.problem: str | None = None
+
+    def follow(self, leader: str | None, segment: object) -> None:
+        """Look for the ``segment`` that the ``leader`` has reported, if that is due."""
+        if self._busy or not isinstance(segment, str) or segment == self._found:
+            return
+        if leader != self._leader or monotonic() >= self._due:
+            self._busy, self._leader = True, leader
+            self._worker.run(lambda: self._read(segment), lambda result: self._checked(segment, result))
+
+    def lead(self) -> None:
+        """Forget the results, since the other members now check what this one writes."""
+        self._leader, self._found, self._failures, self.problem = None, None, 0, None
+
+    def _checked(self, segment: str, result: object) -> None:
+        self._busy = False
+        if isinstance(result, Stopped) or self._leader is None:
+            return
+        if isinstance(result, Exception):
+            self._failures += 1
+            self._due = monotonic() + min(CHECK_AGAIN * self._failures, CHECK_EVERY)
+            self.problem = str(result) if self._failures > 1 else None
+        else:
+            self._found, self._failures, self.problem = segment, 0, None
+            self._due = monotonic() + CHECK_EVERY
+
+
+class Drills:
+    """The times of this machine's last drills, by their outcomes. The loop thread owns it."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._due = 0.0
+        self._known: dict[str, float] = {}
+
+    def own(self) -> dict[str, float]:
+        """Return what the notes in the node's folder say."""
+        if monotonic() >= self._due:
+            self._due, self._known = monotonic() + READ_EVERY, read_drills(self._folder)
+        return self._known
+
+    def newest(self, reports: Iterable[Mapping[str, Any]]) -> dict[str, float]:
+        """Return the newest time of each outcome, on this machine or in the other members' reports."""
+        found: dict[str, float] = {}
+        for drills in (self.own(), *(report.get("drills") or {} for report in reports)):
+            for outcome, time in drills.items():
+                found[outcome] = max(found.get(outcome, 0.0), time)
+        return found
+
+
+def drill_note(folder: Path, outcome: str) -> Path:
+    """Return the file in a node's folder that has the Unix time of the last drill with this outcome."""
+    return folder / f"drill-{outcome}"
+
+
+def read_drills(folder: Path) -> dict[str, float]:
+    """Return the Unix time of the last drill that has "passed", "failed" or was "skipped" on this machine."""
+    found = {}
+    for outcome in ("passed", "failed", "skipped"):
+        with suppress(OSError, ValueError):
+            found[outcome] = float(drill_note(folder, outcome).read_text())
+    return found

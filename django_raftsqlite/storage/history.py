@@ -1,0 +1,159 @@
+"""Which file had a name at a past moment, and giving the names back after a restore of the site.
+
+A file has its name from ``modified`` until it is deleted. A file that was brought back did not have its name in
+between, and a table of such gaps keeps later restores exact. The files' cluster itself is never rewound.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from math import inf
+from typing import Any, NamedTuple
+
+from django.apps import apps
+from django.conf import settings
+from django.core.exceptions import SuspiciousFileOperation
+from django.core.files.storage import storages
+from django.db import OperationalError, models, router
+from django.utils.module_loading import import_string
+
+from ..gateway import OwnTable
+from ..gateway.batches import Asked
+from .backend import GroupStorage
+from .store import TABLES, Entry, Store, clean_name
+
+SLACK = 1.0
+"""Seconds by which the time of a file may differ from that of the row that names it."""
+
+GAPS = OwnTable(
+    "raftsqlite_files_gaps",
+    "CREATE TABLE IF NOT EXISTS raftsqlite_files_gaps(file INTEGER NOT NULL, since REAL, until REAL) STRICT",
+)
+_DELETED = "SELECT id, name, size, sha256, modified, changed FROM raftsqlite_files WHERE state = 'deleted'"
+_DISPLACE = """UPDATE raftsqlite_files SET state = 'deleted', changed = ?1, expires = ?1 + ?2
+    WHERE state = 'stored' AND name = ?3 AND id != ?4"""
+_REVIVE = """UPDATE raftsqlite_files SET state = 'stored', expires = NULL
+    WHERE id = ? AND state IN ('deleted', 'stored')"""
+
+
+class Version(NamedTuple):
+    """A file that has or had a name. ``deleted`` is Unix time, and infinite while the file is stored."""
+
+    entry: Entry
+    deleted: float
+
+
+@dataclass(slots=True)
+class Outcome:
+    """The names that were given back, those that a later file lost, and those of which no file is left."""
+
+    revived: list[str] = field(default_factory=list)
+    displaced: list[str] = field(default_factory=list)
+    missing: list[str] = field(default_factory=list)
+
+
+class History:
+    """The files of a store at the Unix time ``moment``. One thread uses it. Raises the exceptions of django.db."""
+
+    def __init__(self, store: Store, moment: float) -> None:
+        store.database.catch_up()
+        self._store, self._moment, self._began = store, moment, time.time()
+        self._deleted: dict[str, list[Version]] = {}
+        for row in self._rows(TABLES, f"{_DELETED} AND changed > ?", moment - SLACK):
+            self._deleted.setdefault(row[1], []).append(Version(Entry(*row[:5]), row[5]))
+        absent = self._rows(GAPS, "SELECT file FROM raftsqlite_files_gaps WHERE since <= ?1 AND ?1 < until", moment)
+        self._absent = {file for (file,) in absent}
+
+    def holder(self, name: str, *, slack: float = SLACK) -> Version | None:
+        """Return the file that had the name at the moment, or else within ``slack`` seconds of it."""
+        versions = list(self._deleted.get(name, ()))
+        if (present := self._store.find(name, ask_leader=False)) is not None:
+            versions.append(Version(present, inf))
+
+        def distance(version: Version) -> float:
+            return max(version.entry.modified - self._moment, self._moment - version.deleted, 0.0)
+
+        near = [each for each in versions if each.entry.id not in self._absent and distance(each) <= slack]
+        return min(near, key=lambda each: (distance(each), -each.entry.modified), default=None)
+
+    def restore(self, named: Iterable[str]) -> Outcome:
+        """Give each name back to its file of the moment. ``named`` are the names in the site's restored rows."""
+        outcome, needed = Outcome(), set(named)
+        for name in sorted(needed | self._deleted.keys()):
+            holder = self.holder(name, slack=SLACK if name in needed else 0.0)
+            present = self._store.find(name, ask_leader=False)
+            if holder is not None:
+                if holder.deleted != inf:
+                    (outcome.revived if self._revive(holder) else outcome.missing).append(name)
+                    outcome.displaced += [] if present is None else [name]
+            elif name in needed and present is None:
+                outcome.missing.append(name)
+            elif name in needed and present is not None and self._replaces_swept(present):
+                self._store.delete(name)
+                outcome.missing.append(name)
+                outcome.displaced.append(name)
+        return outcome
+
+    def _replaces_swept(self, present: Entry) -> bool:
+        """Return whether a later file may have taken the name of one that the sweep has removed."""
+        return self._moment + self._store.keep_deleted < self._began and present.modified < self._began
+
+    def _revive(self, version: Version) -> bool:
+        """Store a deleted file again in place of the name's present file. Return False if it was swept meanwhile."""
+        entry, now = version.entry, time.time()
+        batch: list[Asked] = [
+            ("INSERT INTO raftsqlite_files_gaps VALUES (?, ?, ?)", (entry.id, version.deleted, now)),
+            (_DISPLACE, (now, self._store.keep_deleted, entry.name, entry.id)),
+            (_REVIVE, (entry.id,)),
+        ]
+        try:
+            return self._store.database.write(batch) == 1
+        except OperationalError as error:
+            if not GAPS.is_missing(error):
+                raise
+        self._store.database.write(GAPS.statements)
+        return self._store.database.write(batch) == 1
+
+    def _rows(self, table: OwnTable, sql: str, *values: Any) -> list[Any]:
+        database = self._store.database
+        return database.rows(sql, values) if database.rows(table.lookup, ()) else []
+
+
+def file_fields(model: type[models.Model]) -> Iterator[tuple[models.FileField, GroupStorage]]:
+    """Yield the fields in a model's own table whose files are in a GroupStorage, each with that storage."""
+    for each in model._meta.local_fields:
+        if isinstance(each, models.FileField) and isinstance(each.storage, GroupStorage):
+            yield each, each.storage
+
+
+def group_storages() -> dict[str, GroupStorage]:
+    """Return a GroupStorage of STORAGES or of a model's field for each database that holds files."""
+    found = {storage.database: storage for model in apps.get_models() for _, storage in file_fields(model)}
+    for alias, given in settings.STORAGES.items():
+        try:
+            backend = import_string(given["BACKEND"])
+        except (ImportError, KeyError):  # a storage that this machine never uses
+            continue
+        if isinstance(backend, type) and issubclass(backend, GroupStorage):
+            storage: Any = storages[alias]
+            found[storage.database] = storage
+    return found
+
+
+def names_in_rows(database: str, using: str) -> Iterator[str]:
+    """Yield the names of the files in ``database`` that the rows in the database ``using`` refer to."""
+    for model in apps.get_models():
+        for column, storage in file_fields(model):
+            if storage.database != database or router.db_for_write(model) != using:
+                continue
+            names = model._base_manager.using(using).order_by().values_list(column.attname, flat=True)
+            try:
+                for name in filter(None, names.iterator()):
+                    with suppress(SuspiciousFileOperation):  # no file can have such a name
+                        yield clean_name(name)
+            except OperationalError as error:
+                if "no such " not in str(error):  # the restored tables may be older than the models
+                    raise

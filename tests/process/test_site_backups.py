@@ -1,0 +1,156 @@
+"""The backup commands on a running site that is several clusters."""
+
+from __future__ import annotations
+
+import json
+import re
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from tests.support.nodes import eventually
+
+from .backed_up_site import Site, directory
+
+pytestmark = pytest.mark.timeout(240)
+
+
+@pytest.fixture
+def kept(tmp_path):
+    return tmp_path / "kept"
+
+
+@pytest.fixture
+def site(tmp_path, kept):
+    with Site(tmp_path / "site", directory(kept)) as made:
+        made("migrate()")
+        made.raft("backup")
+        yield made
+
+
+def backed_up(kept):
+    return sorted(path.parent.name for path in kept.glob("raftsqlite/*/*.json"))
+
+
+def test_the_commands_cover_every_archived_cluster_unless_they_name_one(site, kept):
+    assert backed_up(kept) == ["default", "files"]
+    assert "The database files was left out" in site.raft("backup --storage backups --keep 1")
+    assert "The database default was left out" in site.raft("backup --database files")
+    assert backed_up(kept) == ["default", "files", "files"]
+    listed = json.loads(site.raft("backups --format json"))
+    assert [each["manifest"]["alias"] for each in listed] == backed_up(kept)
+    assert site.raft("drill").count("The drill passed") == 2
+    for path in kept.glob("raftsqlite/files/*.sqlite3"):
+        path.write_bytes(b"damaged")
+    assert re.search("The drill passed: default.*files: the drill failed", site.raft("drill", status=1), re.S)
+    site("order('Anna', 'a.jpg')")
+    for time in re.findall(r"^default-\S+ +(\S+)", site.raft("backups"), re.M):
+        site.raft(f"restore --to {time} --yes")
+    assert site("photos()") == {}
+
+
+def test_after_each_restore_every_row_finds_its_own_file(site):
+    site("order('Anna', 'scan.pdf')", "order('Cleo', 'gone.pdf')")
+    annas = site("now()")
+    site("cancel('Anna')", "cancel('Cleo')", "order('Bert', 'scan.pdf')", "order('Dora', 'later.pdf')")
+    assert site("Order.objects.get(customer__name='Bert').photo.name") == "scan.pdf"
+    berts, lineage = site("now()"), site("node_status('files')['lineage']")
+    first, second = {"Anna": "of Anna", "Cleo": "of Cleo"}, {"Bert": "of Bert", "Dora": "of Dora"}
+
+    said = site.raft(f"restore --to {annas} --yes")
+    assert "kept as deleted for 14 days: 'scan.pdf'" in said and "later log entries" in said
+    assert (site("photos()"), site("files.exists('later.pdf')")) == (first, True)
+    annas_again = site("now()")
+    site.raft(f"restore --storage backups --to {berts} --yes")
+    assert site("photos()") == second
+    (cure,) = re.findall("raft (files restore .*)", site.raft(f"restore --database default --to {annas_again} --yes"))
+    site.raft(cure)
+    assert site("photos()") == first
+    assert site("node_status('files')['lineage']") == lineage
+
+    # A file that was swept is reported, and its row never gives the later file with that name.
+    annas = site("files.keep_deleted = 0", "now()")
+    site("from django_raftsqlite.storage import history", "history.SLACK = 0.0", "cancel('Anna')")
+    site.raft("files sweep")
+    site("order('Emil', 'scan.pdf')")
+    assert re.search("files lacks files that rows name.*'scan.pdf'", site.raft(f"restore --to {annas} --yes"))
+    assert site("photos()") == {**first, "Anna": None}
+
+
+def test_a_restore_waits_for_the_archive_or_refuses(tmp_path, kept):
+    with Site(tmp_path / "site", directory(kept), "OPTIONS['archive']['interval'] = 1") as site:
+        site("migrate()")
+        site.raft("backup")
+        site("archived()", "order('Anna', 'a.jpg')")
+        site.raft(f"restore --to {site('now()')} --yes")
+        assert site("photos()") == {"Anna": "of Anna"}
+        site(
+            "from django_raftsqlite.backups.places import StoragePlace",
+            "StoragePlace.write = lambda *_: 1 / 0",
+            "order('Bert', 'b.jpg')",
+        )
+        assert "nothing was changed" in site.raft(f"restore --to {site('now()')} --yes --timeout 1", status=1)
+        assert site("Order.objects.count()") == 2
+
+
+def test_a_row_comes_back_with_what_was_deleted_along_with_it(site):
+    key = site("order('Anna', 'scan.pdf')")
+    site(
+        f"Gift(order_ptr_id={key}, wish='soon').save_base(raw=True)",
+        f"Line.objects.create(order_id={key})",
+        f"Order.objects.get(pk={key}).watchers.add(Customer.objects.create(name='Cleo'))",
+        "connection.cursor().execute('ALTER TABLE store_line DROP COLUMN note')",
+    )
+    placed, before = site("Order.objects.get().placed"), site("now()")
+    site("connection.cursor().execute('ALTER TABLE store_line ADD COLUMN note')")
+    site("cancel('Anna')", "order('Bert', 'scan.pdf')")
+
+    assert "had no row 99" in site.raft(f"rows store.Order {key} 99 --to {before}", status=1)
+    assert "such as shop.Order 4711" in site.raft(f"rows Order {key} --to {before}", status=1)
+    site.raft(f"rows store.Order {key} --to {before}")
+    assert site("photos()") == {"Anna": "of Anna", "Bert": "of Bert"}
+    assert site("list(Gift.objects.values_list('wish', 'placed', 'line__note', 'watchers__name'))") == [
+        ["soon", placed, "none", "Cleo"]
+    ]
+    site("Gift.objects.update(wish='damaged')")
+    assert "Add --overwrite" in site.raft(f"rows store.Gift {key} --to {before}", status=1)
+    site.raft(f"rows store.Gift {key} --to {before} --overwrite")
+    assert (site("Gift.objects.get().wish"), site("photos()")["Anna"]) == ("soon", "of Anna")
+
+
+def test_the_drill_runs_once_a_week_where_there_is_room_and_status_tells(site, kept):
+    night = "backup --nightly 03:00 --drill"
+    site(
+        "from django_raftsqlite.node.log import archive_watch",
+        "from django_raftsqlite.node.telemetry import measures",
+        "archive_watch.READ_EVERY = measures.LOOK_EVERY = 0",
+        "import shutil",
+        "usage = shutil.disk_usage",
+        "from django_raftsqlite.management import drills",
+        "drills.shutil = type('Full', (), {'disk_usage': lambda path: usage(path)._replace(free=10**6)})",
+        "node_status('cache')",
+    )
+    assert "was skipped on this machine" in site.raft(night)
+    eventually(lambda: "The weekly drill was skipped" in site.raft("status"), "status names the skipped drill")
+    site("drills.shutil = shutil", "None")
+    assert site.raft(night).count("The drill passed") == 2
+    assert "drill" not in site.raft(night)
+    eventually(lambda: site.raft("status").startswith("All is well"), "status is content")
+    assert len(site.raft("status").splitlines()) <= 12
+
+    (mark,) = kept.glob("raftsqlite/files/drills/*/*")
+    mark.rename(mark.with_name(f"{datetime.now(UTC) - timedelta(days=7):%Y%m%dT%H%M%SZ}-passed"))
+    next(kept.glob("raftsqlite/files/*.gz")).write_bytes(b"damaged")
+    assert "files: the drill failed" in site.raft(night)
+    assert "drill" not in site.raft(night)
+    assert "(files): The last drill failed" in site.raft("status")
+
+
+def test_status_names_a_database_that_has_data_and_no_archive(tmp_path, kept):
+    with Site(tmp_path / "site", directory(kept), "DATABASES['files']['OPTIONS']['archive'] = False") as site:
+        site("migrate()")
+        assert "no archive" not in site.raft("status")
+        site("order('Anna', 'a.jpg')")
+        assert "The database files has data and no archive" in site.raft("status")
+        assert "The database files was left out: it has no archive" in site.raft("backup")
+        assert backed_up(kept) == ["default"]
