@@ -68,7 +68,8 @@ def _without_host(database: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _sources(registrars: Sequence[Registrar]) -> dict[str, str]:
-    """Return a digest of each module that defines a registrar, or a function that one of them registers."""
+    """Return a digest of each module that defines a registrar, or a function that one of them registers,
+    and a description of each extension."""
     found: list[object] = [*registrars]
     with closing(UnhookedConnection(":memory:")) as connection:
         registry = FunctionRegistry(connection)
@@ -76,7 +77,7 @@ def _sources(registrars: Sequence[Registrar]) -> dict[str, str]:
             registrar(registry)
         found += [registry.registered(*name) for name in registry.names]
     modules = {module for each in found if (module := inspect.getmodule(getattr(each, "func", each))) is not None}
-    sources = {}
+    sources = {f"extension {each.library.path}": f"{each.description} {each.writes}" for each in registry.extensions}
     for module in modules:
         with suppress(TypeError, OSError):  # a built-in module has no file
             sources[module.__name__] = _file_digest(Path(inspect.getfile(module)))

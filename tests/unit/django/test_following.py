@@ -59,10 +59,9 @@ def test_a_follower_inherits_the_archive_unless_it_holds_only_caches_or_opts_out
     cache = {"BACKEND": "django_raftsqlite.cache.GroupCache", "LOCATION": "more" if "cache" in holds else "other"}
     files = {"BACKEND": "django_raftsqlite.storage.GroupStorage"}
     files["OPTIONS"] = {"database": "more" if "files" in holds else "other"}
+    databases = project({**SITE, "archive": {"storage": "default", "interval": 5}}, more=own)
     with override_settings(CACHES={"default": cache}, STORAGES={"default": files}):
-        archive = node_of(
-            project({**SITE, "archive": {"storage": "default", "interval": 5}}, more=own), "more"
-        ).archive
+        archive = node_of(databases, "more").archive
     assert (archive and (archive.interval, archive.open.alias)) == (interval and (interval, "more"))
 
 
