@@ -315,6 +315,8 @@ def test_the_page_of_backups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
             write(node, "INSERT INTO t VALUES (7)")
             archived(node.status()["applied_index"])
             for _, *words in commands("backup.md"):
+                if words[1] == "rows" or "production/" in words:  # these need a whole site: see test_site_backups.py
+                    continue
                 if "--into" in words:
                     here["2026-11-20 14:03 UTC"] = here["2026-11-20T14:03:00Z"]
                 elif words[1] == "restore":
