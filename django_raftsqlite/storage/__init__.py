@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from .backend import GroupStorage, validate_size
 from .database import NoRoom
-from .store import FileTooLarge
+from .store import FileChanged, FileTooLarge
 from .views import respond, serve
 
-__all__ = ["FileTooLarge", "GroupStorage", "NoRoom", "respond", "serve", "validate_size"]
+__all__ = ["FileChanged", "FileTooLarge", "GroupStorage", "NoRoom", "respond", "serve", "validate_size"]
 
 validate_size.__module__ = __name__  # migrations import it by this name

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import io
-from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
@@ -80,30 +79,15 @@ class GroupStorage(Storage):
         name = clean_name(name)
         return GroupFile(name, mode, partial(self._stream, name))
 
-    def _stream(self, name: str, mode: str) -> IO[Any]:
-        kind = mode.replace("b", "").replace("t", "")
-        stream: io.BufferedReader | Draft
-        if kind == "r":
-            stream = io.BufferedReader(Reader(self.store, self._entry(name)))
-        elif kind in {"w", "w+", "a", "a+", "r+"}:
-            stream = self._draft(name, kind)
-        else:
-            raise ValueError(f"GroupStorage cannot open a file in the mode {mode!r}; save() creates a new file")
-        return stream if "b" in mode else io.TextIOWrapper(stream, encoding="utf-8")
-
-    def _draft(self, name: str, kind: str) -> Draft:
+    def _stream(self, name: str, kind: str) -> io.BufferedReader | Draft:
         store = self.store
-        draft = Draft(lambda file: self._put(name, File(file, name), None), append="a" in kind)
-        try:
-            if "w" not in kind:
-                store.database.catch_up()
-                if entry := (self._entry(name) if kind == "r+" else store.find(name, ask_leader=False)):
-                    draft.writelines(store.read(entry, 0, entry.size))
-                draft.seek(0, io.SEEK_SET if kind == "r+" else io.SEEK_END)
-        except BaseException:
-            draft.discard()
-            raise
-        return draft
+        if kind == "r":
+            return io.BufferedReader(Reader(store, self._entry(name)))
+        base = None
+        if kind[0] != "w":
+            store.database.catch_up()
+            base = self._entry(name) if kind == "r+" else store.find(name, ask_leader=False)
+        return Draft(store, name, kind[0], base)
 
     def save(self, name: str | None, content: IO[Any], max_length: int | None = None) -> str:
         """Save a file, and return its name. Raises FileTooLarge and NoRoom, and then keeps nothing."""
@@ -117,14 +101,11 @@ class GroupStorage(Storage):
         def rename() -> str:
             return clean_name(self.get_available_name(*_requested.get((name, None))))
 
-        return self._put(clean_name(name), content, None if self.allow_overwrite else rename)
-
-    def _put(self, name: str, content: File[Any], rename: Callable[[], str] | None) -> str:
         size = 0
         with suppress(AttributeError, OSError):  # a stream does not know its size
             size = content.size or 0
         pieces = (piece.encode() if isinstance(piece, str) else piece for piece in content.chunks())
-        return self.store.save(name, pieces, size=size, rename=rename)
+        return self.store.save(clean_name(name), pieces, size=size, rename=None if self.allow_overwrite else rename)
 
     def is_name_available(self, name: str, max_length: int | None = None) -> bool:
         if self.allow_overwrite:
@@ -146,15 +127,7 @@ class GroupStorage(Storage):
     def listdir(self, path: str) -> tuple[list[str], list[str]]:
         directory, store = clean_name(path), self.store
         store.database.catch_up()
-        directories: dict[str, None] = {}
-        files = []
-        for entry in store.below(directory):
-            first, slash, _ = entry.name.removeprefix(f"{directory}/").partition("/")
-            if slash:
-                directories[first] = None
-            else:
-                files.append(first)
-        return list(directories), files
+        return store.children(directory)
 
     def size(self, name: str) -> int:
         return self._entry(name).size

@@ -2,14 +2,29 @@
 
 from __future__ import annotations
 
+import errno
+import fcntl
+import hashlib
 import io
+import logging
+import os
+import random
 import tempfile
-from collections.abc import Callable
-from typing import IO, Any, Self
+import time
+from collections.abc import Callable, Iterator
+from itertools import chain
+from typing import IO, Any, NoReturn, Self
 
 from django.core.files import File
 
-from .store import CHUNK, Entry, Store
+from ..common.clock import monotonic
+from .store import CHUNK, Entry, FileChanged, Store
+
+logger = logging.getLogger("django_raftsqlite.storage")
+
+APPEND_SECONDS = 60
+"""How long an append is repeated while others keep changing the file."""
+_KINDS = {"r", "r+", "w", "w+", "a", "a+", "x", "x+"}
 
 
 class Reader(io.RawIOBase):
@@ -47,38 +62,126 @@ class Reader(io.RawIOBase):
 
 
 class Draft(io.BufferedRandom):
-    """A temporary file that is handed to ``save`` when it is closed."""
+    """A temporary copy of the file ``base``, which is saved when it is closed. ``kind`` is "r", "w", "a" or "x".
 
-    def __init__(self, save: Callable[[IO[bytes]], object], *, append: bool) -> None:
-        super().__init__(tempfile.TemporaryFile("a+b" if append else "w+b", buffering=0))  # noqa: SIM115
-        self._save = save
+    Only "w" replaces whatever has the name by then. Otherwise the name must still belong to ``base``, or to no file
+    if that is None. If it does not, "a" appends to the present file, and the others raise.
+    """
 
-    def discard(self) -> None:
-        """Close the file without saving it."""
-        super().close()
+    def __init__(self, store: Store, name: str, kind: str, base: Entry | None) -> None:
+        super().__init__(tempfile.TemporaryFile(buffering=0))  # noqa: SIM115
+        self._store = store
+        self._name = name
+        self._kind = kind
+        self._base = base
+        try:
+            if kind == "a":  # tempfile ignores that part of a mode
+                fcntl.fcntl(self, fcntl.F_SETFL, os.O_APPEND)
+            if base is not None:
+                if kind == "x":
+                    self._refuse()
+                self.writelines(store.read(base, 0, base.size))
+                self.seek(0, io.SEEK_END if kind == "a" else io.SEEK_SET)
+        except BaseException:
+            super().close()
+            raise
 
     def close(self) -> None:
         if not self.closed:
             try:
-                self._save(self)
+                self._save()
+            except Exception as error:
+                # The garbage collector also closes files, and Python hides the errors that this raises.
+                logger.warning("what was written to the file %r may not be saved: %s", self._name, error)
+                raise
             finally:
-                self.discard()
+                super().close()
+
+    def _save(self) -> None:
+        base, size = self._base, self.seek(0, io.SEEK_END)
+        kept = 0 if base is None else base.size
+        # The content decides, because libraries such as Pillow write past this object, to its descriptor.
+        intact = base is None or (size >= kept and self._sha256(kept) == base.sha256)
+        if base is not None and intact and size == kept:
+            return
+        if self._kind == "a" and intact:
+            self._append(kept, size)
+        else:
+            rename = None if self._kind == "w" else self._refuse
+            self._store.save(self._name, self._pieces(0, size), size=size, rename=rename, replaces=base)
+
+    def _append(self, start: int, end: int) -> None:
+        """Add these bytes of the copy to whichever file has the name now."""
+        store, deadline = self._store, monotonic() + APPEND_SECONDS
+        while True:
+            began, present = monotonic(), store.find(self._name, ask_leader=False)
+            if present is not None and start == end:
+                return
+            size = 0 if present is None else present.size
+            pieces = chain(() if present is None else store.read(present, 0, size), self._pieces(start, end))
+            try:
+                store.save(self._name, pieces, size=size + end - start, rename=self._refuse, replaces=present)
+            except FileChanged:
+                if monotonic() >= deadline:
+                    raise
+                time.sleep(random.uniform(0, monotonic() - began))  # so that the same writers do not collide again
+            else:
+                return
+
+    def _refuse(self) -> NoReturn:
+        if self._kind == "x":
+            raise FileExistsError(errno.EEXIST, "File exists", self._name)
+        raise FileChanged.of(self._name)
+
+    def _pieces(self, start: int, end: int) -> Iterator[bytes]:
+        self.seek(start)
+        for offset in range(start, end, CHUNK):
+            yield self.read(min(CHUNK, end - offset))
+
+    def _sha256(self, size: int) -> str:
+        digest = hashlib.sha256()
+        for piece in self._pieces(0, size):
+            digest.update(piece)
+        return digest.hexdigest()
 
 
 class GroupFile(File):  # type: ignore[type-arg]
-    """An open file of the storage. ``opener`` returns its stream for a mode."""
+    """An open file of the storage. ``opener`` returns its binary stream for a mode without "b" and "t"."""
 
-    def __init__(self, name: str, mode: str, opener: Callable[[str], IO[Any]]) -> None:
-        super().__init__(opener(mode), name)
-        self.mode = mode
+    def __init__(self, name: str, mode: str, opener: Callable[[str], Any]) -> None:
         self._opener = opener
+        super().__init__(self._stream(mode), name)
+        self.mode = mode
 
-    def open(self, mode: str | None = None, *_args: Any, **_kwargs: Any) -> Self:
-        """Rewind the file, or open it again. Django's own method would look for its name on the local disk."""
-        if self.closed:
+    def open(self, mode: str | None = None, *args: Any, **kwargs: Any) -> Self:
+        """Rewind the file, or open it again if it is closed or gets further arguments of the built-in ``open()``."""
+        if self.closed or args or kwargs:
+            self.close()
+            self.file = self._stream(mode or self.mode, *args, **kwargs)
             self.mode = mode or self.mode
-            self.file = self._opener(self.mode)
             self.__dict__.pop("size", None)
         else:
             self.seek(0)
         return self
+
+    def _stream(
+        self,
+        mode: str,
+        buffering: int = -1,
+        encoding: str | None = None,
+        errors: str | None = None,
+        newline: str | None = None,
+    ) -> IO[Any]:
+        kind = "".join(sorted(mode.replace("b" if "b" in mode else "t", "", 1), reverse=True))
+        if kind not in _KINDS:
+            raise ValueError(f"invalid mode: {mode!r}")
+        if buffering in {0, 1} and kind != "r":
+            raise ValueError(f"buffering={buffering} is not possible: GroupStorage saves a file when it is closed")
+        if "b" in mode:
+            if (encoding, errors, newline) != (None, None, None):
+                raise ValueError("binary mode takes no encoding, errors or newline argument")
+            stream: IO[bytes] = self._opener(kind)
+            return stream
+        # A wrong argument must fail first, or discarding the stream would save an empty file.
+        io.TextIOWrapper(io.BytesIO(), encoding or "utf-8", errors, newline).close()
+        return io.TextIOWrapper(self._opener(kind), encoding or "utf-8", errors, newline)

@@ -72,12 +72,24 @@ _FINISH = """UPDATE raftsqlite_files SET state = iif(state = 'uploading' AND siz
     name = ?, sha256 = ?, modified = ?, expires = NULL WHERE id = ?"""
 _DELETE = """UPDATE raftsqlite_files SET state = 'deleted', changed = ?1, expires = ?1 + ?2
     WHERE state = 'stored' AND name = ?3"""
+# If the file is no longer stored, its size becomes NULL, which fails the whole batch.
+_SUPERSEDE = """UPDATE raftsqlite_files SET size = iif(state = 'stored', size, NULL), state = 'deleted',
+    changed = ?1, expires = ?1 + ?2 WHERE id = ?3"""
 _UNDELETE = "UPDATE raftsqlite_files SET state = 'stored', expires = NULL WHERE id = ? AND state = 'deleted'"
 _KILL = "UPDATE raftsqlite_files SET state = 'dead', expires = 0 WHERE id = ? AND expires <= ?"
 
 
 class FileTooLarge(DataError):
     """The file is larger than the storage's ``max_bytes``. Nothing of the file was kept."""
+
+
+class FileChanged(OperationalError):
+    """Somebody else has changed or deleted a file that was open for updating. None of the update was kept."""
+
+    @classmethod
+    def of(cls, name: str) -> FileChanged:
+        """Return the error for the file with this name."""
+        return cls(f"{name!r} was not saved: it was changed or deleted while it was open. Open it, and try again.")
 
 
 class Entry(NamedTuple):
@@ -135,6 +147,22 @@ class Store:
             yield from (Entry(*row) for row in rows)
             after = rows[-1][1]
 
+    def children(self, directory: str, page: int = 100) -> tuple[list[str], list[str]]:
+        """Return the subdirectories and the files of a directory, without reading all that lies below it."""
+        prefix, end = (f"{directory}/", f"{directory}0") if directory else ("", b"")
+        directories: dict[str, None] = {}
+        files: list[str] = []
+        start = prefix
+        while rows := self._rows(f"{_STORED} AND name >= ? AND name < ? ORDER BY name LIMIT ?", start, end, page):
+            for _, name, *_ in rows:
+                first, slash, _ = name.removeprefix(prefix).partition("/")
+                if slash:
+                    directories[first] = None
+                else:
+                    files.append(first)
+                start = f"{prefix}{first}0" if slash else f"{name}\x01"
+        return list(directories), files
+
     def chunk(self, entry: Entry, number: int) -> bytes:
         """Return a chunk. Each is a transaction of its own, so that a slow reader keeps no snapshot open."""
         with self.database.reading() as reader:
@@ -161,6 +189,7 @@ class Store:
         size: int,
         rename: Callable[[], str] | None,
         modified: float | None = None,
+        replaces: Entry | None = None,
     ) -> str:
         """Store a file, and return its name once a majority has all of it on disk.
 
@@ -168,6 +197,7 @@ class Store:
         - ``size`` is what the content claims to have, so that a file can be refused before its first chunk.
         - ``rename`` gives another name if this one is taken. With None, the file replaces the other one.
         - ``modified`` is the file's Unix time, by default now.
+        - ``replaces`` is a file that must still have the name. Otherwise this raises FileChanged.
         """
         self._sweep_if_due()
         file, digest, total = secrets.randbits(63), hashlib.sha256(), 0
@@ -181,12 +211,12 @@ class Store:
                 batch.append((_ADD_CHUNK, (file, number, data)))
                 if last:
                     entry = Entry(file, name, total, digest.hexdigest(), now if modified is None else modified)
-                    name = self._finish(entry, batch, rename)
+                    name = self._finish(entry, batch, rename, replaces)
                 else:
                     self._write(batch)
         except BaseException as error:
             # An outage would only make the caller wait again. The sweep removes what is left.
-            outage = isinstance(error, OperationalError) and not isinstance(error, NoRoom)
+            outage = isinstance(error, OperationalError) and not isinstance(error, NoRoom | FileChanged)
             if total > CHUNK and not outage:
                 with suppress(DatabaseError):
                     self._purge(file)
@@ -209,15 +239,22 @@ class Store:
         unreported = int(recent[0][0]) if recent else 0
         self.database.require_room(name, size - sent + unreported, self.reserve_bytes)
 
-    def _finish(self, entry: Entry, last_chunk: list[Asked], rename: Callable[[], str] | None) -> str:
+    def _finish(
+        self, entry: Entry, last_chunk: list[Asked], rename: Callable[[], str] | None, replaces: Entry | None
+    ) -> str:
         """Commit the last chunk together with the name."""
         name = entry.name
         for _ in range(NAMES_TRIED):
-            replace = [] if rename else [(_DELETE, (time.time(), self.keep_deleted, name))]
+            now = time.time()
+            replace: list[Asked] = [] if rename else [(_DELETE, (now, self.keep_deleted, name))]
+            if replaces is not None:  # the first statement provides a row to fail on, should the sweep have taken it
+                replace = [(_GROW, (replaces.id, 0, now, now)), (_SUPERSEDE, (now, self.keep_deleted, replaces.id))]
             finish = (_FINISH, (entry.size, name, entry.sha256, entry.modified, entry.id))
             try:
                 self._write([*last_chunk, *replace, finish])
             except IntegrityError as error:
+                if "raftsqlite_files.size" in str(error):
+                    raise FileChanged.of(name) from None
                 if rename is None or "raftsqlite_files.name" not in str(error):
                     raise OperationalError(
                         f"{name!r} was not saved: a restore or the sweep removed its beginning. Save it again."

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import mimetypes
 import posixpath
 import re
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
@@ -19,12 +18,15 @@ from django.utils.http import content_disposition_header, http_date
 from django.views.decorators.http import require_safe
 
 from .backend import group_storage
+from .media_types import media_type
 from .store import CHUNK, Entry, Store, clean_name
 
 logger = logging.getLogger("django_raftsqlite.storage")
 
 _RANGE = re.compile(r"bytes=([0-9]{0,30})-([0-9]{0,30})", re.IGNORECASE)
 _SAFETY = {"X-Content-Type-Options": "nosniff", "Content-Security-Policy": "sandbox"}
+_PDF_POLICY = "default-src 'none'; style-src 'unsafe-inline'"
+"""Safari shows no PDF in a sandbox. A PDF's own scripts run in the browser's viewer, apart from the site."""
 
 
 @transaction.non_atomic_requests
@@ -43,7 +45,7 @@ def serve(
 
 def respond(
     request: HttpRequest,
-    name: str,
+    name: str | None,
     *,
     storage: str | Storage = "default",
     as_attachment: bool = False,
@@ -54,19 +56,29 @@ def respond(
     ``as_attachment`` and ``filename`` mean what they do for Django's FileResponse. Raises Http404.
     """
     found = group_storage(storage)
-    disposition = content_disposition_header(as_attachment, filename or posixpath.basename(name))
+    if not name:  # an empty FileField
+        raise Http404("There is no such file.")
+    # Django escapes line breaks, except for one at the end.
+    disposition = content_disposition_header(as_attachment, (filename or posixpath.basename(name)).rstrip("\n"))
     headers = {"Cache-Control": "private, no-cache", "Content-Disposition": disposition or "inline"}
-    return _respond(request, name, found.store, found.find, headers)
+    return _respond(request, name, found.store, found.find, headers, filename=filename)
 
 
 def _respond(
-    request: HttpRequest, name: str, store: Store, find: Callable[[str], Entry | None], headers: dict[str, str]
+    request: HttpRequest,
+    name: str,
+    store: Store,
+    find: Callable[[str], Entry | None],
+    headers: dict[str, str],
+    *,
+    filename: str = "",
 ) -> HttpResponseBase:
     try:
         entry = find(clean_name(name))
         if entry is None:
             raise Http404("There is no such file.")
-        return _send(request, store, entry, headers)
+        kind = media_type(entry.name) or media_type(filename) or "application/octet-stream"
+        return _send(request, store, entry, kind, headers)
     except (SuspiciousFileOperation, FileNotFoundError):
         raise Http404("There is no such file.") from None
     except OperationalError as error:
@@ -75,14 +87,14 @@ def _respond(
         return HttpResponse("Please try again in a moment.\n", "text/plain", 503, headers=headers)
 
 
-def _send(request: HttpRequest, store: Store, entry: Entry, headers: dict[str, str]) -> HttpResponseBase:
+def _send(request: HttpRequest, store: Store, entry: Entry, kind: str, headers: dict[str, str]) -> HttpResponseBase:
     etag = f'"{entry.sha256}"'
     headers = {**headers, **_SAFETY, "ETag": etag, "Last-Modified": http_date(entry.modified)}
-    guessed, compression = mimetypes.guess_type(f"/{entry.name.replace('?', '_').replace('#', '_')}")
-    kind = guessed if guessed and not compression else "application/octet-stream"
     if kind.startswith(("audio/", "video/")):
         # Chromium's player fetches the file again, and cannot do so without an origin. Scripts stay forbidden.
         headers["Content-Security-Policy"] = "sandbox allow-same-origin"
+    elif kind == "application/pdf":
+        headers["Content-Security-Policy"] = _PDF_POLICY
     if conditional := get_conditional_response(request, etag, int(entry.modified)):
         for header, value in (headers if conditional.status_code == 304 else _SAFETY).items():
             conditional[header] = value
@@ -96,7 +108,9 @@ def _send(request: HttpRequest, store: Store, entry: Entry, headers: dict[str, s
                 return HttpResponse(status=416, headers={**_SAFETY, "Content-Range": f"bytes */{entry.size}"})
             status = 206
             headers["Content-Range"] = f"bytes {start}-{end - 1}/{entry.size}"
-            headers["Content-Encoding"] = "identity"  # or GZipMiddleware would compress the range
+    if status == 206 or entry.size > CHUNK:
+        # GZipMiddleware would compress a range, and under ASGI each chunk alone, of which browsers read the first.
+        headers["Content-Encoding"] = "identity"
     headers["Content-Type"] = kind
     headers["Content-Length"] = str(end - start)
     headers["Accept-Ranges"] = "bytes"

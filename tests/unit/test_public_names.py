@@ -39,7 +39,7 @@ NAMES = """
     django_raftsqlite.schema: DatabaseSchemaEditor
     django_raftsqlite.validation: DatabaseValidation
     django_raftsqlite.cache: GroupCache
-    django_raftsqlite.storage: FileTooLarge GroupStorage NoRoom respond serve validate_size
+    django_raftsqlite.storage: FileChanged FileTooLarge GroupStorage NoRoom respond serve validate_size
     django_raftsqlite.batches: Result execute flush send
     django_raftsqlite.keys: Entry Namespace
     django_raftsqlite.later: flush insert update

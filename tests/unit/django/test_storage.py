@@ -4,30 +4,33 @@ Django's and Wagtail's own tests run with `make third-party`, and real crashes i
 """
 
 import asyncio
-import gzip
 import io
+import mimetypes
 import os
 import random
 import time
 import tracemalloc
+import zlib
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured, SuspiciousFileOperation, ValidationError
 from django.core.files.base import ContentFile, File
-from django.core.files.storage import storages
+from django.core.files.storage import FileSystemStorage, storages
 from django.core.management import CommandError, call_command
 from django.db import OperationalError, connections, transaction
 from django.http import Http404
 from django.middleware.gzip import GZipMiddleware
-from django.test import AsyncRequestFactory, RequestFactory, override_settings
+from django.test import AsyncClient, AsyncRequestFactory, Client, RequestFactory, override_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
+from django.urls import path
 
 from django_raftsqlite import exceptions
 from django_raftsqlite.configuration import TEST, configure
 from django_raftsqlite.gateway import Gateway, gateway
 from django_raftsqlite.node.registry import close_node, open_node
-from django_raftsqlite.storage import FileTooLarge, GroupStorage, NoRoom, respond, serve, validate_size
+from django_raftsqlite.storage import FileChanged, FileTooLarge, GroupStorage, NoRoom, respond, serve, validate_size
 from django_raftsqlite.storage import database as databases
 from django_raftsqlite.storage.store import ABANDONED_AFTER, CHUNK
 from django_raftsqlite.validation import check_settings
@@ -126,6 +129,118 @@ def test_a_file_that_is_open_for_writing_is_saved_when_it_is_closed(storage):
     with pytest.raises(FileNotFoundError):
         storage.open("missing", "r+")
     assert not storage.exists("missing")
+
+
+@pytest.mark.parametrize("exists", [True, False])
+@pytest.mark.parametrize(
+    "mode", ["r", "rt", "r+", "rb+", "w", "w+b", "a", "ab", "+a", "x", "xb+", "rw", "rbt", "bb", ""]
+)
+def test_each_mode_does_what_it_does_in_a_directory(storage, tmp_path, mode, exists):
+    def use(where):
+        if exists:
+            where.save("a", ContentFile(b"old text"))
+        try:
+            with where.open("a", mode) as file:
+                seen = [file.tell()]
+                if {*mode} & {*"wax+"}:
+                    file.seek(1 if exists and "w" not in mode else 0)
+                    file.write(b"new" if "b" in mode else "new")
+                if {*mode} & {*"r+"}:
+                    seen += [file.seek(0), file.read()]
+        except (OSError, ValueError) as error:
+            seen = type(error)
+        return seen, where.exists("a") and content(where, "a")
+
+    assert use(storage) == use(FileSystemStorage(tmp_path))
+
+
+@pytest.mark.parametrize(
+    "first", [None, b"start\n", DATA.hex().encode()[: CHUNK + 9] + b"\n"], ids=["new", "small", "large"]
+)
+def test_appends_that_overlap_lose_no_line(storage, first):
+    def append(line):
+        with storage.open("log", "a") as file:
+            file.write(f"{line}\n")
+
+    if first:
+        storage.save("log", ContentFile(first))
+    with storage.open("log", "a") as outer, ThreadPoolExecutor(3) as pool:
+        outer.write("last\n")
+        list(pool.map(append, range(9)))
+    *lines, last = content(storage, "log").removeprefix(first or b"").split()
+    assert (sorted(map(int, lines)), last) == ([*range(9)], b"last")
+    assert storage.store._rows("SELECT 1 FROM raftsqlite_files WHERE state = 'uploading'") == []
+
+
+def interfere(storage, how):
+    """Replace or remove the file "a", and return what the name has afterwards."""
+    storage.keep_deleted = 0
+    storage.delete("a")
+    if how == "swept":
+        storage.store.sweep()
+    return how == "replaced" and content(storage, storage.save("a", ContentFile(b"other")))
+
+
+@pytest.mark.parametrize("how", ["replaced", "deleted", "swept"])
+@pytest.mark.parametrize("mode", ["r+", "a+", "a"])
+def test_closing_a_file_that_was_only_read_changes_nothing(storage, mode, how):
+    storage.save("a", ContentFile(b"private"))
+    with storage.open("a", mode) as file:
+        file.read()
+        expected = interfere(storage, how)
+        index = gateway(ALIAS).applied_index()
+    assert gateway(ALIAS).applied_index() == index
+    assert (storage.exists("a") and content(storage, "a")) == expected
+
+
+@pytest.mark.parametrize("how", ["replaced", "deleted", "swept"])
+@pytest.mark.parametrize("mode", ["r+b", "ab"])
+def test_an_update_of_a_file_that_has_changed_raises_and_undoes_nothing(storage, caplog, mode, how):
+    storage.save("a", ContentFile(b"private"))
+    file = storage.open("a", mode)
+    os.ftruncate(file.fileno(), 3)
+    expected = interfere(storage, how)
+    with pytest.raises(FileChanged, match="'a' was not saved"):
+        file.close()
+    assert (file.closed, storage.exists("a") and content(storage, "a")) == (True, expected)
+    assert "'a' may not be saved" in caplog.text
+
+
+def test_an_append_does_not_bring_a_deleted_file_back_and_exclusive_creation_replaces_nothing(storage):
+    storage.save("a", ContentFile(b"private"))
+    with storage.open("a", "ab") as file:
+        storage.delete("a")
+        exclusive = storage.open("a", "xb")
+        file.write(b"line")
+    with pytest.raises(FileExistsError):
+        exclusive.close()
+    assert content(storage, "a") == b"line"
+
+
+def test_open_uses_its_arguments_or_refuses_them(storage):
+    file = storage.open(storage.save("a", ContentFile(b"\xef\xbb\xbfname\r\n\xff")))
+    assert file.open("r", -1, "utf-8-sig", "replace", "").read() == "name\r\n\ufffd"
+    with file.open("w", encoding="latin-1", newline="\r\n"):
+        file.write("ä\n")
+    for mode, wrong in [
+        ("w", {"encoding": "none"}),
+        ("wb", {"newline": ""}),
+        ("wb", {"buffering": 0}),
+        ("w", {"opener": id}),
+    ]:
+        with pytest.raises((LookupError, ValueError, TypeError), match=next(iter(wrong))):
+            file.open(mode, **wrong)
+    assert content(storage, "a") == b"\xe4\r\n"
+
+
+def test_a_listing_skips_what_lies_in_subdirectories(storage, monkeypatch):
+    for name in ("a.", *(f"a/{number}" for number in range(9)), "a0", "b/c", "c", "c "):
+        storage.save(name, ContentFile(b""))
+    database, read = storage.store.database, []
+    select = database.rows
+    monkeypatch.setattr(database, "rows", lambda *query: read.extend(found := select(*query)) or found)
+    assert storage.store.children("", page=1) == (["a", "b"], ["a.", "a0", "c", "c "])
+    assert len(read) == 6
 
 
 def test_folders_are_the_beginnings_of_names(storage):
@@ -387,6 +502,31 @@ def test_every_file_is_sandboxed(storage, name, kind):
     assert headers == [kind, "sandbox", "nosniff"]
 
 
+def test_an_empty_field_is_not_found_and_any_stored_name_can_be_sent(storage):
+    request = RequestFactory().get("/")
+    storage.save("None", ContentFile(b""))
+    with pytest.raises(Http404):
+        respond(request, None)
+    response = respond(request, storage.save("a\n", ContentFile(b"x")))
+    assert response["Content-Disposition"] == 'inline; filename="a"'
+    assert respond(request, "None", filename="scan.png")["Content-Type"] == "image/png"
+
+
+def test_common_types_need_no_table_of_the_system(storage, monkeypatch):
+    with monkeypatch.context() as slim:
+        slim.setattr(mimetypes, "_db", mimetypes.MimeTypes())
+        kinds = [
+            get(storage.save(f"open/a.{end}", ContentFile(b"")))["Content-Type"] for end in ("WEBP", "m4a", "odt")
+        ]
+    assert kinds == ["image/webp", "audio/mp4", "application/vnd.oasis.opendocument.text"]
+
+
+def test_a_pdf_is_not_sandboxed_and_is_never_taken_for_a_page(storage):
+    response = get(storage.save("open/a.pdf", ContentFile(b"<script>")))
+    assert (response["Content-Type"], response["X-Content-Type-Options"]) == ("application/pdf", "nosniff")
+    assert response["Content-Security-Policy"] == "default-src 'none'; style-src 'unsafe-inline'"
+
+
 def test_a_video_keeps_its_origin_so_that_a_link_to_it_plays(video):
     responses = get(), get(range="bytes=1-2"), get(if_none_match="*")
     assert {response["Content-Security-Policy"] for response in responses} == {"sandbox allow-same-origin"}
@@ -429,7 +569,47 @@ def test_validators_and_head_save_the_transfer(video):
 def test_a_range_is_not_compressed(video):
     request = RequestFactory().get("/", headers={"accept-encoding": "gzip"})
     assert GZipMiddleware(lambda _: get(range="bytes=1-"))(request).getvalue() == DATA[1:]
-    assert gzip.decompress(GZipMiddleware(lambda _: get())(request).getvalue()) == DATA
+
+
+urlpatterns = [path("<path:name>", serve, {"public": ["open"]})]
+MIDDLEWARE = [
+    "django.middleware.cache.UpdateCacheMiddleware",
+    "django.middleware.security.SecurityMiddleware",
+    "django.middleware.gzip.GZipMiddleware",
+    "django.contrib.sessions.middleware.SessionMiddleware",
+    "django.middleware.http.ConditionalGetMiddleware",
+    "django.middleware.locale.LocaleMiddleware",
+    "django.middleware.common.CommonMiddleware",
+    "django.middleware.csrf.CsrfViewMiddleware",
+    "django.contrib.auth.middleware.AuthenticationMiddleware",
+    "django.contrib.messages.middleware.MessageMiddleware",
+    "django.middleware.clickjacking.XFrameOptionsMiddleware",
+    "django.middleware.cache.FetchFromCacheMiddleware",
+]
+
+
+@pytest.mark.parametrize("asgi", [False, True])
+@pytest.mark.parametrize("size", [CHUNK, CHUNK + 1])
+def test_a_file_arrives_whole_behind_djangos_middleware(storage, size, asgi):
+    async def asynchronous(*arguments, **options):
+        response = await AsyncClient().get(*arguments, **options)
+        return response, b"".join([piece async for piece in response]) if response.streaming else response.content
+
+    def download(*arguments, **options):
+        if asgi:
+            return asyncio.run(asynchronous(*arguments, **options))
+        response = Client().get(*arguments, **options)
+        return response, response.getvalue()
+
+    text = DATA.hex().encode()[:size]
+    name = storage.save(f"open/{size}-{asgi}.txt", ContentFile(text))
+    caches = {"default": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}}
+    with override_settings(ROOT_URLCONF=__name__, MIDDLEWARE=MIDDLEWARE, CACHES=caches, ALLOWED_HOSTS=["*"]):
+        for _ in ("first", "cached"):
+            response, body = download(f"/{name}", headers={"accept-encoding": "gzip"})
+            if response["Content-Encoding"] == "gzip":
+                body = zlib.decompressobj(31).decompress(body)  # a browser reads one member
+            assert (response["Content-Type"], body == text) == ("text/plain", True)
 
 
 def test_under_asgi_the_file_is_sent_chunk_by_chunk(video):
