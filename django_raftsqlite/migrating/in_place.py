@@ -17,6 +17,9 @@ from django.db.models import CheckConstraint, Value
 
 from ..sqlite.text import tokens
 
+_DATE_FUNCTIONS = {"date", "datetime", "julianday", "strftime", "time", "timediff", "unixepoch"}
+_CLOCKS = {"current_date", "current_time", "current_timestamp"}
+
 
 class InPlace:
     """The changes that a schema editor can make without a rebuild.
@@ -63,7 +66,7 @@ class InPlace:
             return False
         if new.unique and self._type(old) != self._type(new) and any(_related_non_m2m_objects(old, new)):
             return False  # a key and the columns that refer to it keep the same declared type
-        if not self._may_skip_rebuild(model, instead=old):
+        if not self._keeps_expressions(model, new) or not self._may_skip_rebuild(model, instead=old):
             return False
         before, after = self._indexes(model, old), self._indexes(model, new)
         with editor.one_transaction():
@@ -101,6 +104,9 @@ class InPlace:
         """Add a check constraint."""
         if not self._may_change_check(model, constraint, exists=False):
             return False
+        words = {token.text.lower() for token in tokens(str(constraint.constraint_sql(model, self._editor)))}
+        if words & (_DATE_FUNCTIONS | _CLOCKS):
+            return False  # ALTER TABLE accepts 'now', and SQLite then fails each write; a rebuild fails at once
         with self._editor.one_transaction(), _naming(f"CHECK constraint failed: {constraint.name}", model):
             BaseDatabaseSchemaEditor.add_constraint(self._editor, model, constraint)
         return True
@@ -167,6 +173,24 @@ class InPlace:
         return {_index_name(each): each for each in self._editor._field_indexes_sql(model, field)}
 
     # ---- conditions
+
+    def _keeps_expressions(self, model: Any, new: Any) -> bool:
+        """Return whether the table's conditions and expressions have the same SQL with the changed field.
+
+        A rebuild compiles them again, and ``~Q(a=1)``, for one, depends on whether ``a`` may be NULL.
+        """
+        before = self._expressions(model)
+        changed = getattr(new, "model", model)
+        if any(field is new for field in changed._meta.local_fields):
+            return before == self._expressions(changed)
+        return not before  # only a migration has a model with the new field
+
+    def _expressions(self, model: Any) -> list[str]:
+        editor, meta = self._editor, model._meta
+        return [
+            *(str(each.create_sql(model, editor)) for each in (*meta.constraints, *meta.indexes)),
+            *(str(field.generated_sql(editor.connection)) for field in meta.local_fields if field.generated),
+        ]
 
     def _may_change_check(self, model: Any, constraint: Any, *, exists: bool) -> bool:
         if type(constraint) is not CheckConstraint or not self._may_skip_rebuild(model):

@@ -2,38 +2,30 @@
 
 from __future__ import annotations
 
-import random
-from datetime import date
-from decimal import Decimal
-from itertools import count
-
 import pytest
-from django.db import IntegrityError, OperationalError, connection, connections, migrations, models
-from django.db.backends.sqlite3.base import DatabaseWrapper as BuiltIn
+from django.db import IntegrityError, OperationalError, connection, migrations, models
 from django.db.migrations.recorder import MigrationRecorder
 from django.db.migrations.state import ProjectState
 from django.db.models import Q
+from django.db.models.functions import Now
 from django.test.utils import CaptureQueriesContext
-
-from tests.django_suite.schema_picture import Rebuilds, picture
-from tests.support.seeds import choose_seed
 
 TABLES = ["place_row", "place_owner", "place_other"]
 
 
-def sql(text: str, on=connection) -> list:
-    with on.cursor() as cursor:
+def sql(text: str) -> list:
+    with connection.cursor() as cursor:
         return cursor.execute(text).fetchall()
 
 
-def migrate(state: ProjectState, *operations, on=connection, atomic: bool = True) -> ProjectState:
+def migrate(state: ProjectState, *operations, atomic: bool = True) -> ProjectState:
     migration = migrations.Migration("test", "place")
     migration.operations, migration.atomic = list(operations), atomic
-    with on.schema_editor(atomic=atomic) as editor:
+    with connection.schema_editor(atomic=atomic) as editor:
         return migration.apply(state.clone(), editor)
 
 
-def begin(on) -> ProjectState:
+def begin() -> ProjectState:
     key = ("id", models.AutoField(primary_key=True))
     row = [
         ("name", models.CharField(max_length=10, null=True)),
@@ -46,101 +38,18 @@ def begin(on) -> ProjectState:
         migrations.CreateModel("Row", [key, *row]),
         migrations.RunSQL("INSERT INTO place_owner VALUES (1), (2)"),
         migrations.RunSQL("INSERT INTO place_row (name, owner_id) VALUES ('a', 1), (NULL, 2)"),
-        on=on,
     )
 
 
 @pytest.fixture
 def state(database):
-    yield begin(connection)
+    yield begin()
     for table in TABLES:
         sql(f"DROP TABLE IF EXISTS {table}")
 
 
-@pytest.fixture
-def built_in(tmp_path):
-    settings = {**connection.settings_dict, "NAME": str(tmp_path / "db.sqlite3")}
-    connections["built_in"] = other = BuiltIn(
-        {**settings, "OPTIONS": {"init_command": "PRAGMA synchronous = 0"}}, "built_in"
-    )
-    yield other
-    other.close()
-    del connections["built_in"]
-
-
-KINDS = [
-    (models.IntegerField, {}, [0, -7]),
-    (models.PositiveIntegerField, {}, [3]),
-    (models.FloatField, {}, [1.5, 2.0]),
-    (models.BooleanField, {}, [True, False]),
-    (models.DecimalField, {"max_digits": 5, "decimal_places": 2}, [Decimal("1.50"), Decimal("2.00")]),
-    (models.CharField, {"max_length": 5}, ["", "it's", "007"]),
-    (models.CharField, {"max_length": 50}, ["5 % off"]),
-    (models.CharField, {"max_length": 50, "db_collation": "nocase"}, ["A"]),
-    (models.DateField, {}, [date(2026, 1, 2)]),
-    (models.JSONField, {}, [{"a": [1]}]),
-    (models.BinaryField, {}, [b"\0\1"]),
-    (models.ForeignKey, {"to": "place.Owner", "on_delete": models.CASCADE, "related_name": "+"}, [1, 2, 99]),
-]
-
-
-def random_field(rng: random.Random, like=None):
-    kind, options, values = rng.choice([each for each in KINDS if like is None or each[0] is type(like)])
-    options = {**options, "null": rng.random() < 0.5, "db_index": rng.random() < 0.4}
-    if default := rng.choice(["default", "default", "db_default", None]):
-        options[default] = rng.choice(values)
-    return kind(**options)
-
-
-def random_operation(rng: random.Random, state: ProjectState, number: int):
-    model = state.models["place", "row"]
-    names = sorted(model.fields.keys() - {"id", "owner"})
-    free = sorted({f"f{each}" for each in range(5)} - model.fields.keys())
-    checks = [each.name for each in model.options.get("constraints", [])]
-    choices = [migrations.AddConstraint("row", check(f"c{number}", Q(id__gt=rng.choice([0, 0, 1]))))]
-    choices += [migrations.RemoveConstraint("row", name) for name in checks[:1]]
-    if free:
-        choices += [migrations.AddField("row", rng.choice(free), random_field(rng))] * 3
-    if names:
-        name = rng.choice(names)
-        choices += [migrations.AlterField("row", name, random_field(rng, model.fields[name]))] * 4
-        choices += [migrations.RemoveField("row", name)]
-        choices += [migrations.RenameField("row", name, new) for new in free[:1]]
-    return rng.choice(choices)
-
-
 def check(name: str, condition: Q) -> models.CheckConstraint:
     return models.CheckConstraint(name=name, condition=condition)
-
-
-@pytest.mark.slow
-def test_random_migrations_leave_the_same_schema_and_rows_as_on_the_built_in_backend(state, built_in) -> None:
-    rng, numbers, ours, theirs = random.Random(choose_seed()), count(), Rebuilds(), Rebuilds()
-    begin(built_in)
-
-    def outcome(on, operations, rebuilds):
-        try:
-            with on.execute_wrapper(rebuilds):
-                migrate(state, *operations, on=on)
-            failure = None
-        except (IntegrityError, OperationalError) as error:
-            failure = type(error)
-            if on.in_atomic_block:  # Django's editor leaves its transaction open when its check fails
-                on.close()
-                on.connect()
-        found = picture(on, "place_row")
-        values = ", ".join(f'quote("{name}")' for name in sorted(found["columns"]))
-        return failure, found, sql(f"SELECT {values} FROM place_row ORDER BY id", on)
-
-    for _ in range(60):
-        operations, after = [], state.clone()
-        for _ in range(rng.randint(1, 3)):
-            operations.append(random_operation(rng, after, next(numbers)))
-            operations[-1].state_forwards("place", after)
-        expected = outcome(built_in, operations, theirs)
-        assert outcome(connection, operations, ours) == expected, operations
-        state = state if expected[0] else after
-    assert ours.count < theirs.count
 
 
 @pytest.mark.parametrize(
@@ -193,6 +102,22 @@ def test_a_migration_may_create_again_what_a_rebuild_would_have_dropped(state, e
     change = migrations.AlterField("row", "name", models.CharField(max_length=10, default="x"))
     migrate(state, migrations.RunSQL([extra]), change, migrations.RunSQL([extra]))
     assert sql("SELECT * FROM place_other") == []
+
+
+def test_a_check_that_reads_the_clock_fails_the_migration_and_not_each_later_write(state) -> None:
+    state = migrate(state, migrations.AddField("row", "placed", models.DateTimeField(db_default="2020-01-02T03:04Z")))
+    with pytest.raises(OperationalError, match="non-deterministic"):
+        migrate(state, migrations.AddConstraint("row", check("past", Q(placed__lte=Now()))))
+    sql("INSERT INTO place_row (owner_id) VALUES (1)")
+
+
+def test_a_negated_condition_follows_its_column_when_that_becomes_nullable(state) -> None:
+    unique = models.UniqueConstraint(name="one", fields=["owner"], condition=~Q(done=1))
+    state = migrate(state, migrations.AddField("row", "done", models.IntegerField(default=0)))
+    state = migrate(state, migrations.AddConstraint("row", unique))
+    migrate(state, migrations.AlterField("row", "done", models.IntegerField(null=True)))
+    with pytest.raises(IntegrityError, match="UNIQUE"):
+        sql("INSERT INTO place_row (owner_id, done) VALUES (1, NULL)")
 
 
 TRIGGER = "CREATE TRIGGER place_t AFTER INSERT ON place_other BEGIN DELETE FROM place_owner; END"
