@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import logging
-from typing import Any
+from typing import Any, NamedTuple
 
-from django.db import DEFAULT_DB_ALIAS, connections
+from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
 from .gateway import gateway
 from .sqlite.tables import PREFIX, read_protocol
@@ -14,7 +14,10 @@ from .sqlite.text import quoted
 logger = logging.getLogger("django_raftsqlite.statistics")
 
 FEWEST_ROWS = 1000
-"""Any plan is fast enough for a smaller table."""
+"""Any plan is fast enough for a smaller table. Statistics of such a table make SQLite scan it after it has grown."""
+
+DRAINED = 10
+"""A table that has shrunk by more than this factor, as a queue does at night, is not in its usual state."""
 
 SAFE_SINCE = 3
 """The protocol from which all members use new statistics at once. Before it, their plans could differ."""
@@ -23,38 +26,73 @@ SAFE_SINCE = 3
 def analyze(alias: str = DEFAULT_DB_ALIAS) -> list[str]:
     """Run ANALYZE on each large table whose statistics are missing or out of date, and return these tables' names.
 
-    Rows are counted in this node's file, so nothing is written if all statistics are current. Writers wait for one
-    table at a time. Raises ValueError for an alias of another backend, and Django's database errors.
+    Statistics that describe a small table are removed. Rows are counted in this node's file, so nothing is written if
+    all statistics are current. Writers wait for one table at a time. Raises ValueError for an alias of another
+    backend, and Django's database errors.
     """
     connection = connections[alias]
     with connection.wrap_database_errors:
         node = gateway(alias)
         with node.reading() as reader:
             protocol = read_protocol(reader)
-            tables = _outdated_tables(reader)
-    if tables and protocol < SAFE_SINCE:
+            found = _tables(reader)
+    misleading = [table.name for table in found if table.is_misleading]
+    tables = [table.name for table in found if (table.is_usual if misleading else table.is_outdated)]
+    if (tables or misleading) and protocol < SAFE_SINCE:
         logger.warning("no table of %s is analyzed until all members run django-raftsqlite 0.2.0 or later", alias)
         return []
     with connection.cursor() as cursor:
-        for table in tables:
-            cursor.execute(f"ANALYZE main.{quoted(table)}")
+        if misleading:
+            _remove_statistics(alias)
+            logger.info("removed the statistics of these small tables of %s: %s", alias, ", ".join(misleading))
+        for name in tables:
+            cursor.execute(f"ANALYZE main.{quoted(name)}")
     return tables
 
 
-def _outdated_tables(reader: Any) -> list[str]:
-    """Return the large tables that have halved or doubled, or lack statistics for themselves or for an index."""
+def _remove_statistics(alias: str) -> None:
+    """Remove all statistics. The log takes no write to their rows, since connections would not notice it."""
+    with transaction.atomic(alias), connections[alias].cursor() as cursor:
+        cursor.execute("DROP TABLE IF EXISTS main.sqlite_stat1")
+        cursor.execute("DROP TABLE IF EXISTS main.sqlite_stat4")
+        cursor.execute("ANALYZE main.sqlite_schema")  # this only makes all connections read the statistics again
+
+
+class _Table(NamedTuple):
+    """A table with ``rows`` rows, whose statistics know of ``analyzed`` rows, or 0 if it has none."""
+
+    name: str
+    rows: int
+    analyzed: int
+    has_new_index: bool
+
+    @property
+    def is_usual(self) -> bool:
+        """Whether the table is large, and not drained."""
+        return self.rows >= FEWEST_ROWS and self.rows * DRAINED >= self.analyzed
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the table needs new statistics: it has become large, has halved or doubled, or has a new index."""
+        smaller, larger = sorted((self.analyzed, self.rows))
+        return self.is_usual and (smaller < FEWEST_ROWS or larger >= 2 * smaller or self.has_new_index)
+
+    @property
+    def is_misleading(self) -> bool:
+        """Whether the statistics describe a small table, and cannot be replaced by better ones now."""
+        return 0 < self.analyzed < FEWEST_ROWS and not self.is_usual
+
+
+def _tables(reader: Any) -> list[_Table]:
     found = reader.execute("SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'table' ORDER BY 1")
-    tables = [name for (name,) in found.fetchall() if not name.startswith((PREFIX, "sqlite_"))]
+    names = [name for (name,) in found.fetchall() if not name.startswith((PREFIX, "sqlite_"))]
     analyzed = reader.execute("SELECT 1 FROM sqlite_schema WHERE name = 'sqlite_stat1'").fetchall()
-    outdated = []
-    for table in tables:
+    tables = []
+    for name in names:
         # Each row begins with the number of entries in an index: https://sqlite.org/fileformat2.html#stat1tab
         query = "SELECT idx, CAST(stat AS INTEGER) FROM sqlite_stat1 WHERE tbl = ?"
-        known = dict(reader.execute(query, (table,)).fetchall()) if analyzed else {}
-        before = max(known.values(), default=0)
-        ((now,),) = reader.execute(f"SELECT count(*) FROM {quoted(table)}").fetchall()
-        ((indexes,),) = reader.execute("SELECT count(*) FROM pragma_index_list(?)", (table,)).fetchall()
-        smaller, larger = sorted((before, now))
-        if larger >= FEWEST_ROWS and (larger >= 2 * smaller or len(known.keys() - {None}) < indexes):
-            outdated.append(table)
-    return outdated
+        known = dict(reader.execute(query, (name,)).fetchall()) if analyzed else {}
+        ((rows,),) = reader.execute(f"SELECT count(*) FROM {quoted(name)}").fetchall()
+        ((indexes,),) = reader.execute("SELECT count(*) FROM pragma_index_list(?)", (name,)).fetchall()
+        tables.append(_Table(name, rows, max(known.values(), default=0), len(known.keys() - {None}) < indexes))
+    return tables

@@ -6,7 +6,7 @@ from io import StringIO
 
 import pytest
 from django.core.management import call_command
-from django.db import connection
+from django.db import connection, transaction
 
 from django_raftsqlite import statistics
 from django_raftsqlite.gateway import gateway
@@ -62,12 +62,50 @@ def test_a_table_is_analyzed_when_it_is_large_has_doubled_has_halved_or_has_a_ne
         (lambda: add_rows(1), True),
         (lambda: sql(f"CREATE INDEX by_both ON {QUOTED} (paid, customer)"), True),
         (lambda: sql(f"DELETE FROM {QUOTED} WHERE id > 1001"), False),
-        (lambda: sql(f"DELETE FROM {QUOTED}"), True),
+        (lambda: sql(f"DELETE FROM {QUOTED} WHERE id > 1000"), True),
     ]
     for step, expected in steps:
         step()
         assert analyze("default") == [TABLE] * expected
         assert analyze("default") == []
+
+
+def scans() -> bool:
+    """Whether a lookup of five primary keys, or of one customer, reads the whole table."""
+    sql(f"SELECT 1 FROM {QUOTED} LIMIT 1")
+    lookups = ("id IN (11, 12, 13, 14, 15)", "customer = 1")
+    return any("SCAN" in sql(f"EXPLAIN QUERY PLAN SELECT * FROM {QUOTED} WHERE {each}")[0][3] for each in lookups)
+
+
+@pytest.mark.parametrize("left", [2, 1000])
+def test_a_table_that_is_drained_at_night_gets_no_statistics_of_that_state(left: int) -> None:
+    add_rows(10_001)
+    assert analyze("default") == [TABLE]
+    sql(f"DELETE FROM {QUOTED} WHERE id > {left}")
+    sql(f"UPDATE {QUOTED} SET customer = 1")
+    assert analyze("default") == []
+    assert not scans()
+
+
+def test_statistics_that_describe_a_drained_table_are_removed_and_those_of_others_come_back() -> None:
+    sql(
+        "CREATE TABLE large AS WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 1000)"
+        " SELECT i FROM n"
+    )
+    try:
+        add_rows(2)
+        sql("ANALYZE")
+        assert scans()
+        assert analyze("default") == ["large"]
+        assert not scans()
+        with transaction.atomic():
+            add_rows(1)
+            assert not scans()
+        assert sql("SELECT tbl FROM sqlite_stat1") == [("large",)]
+        index = gateway("default").applied_index()
+        assert (analyze("default"), gateway("default").applied_index()) == ([], index)
+    finally:
+        sql("DROP TABLE large")
 
 
 def test_nothing_is_analyzed_while_a_member_runs_the_first_release(monkeypatch, caplog) -> None:
