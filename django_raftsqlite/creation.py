@@ -12,12 +12,22 @@ from pathlib import Path
 from typing import Any
 
 import apsw
+from django.db import DEFAULT_DB_ALIAS
 from django.db.backends.sqlite3.creation import DatabaseCreation as SQLiteDatabaseCreation
 
 from .common.unhooked import UnhookedConnection
 from .configuration import TEST
 from .node.registry import close_node
 from .sqlite.tables import PREFIX
+
+_VARIABLE = "_RAFTSQLITE_TEST_NAME"
+"""Holds the path of the default test database, for processes that are spawned and so read the settings anew."""
+
+
+class _Chosen(str):
+    """A path that this module has put into ``TEST["NAME"]``, where Channels' live server looks for the database."""
+
+    __slots__ = ()
 
 
 class DatabaseCreation(SQLiteDatabaseCreation):
@@ -34,7 +44,10 @@ class DatabaseCreation(SQLiteDatabaseCreation):
 
     def __init__(self, connection: Any) -> None:
         super().__init__(connection)
-        self._outer: list[bool | None] = []
+        self._outer: list[tuple[bool | None, Any]] = []
+        test = connection.settings_dict.get("TEST", {})
+        if connection.alias == DEFAULT_DB_ALIAS and _VARIABLE in os.environ and not test.get("NAME"):
+            test["NAME"] = _Chosen(os.environ[_VARIABLE])
 
     @staticmethod
     def is_in_memory_db(database_name: Any) -> bool:  # noqa: ARG004 - Django's signature
@@ -45,7 +58,8 @@ class DatabaseCreation(SQLiteDatabaseCreation):
         self._keepdb = bool(args[3] if len(args) > 3 else kwargs.get("keepdb", False))
         self._name = None
         # Django's own tests make a test database while there is one.
-        self._outer.append(self.connection.settings_dict.get(TEST))
+        settings_dict = self.connection.settings_dict
+        self._outer.append((settings_dict.get(TEST), settings_dict["TEST"]["NAME"]))
         name: str = super().create_test_db(*args, **kwargs)
         return name
 
@@ -54,9 +68,20 @@ class DatabaseCreation(SQLiteDatabaseCreation):
             self._name = str(self._new_name())
         return self._name
 
+    def _given_name(self) -> Any:
+        """Return the project's own ``TEST["NAME"]``."""
+        name = self.connection.settings_dict["TEST"]["NAME"]
+        return None if isinstance(name, _Chosen) else name
+
+    def _set_test_name(self, name: Any) -> None:
+        self.connection.settings_dict["TEST"]["NAME"] = name
+        if self.connection.alias == DEFAULT_DB_ALIAS:
+            os.environ.pop(_VARIABLE, None)
+            if isinstance(name, _Chosen):
+                os.environ[_VARIABLE] = name
+
     def _new_name(self) -> Path:
-        settings_dict = self.connection.settings_dict
-        name = settings_dict["TEST"]["NAME"]
+        settings_dict, name = self.connection.settings_dict, self._given_name()
         if name and ":memory:" not in str(name) and "mode=memory" not in str(name):
             path = Path(name).absolute()
             # A runner may have put its suffix around the whole path ("test_/srv/db.sqlite3_gw1").
@@ -74,6 +99,8 @@ class DatabaseCreation(SQLiteDatabaseCreation):
         if not keepdb:
             self._remove_old(Path(name), verbosity, autoclobber)
         self.connection.settings_dict[TEST] = True
+        if Path(self._given_name() or "").absolute() != Path(name):
+            self._set_test_name(_Chosen(name))
         return name
 
     def _remove_old(self, path: Path, verbosity: int, autoclobber: bool) -> None:
@@ -127,7 +154,8 @@ class DatabaseCreation(SQLiteDatabaseCreation):
             close_node(Path(settings_dict["NAME"]))
         super().destroy_test_db(old_database_name, verbosity, keepdb, suffix)
         if suffix is None and self._outer:
-            outer = self._outer.pop()
+            outer, name = self._outer.pop()
+            self._set_test_name(name)
             if outer is None:
                 settings_dict.pop(TEST, None)
 
@@ -140,7 +168,7 @@ class DatabaseCreation(SQLiteDatabaseCreation):
 
     def test_db_signature(self) -> tuple[Any, ...]:
         settings_dict = self.connection.settings_dict
-        name, test_name = settings_dict["NAME"], settings_dict["TEST"]["NAME"]
+        name, test_name = settings_dict["NAME"], self._given_name()
         return (name and str(name), str(test_name) if test_name else (None if name else self.connection.alias))
 
 

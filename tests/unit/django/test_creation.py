@@ -220,3 +220,50 @@ def test_a_mirror_shows_the_rows_of_its_primary(wrapper: Any) -> None:
 def test_a_test_database_without_a_name_is_an_error_when_it_is_used(wrapper: Any) -> None:
     with pytest.raises(ImproperlyConfigured, match="is empty"):
         wrapper("").ensure_connection()
+
+
+LIVE_SETTINGS = """
+import multiprocessing, os
+SECRET_KEY, ROOT_URLCONF, ASGI_APPLICATION = "x" * 50, "live", "live.application"
+ALLOWED_HOSTS, INSTALLED_APPS = ["*"], ["django_raftsqlite", "django.contrib.contenttypes"]
+DATABASES = {"default": {"ENGINE": "django_raftsqlite", "NAME": os.path.abspath("db.sqlite3")}}
+multiprocessing.set_start_method(os.environ["START"], force=True)
+"""
+LIVE_TEST = """
+from contextlib import closing
+from http.client import HTTPConnection
+from channels.testing import ChannelsLiveServerTestCase
+from django.core.asgi import get_asgi_application
+from django.http import HttpResponse
+from django.urls import path
+
+application = get_asgi_application()
+from django.contrib.contenttypes.models import ContentType
+urlpatterns = [path("", lambda request: HttpResponse(ContentType.objects.get(app_label="live").delete()[0]))]
+
+class Live(ChannelsLiveServerTestCase):
+    host, serve_static = "127.0.0.1", False
+
+    def test_page(self):
+        ContentType.objects.create(app_label="live", model="row")
+        with closing(HTTPConnection(self.live_server_url.removeprefix("http://"))) as client:
+            client.request("GET", "/")
+            self.assertEqual(client.getresponse().read(), b"1")
+        self.assertFalse(ContentType.objects.filter(app_label="live").exists())
+"""
+
+
+@pytest.mark.parametrize("start", ["fork", "spawn"])
+def test_the_live_server_of_channels_uses_the_test_database(tmp_path: Path, start: str) -> None:
+    (tmp_path / "settings.py").write_text(LIVE_SETTINGS)
+    (tmp_path / "live.py").write_text(LIVE_TEST)
+    (tmp_path / "manage.py").write_text(
+        "import django.core.management as m\nif __name__ == '__main__':\n    m.execute_from_command_line()\n"
+    )
+    environment = {**os.environ, "DJANGO_SETTINGS_MODULE": "settings", "START": start}
+    command = [sys.executable, "manage.py", "test", "live"]
+    done = subprocess.run(
+        command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=100, check=False
+    )
+    assert done.returncode == 0 and "Ran 1 test" in done.stderr, done.stderr
+    assert list(tmp_path.glob("*.sqlite3*")) == []
