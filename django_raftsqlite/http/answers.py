@@ -25,7 +25,7 @@ from ..exceptions import (
     WriteAborted,
 )
 from ..gateway import Row
-from .limits import MIB, Refused, Room, size_of
+from .limits import MIB, Refused, Room, WorkerUnavailable, size_of
 from .parsing import Options
 
 logger = logging.getLogger("django_raftsqlite.http")
@@ -34,6 +34,7 @@ OUTAGES = (Unavailable, LeaseTimeout, TransactionConflict, CommitOutcomeUnknown,
 """Errors of the group, whose texts name nodes, processes and the statements of others."""
 
 _SAID: dict[type[Exception], str] = {
+    WorkerUnavailable: "not run: the server's worker processes are busy, or one of them has ended",
     Unavailable: "not written: the cluster cannot be reached",
     LeaseTimeout: "database is locked",
     TransactionConflict: "not written: another transaction came first",

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import apsw
 
+from ..exceptions import Unavailable
+
 MIB = 1024 * 1024
 
 MOST_BODY = 32 * MIB
@@ -51,6 +53,10 @@ class Refused(Exception):
 
 class OverLimit(Refused):
     """A statement needs more than a limit allows."""
+
+
+class WorkerUnavailable(Unavailable):
+    """No worker process was free, or it ended before its statement did. Nothing was written."""
 
 
 def overdue(seconds: float) -> OverLimit:

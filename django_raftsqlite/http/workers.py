@@ -31,9 +31,17 @@ from django.core.exceptions import AppRegistryNotReady
 from django.utils.module_loading import import_string
 
 from ..common.interpreter import interpreter
-from ..exceptions import Unavailable
 from ..gateway import DatabaseFile, Gateway
-from .limits import LONGEST_WAIT, MOST_MEMORY, MOST_TEMPORARY, THREADS, Refused, out_of_memory, overdue
+from .limits import (
+    LONGEST_WAIT,
+    MOST_MEMORY,
+    MOST_TEMPORARY,
+    THREADS,
+    Refused,
+    WorkerUnavailable,
+    out_of_memory,
+    overdue,
+)
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -65,6 +73,8 @@ class _Worker:
 
     def __init__(self) -> None:
         self.pipe, theirs = Pipe()
+        for end in (self.pipe, theirs):
+            os.set_blocking(end.fileno(), True)  # gevent's sockets do not block, which a Connection cannot handle
         with theirs:
             # In a session of its own, since Ctrl-C is not meant for it.
             self.process = subprocess.Popen(  # noqa: S603 - nothing in the command is anybody's input
@@ -92,7 +102,9 @@ class _Worker:
         self.close()
         if self.process.returncode == -signal.SIGALRM:
             raise overdue(seconds)
-        raise Unavailable(f"a worker process of the HTTP API ended with status {self.process.returncode}", "failed")
+        raise WorkerUnavailable(
+            f"a worker process of the HTTP API ended with status {self.process.returncode}", "failed"
+        )
 
     def close(self) -> None:
         """End the process."""
@@ -118,7 +130,7 @@ def in_worker(
     """
     turns = _turns
     if not turns.acquire(timeout=LONGEST_WAIT):
-        raise Unavailable(f"all {THREADS} worker processes of the HTTP API are busy", "too slow")
+        raise WorkerUnavailable(f"all {THREADS} worker processes of the HTTP API are busy", "too slow")
     try:
         file = node.readable_file()
         worker = _begin((task, file._replace(registrars=tuple(map(_importable, file.registrars))), args, kwargs))
@@ -148,10 +160,12 @@ def _begin(task: object) -> _Worker:
     try:
         worker = _Worker()
     except OSError as error:
-        raise Unavailable(f"a worker process of the HTTP API could not be started: {error}", "failed") from error
+        raise WorkerUnavailable(
+            f"a worker process of the HTTP API could not be started: {error}", "failed"
+        ) from error
     if not worker.begins(task):
         worker.close()
-        raise Unavailable("a worker process of the HTTP API did not start: see its standard error", "failed")
+        raise WorkerUnavailable("a worker process of the HTTP API did not start: see its standard error", "failed")
     return worker
 
 

@@ -1,4 +1,4 @@
-"""The HTTP API behaves alike under waitress, gunicorn and uvicorn, however a request's body is framed."""
+"""The HTTP API behaves alike under waitress, gunicorn, gevent and uvicorn, however a request's body is framed."""
 
 from __future__ import annotations
 
@@ -30,6 +30,8 @@ MIDDLEWARE = ["django.middleware.cache.UpdateCacheMiddleware", "django.middlewar
 SERVERS = {
     "waitress": "django raft http --bind 127.0.0.1:{port}",
     "gunicorn": "gunicorn --bind 127.0.0.1:{port} django.core.wsgi:get_wsgi_application()",
+    "gevent": "django raft serve -- {python} -m gunicorn -k gevent --bind 127.0.0.1:{port} "
+    "django.core.wsgi:get_wsgi_application()",
     "uvicorn": "uvicorn --port {port} --factory django.core.asgi:get_asgi_application",
 }
 DELETE = b"DELETE FROM city WHERE id = 2"
@@ -41,7 +43,7 @@ def served(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
     folder, port = tmp_path_factory.mktemp(request.param), free_range(1)
     (folder / "settings.py").write_text(SETTINGS % str(folder / "db.sqlite3"))
     (folder / "users.json").write_text('[{"username": "*", "perms": ["all"]}]')
-    command = [sys.executable, "-m", *SERVERS[request.param].format(port=port).split()]
+    command = [sys.executable, "-m", *SERVERS[request.param].format(port=port, python=sys.executable).split()]
     environment = {**os.environ, "DJANGO_SETTINGS_MODULE": "settings"}
     log = folder / "log"
     with log.open("wb") as file, subprocess.Popen(command, cwd=folder, env=environment, stderr=file) as server:
@@ -106,3 +108,9 @@ def test_the_charset_of_the_body_does_not_apply_to_the_address(served: tuple[int
     with closing(HTTPConnection("127.0.0.1", served[0], timeout=TIMEOUT)) as connection:
         connection.request("GET", "/db/query?q=SELECT+'%C3%AB'", headers={"Content-Type": "text/plain; charset=l1"})
         assert json.load(connection.getresponse())["results"][0]["values"] == [["ë"]]
+
+
+def test_a_statement_and_a_result_of_megabytes_arrive(served: tuple[int, Path]) -> None:
+    text = "x" * 2_000_000
+    status, body = ask(served[0], "POST", "/db/query", f"SELECT '{text}' AS text")
+    assert (status, json.loads(body)["results"][0]["values"] == [[text]]) == (200, True)

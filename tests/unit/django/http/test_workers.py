@@ -86,6 +86,17 @@ def test_a_worker_that_has_ended_is_replaced(client: Client) -> None:
 FUNCTIONS = "register = lambda registry: registry.create_function('times', 1, lambda x: 3 * x)"
 
 
+def test_a_worker_that_is_killed_at_work_is_not_taken_for_an_outage_of_the_cluster(
+    client: Client, monkeypatch
+) -> None:
+    begins = workers._Worker.begins
+    monkeypatch.setattr(
+        workers._Worker, "begins", lambda worker, task: begins(worker, task) and not worker.process.kill()
+    )
+    answer = client.post("/db/query", f"SELECT count(*) FROM ({NUMBERS.format(10**9)})")
+    assert (answer.status, answer.body[:39]) == (503, b"not run: the server's worker processes ")
+
+
 def test_a_worker_has_the_functions_that_the_settings_name(tmp_path, monkeypatch) -> None:
     (tmp_path / "project_functions.py").write_text(FUNCTIONS)
     monkeypatch.syspath_prepend(tmp_path)
