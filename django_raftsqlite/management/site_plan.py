@@ -108,17 +108,19 @@ class Plan:
             ),
         }
         for host in self.hosts:
-            found[f"{file_stem(host)}/generated"] = self._variables(project, host)
+            peers = [with_port(each, RAFT_PORT) for each in self.hosts]
+            rest = [each for each in peers if each != with_port(host, RAFT_PORT)]
+            joining = {"peers": None, "join": rest} if rest else {"peers": peers}
+            found[f"{file_stem(host)}/founder.env"] = self._variables(project, host, {"peers": peers})
+            found[f"{file_stem(host)}/member.env"] = self._variables(project, host, joining)
             found[f"{file_stem(host)}/machine.json"] = self._machine(project, host)
         return found
 
-    def _variables(self, project: Project, host: str) -> str:
+    def _variables(self, project: Project, host: str, members: Mapping[str, object]) -> str:
         own = f"/etc/{self.name}/{file_stem(host)}"
         tls = {"certificate": f"{own}.pem", "key": f"{own}.key", "authority": f"/etc/{self.name}/authority.pem"}
         archive = {} if self.archive is None else {"archive": {"storage": self.archive}}
-        # An empty node founds a cluster only with all its peers, and joins the cluster that one of them already has.
-        peers = [with_port(each, RAFT_PORT) for each in self.hosts]
-        options = {"node": with_port(host, RAFT_PORT), "peers": peers, "tls": tls, "host": False, **archive}
+        options = {"node": with_port(host, RAFT_PORT), **members, "tls": tls, "host": False, **archive}
         databases = {DEFAULT_DB_ALIAS: {"NAME": f"/var/lib/{self.name}/db.sqlite3", "OPTIONS": options}}
         for alias, is_cache in project.followers.items():
             # Without a NAME, a follower's file lies beside that of the default database.

@@ -109,6 +109,11 @@ def a_new_machine(site: DebianSite) -> None:
     assert site.hosts.run("find /srv/shop/ -name .venvs -prune -o -name '*.key' -print", on="10.0.0.4") == ""
 
 
+def a_lost_disk(site: DebianSite) -> None:
+    site.hosts.run("systemctl stop shop; rm -r /var/lib/shop", on=FIRST)
+    site.type(f"{DEPLOY} {FIRST}")
+
+
 def a_new_commit_of_the_same_version(site: DebianSite) -> None:
     site.hosts.run("git clone --quiet /wheels/raftsqlite.git package; cd package; git checkout --quiet -B next")
     site.hosts.run(f"cd package; echo '# next' >>django_raftsqlite/views.py; {COMMIT}")
@@ -140,6 +145,7 @@ def test_deploys_on_real_systemd_lose_no_request(tmp_path: Path) -> None:
             variables_and_edits_on_a_machine,
             a_new_machine,
             steps.renew_a_certificate,
+            a_lost_disk,
             a_new_commit_of_the_same_version,
         ):
             with requests_succeed(site, step.__name__):

@@ -138,10 +138,9 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
 
     def add(member: Machine, address: str) -> None:
         crew.stands_for["10.0.0.4:7100"] = address
-        peers = [*(each.address for each in machines if each.running), address]
         crew.do(book.take("Add a machine"), member)
         member.manage("raft", "add", address)
-        crew.machine(address, peers=peers, **group).up()
+        crew.machine(address, join=[member.address], **group).up()
         crew.do([Line(("shop-manage", "raft", "status"), "until 10.0.0.4 is a voter")], member)
 
     for _ in range(2):
@@ -290,7 +289,8 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
     for machine in left:
         crew.do([stop], machine)
     for machine, machine.address in moved.items():
-        machine.options |= {"node": machine.address, "peers": list(moved.values())}
+        others = [each for each in moved.values() if each != machine.address]
+        machine.options |= {"node": machine.address, "peers": None, "join": others}
         crew.do([readdress], machine)
     for machine in left:
         crew.do([start], machine)
@@ -315,8 +315,8 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
     for machine in made:
         shutil.copy(newest, machine.file)
         crew.do([put_aside, start], machine)
-        machine.kill()  # without its writer, so that the content can be compared
-        machine.start("shop-node")
+        machine.start("shop-node")  # without its writer, so that the content can be compared
+    made[0].manage("raft", "status", "--wait", str(PATIENCE))
     crew.do(load, made[0])
     made[0].manage("raft", "verify")
     assert rows_in(made[2].file) == rows_in(newest)

@@ -29,11 +29,11 @@ def execute(*words: str | Path, timeout: float = COMMAND_TIMEOUT, cwd: Path = ST
     return done.returncode, done.stdout.decode(errors="replace"), done.stderr.decode(errors="replace")
 
 
-def run(*words: str | Path, timeout: float = COMMAND_TIMEOUT, cwd: Path = STAGE) -> str:
-    """Run a command, and return its output. Raises Failure with its last lines."""
+def run(*words: str | Path, timeout: float = COMMAND_TIMEOUT, cwd: Path = STAGE, what: str = "") -> str:
+    """Run a command, and return its output. Raises Failure with ``what`` or the command, and its last lines."""
     status, output, errors = execute(*words, timeout=timeout, cwd=cwd)
     if status:
-        command = " ".join(str(word) for word in words if "\n" not in str(word))
+        command = what or " ".join(map(str, words))
         raise Failure("\n    ".join([f"{command} has failed:", *(output + errors).splitlines()[-25:]]))
     return output
 

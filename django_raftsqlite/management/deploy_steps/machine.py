@@ -64,7 +64,6 @@ class Machine:
         self._files = Files(self._project, name)
         self._state = self._files.state
         self._service = Service(self._plan, self._manage, self._certificate)
-        self._has_data = Path("/var/lib", name, "db.sqlite3.raft").exists()
         self._disturbed = ""
 
     def say(self, text: str) -> None:
@@ -88,15 +87,18 @@ class Machine:
             )
         if running and (used := self._service.protocol_in_use()) > new["protocol"]:
             raise Failure(f"the cluster uses protocol {used}, which that django-raftsqlite lacks")
-        words = ["running" if running else "stopped" if self._has_data else "new", "upgrade" * self._state["upgrade"]]
-        sys.stdout.write(" ".join(words))
+        # A founder whose first deploy is unfinished has a directory, but perhaps no cluster yet.
+        has_data = Path("/var/lib", self._name, "db.sqlite3.raft").exists() and not self._state.get("founder")
+        state = "running" if running else "stopped" if has_data else "new"
+        sys.stdout.write(f"{state} upgrade" if self._state["upgrade"] else state)
 
     def update(self, migrate: str) -> None:
         """Bring a running machine to the new release."""
+        self._files.save(founder=False)
         wanted = self._wanted()
         changes = self._files.changes(wanted)
         restart = bool(self._state["undo"]) or self._state["upgrade"] or self._service_changes(wanted)
-        self._create_folders(founding=False)
+        self._create_folders(first=False)
         page_worked = self._service.why_no_page() is None
         if restart:
             self._service.require_majority_without_me()
@@ -119,12 +121,13 @@ class Machine:
                 self._service.expect(30, self._service.why_old_certificate)
         self._commit(wanted)
 
-    def start(self, first: str = "") -> None:
+    def start(self, role: str) -> None:
         """Install the release on a machine that does not serve, and start its service.
 
-        The ``first`` founder creates the directory for backups, which all other machines must then see.
+        ``role`` is "member", "founder", or "first" for the founder that creates the directory for backups.
         """
-        self._create_folders(founding=bool(first))
+        self._create_folders(first=role == "first")
+        self._files.save(founder=role != "member")
         with self._or_roll_back():
             if self._service.is_active():
                 self._systemctl("stop")
@@ -141,18 +144,19 @@ class Machine:
             self._service.wait_until_it_answers()
         self._commit(self._wanted())
 
-    def install(self, first: str = "") -> None:
-        """Install the release, and leave the service stopped."""
+    def install(self, role: str) -> None:
+        """Do the same as :meth:`start`, but leave the service stopped."""
         if self._service.is_active():
             raise Failure(f"--no-start needs stopped machines: run systemctl stop {self._name}")
-        self._create_folders(founding=bool(first))
+        self._create_folders(first=role == "first")
+        self._files.save(founder=role != "member")
         with self._or_roll_back():
             self._install(self._files.changes(self._wanted()))
         self._commit(self._wanted())
 
     def migrate(self) -> None:
         """Migrate the site's database, unless it is empty and may be the replacement of a lost one."""
-        said = run(self._manage, "shell", "--verbosity=0", "--command", STORAGE_IF_EMPTY)
+        said = run(self._manage, "shell", "--verbosity=0", "--command", STORAGE_IF_EMPTY, what="reading the database")
         if found := re.search(r"^storage (.+)$", said, re.MULTILINE):
             words = ["raft", "backups", "--database=default", f"--storage={found[1]}", "--format=json"]
             if any(each["of"] not in (None, "this database") for each in parse_json(run(self._manage, *words))):
@@ -188,7 +192,8 @@ class Machine:
                 elif path.is_file():
                     wanted[target] = File(path, path.stat().st_mode & 0o755 | 0o640)
         unit = own / self._unit.name if (own / self._unit.name).exists() else shared / self._unit.name
-        variables = "".join(map(text_of, (own / "generated", shared / "environment", own / "environment")))
+        generated = own / ("founder.env" if self._state.get("founder") else "member.env")
+        variables = "".join(map(text_of, (generated, shared / "environment", own / "environment")))
         key = self._certificate.with_suffix(".key")
         return wanted | {
             self._venv: File(self._state["venv"]),
@@ -217,10 +222,14 @@ class Machine:
             )
 
     def _service_changes(self, wanted: dict[Path, File]) -> bool:
-        """Return whether the unit or its variables change. A member has no more use for ``peers``."""
+        """Return whether the unit or its variables change. A member has no more use for ``peers`` or ``join``."""
 
         def settings(text: str) -> list[str]:
-            return [line for line in re.sub(r'"peers": \[[^}]*?"\]', "", text).splitlines() if lines_of(line)]
+            return [
+                line
+                for line in re.sub(r'"peers": (null, "join": )?\[[^}]*?"\]', "", text).splitlines()
+                if lines_of(line)
+            ]
 
         texts = {path: wanted[path].content for path in (self._environment, self._unit)}
         return any(
@@ -248,12 +257,12 @@ class Machine:
         return venv
 
     def _versions(self, venv: Path) -> dict[str, Any]:
-        return dict(parse_json(run(venv / "bin/python", "-I", "-c", VERSIONS)))
+        return dict(parse_json(run(venv / "bin/python", "-I", "-c", VERSIONS, what="importing django-raftsqlite")))
 
-    def _create_folders(self, *, founding: bool) -> None:
+    def _create_folders(self, *, first: bool) -> None:
         name, archive = self._name, self._plan["archive"]
         owner = ["--directory", f"--owner={name}", f"--group={name}", "--mode=0700"]
-        if archive is not None and (self._has_data or not founding) and not Path(archive).is_dir():
+        if archive is not None and not first and not Path(archive).is_dir():
             raise Failure(
                 f"{archive} is missing. Mount the directory for backups that all machines share. If it is new, "
                 f"create it there with: {shlex.join(['install', *owner, archive])}"
@@ -273,14 +282,13 @@ class Machine:
         self._files.apply(changes)
         run("systemctl", "daemon-reload")
         found = re.search(r"^ExecStart=.*? (-- .*)", text_of(self._unit).replace("\\\n", " "), re.MULTILINE)
+        words = shlex.split(found[1]) if found else []
         # With this variable, raft serve only loads the code, as it does before a reload.
-        run(
-            "env", "RAFT_SERVE_FINGERPRINT={}", self._manage, "raft", "serve", *shlex.split(found[1] if found else "")
-        )
+        run("env", "RAFT_SERVE_FINGERPRINT={}", self._manage, "raft", "serve", *words, what="loading the new code")
 
     def _commit(self, wanted: dict[Path, File]) -> None:
         previous = self._state["undo"].get(str(self._venv))
-        self._files.commit(wanted, deployed=self._run_id)
+        self._files.commit(wanted, deployed=self._run_id, founder=False)
         if previous is not None:
             keep = {"original", Path(self._state["venv"]).name, Path(previous).readlink().name}
             for venv in (self._project / ".venvs").iterdir():

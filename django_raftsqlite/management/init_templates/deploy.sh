@@ -71,14 +71,21 @@ for host in $running; do
   [ $migrate != first ] || migrate=never
 done
 
-# The other machines start together, since a cluster begins only when all its founders are up.
-member=''
-for host in ${new:+$all}; do
-  if on "$host" {{name}}-manage raft status >/dev/null 2>&1; then member=$host; break; fi
+# The other machines start together. If no machine has data, they found the cluster, which needs all of them.
+role=member member=''
+if [ "$new" = " $all" ]; then
+  role=first
+elif [ -n "$new" ]; then
+  for host in $all; do
+    if on "$host" {{name}}-manage raft status >/dev/null 2>&1; then member=$host; break; fi
+  done
+  [ -n "$member" ] || die "there is no leader to admit$new. Start the other machines, or name none for a new site."
+  for host in $new; do on "$member" {{name}}-manage raft add "'$(address "$host"):{{port}}'"; done
+fi
+for host in $stopped; do
+  step "$host" $start $role
+  [ $role = member ] || role=founder
 done
-for host in ${member:+$new}; do on "$member" {{name}}-manage raft add "'$(address "$host"):{{port}}'"; done
-[ -n "$member$running" ] && first='' || first=first
-for host in $stopped; do step "$host" $start $first; first=''; done
 [ $start = start ] || exit 0
 for host in $stopped; do
   step "$host" finish $migrate

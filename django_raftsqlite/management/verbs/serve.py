@@ -22,7 +22,6 @@ from typing import Any
 from django.apps import apps
 from django.conf import settings
 from django.core.management.base import CommandError
-from django.core.servers.basehttp import get_internal_wsgi_application
 from django.utils.autoreload import get_child_arguments
 from django.utils.module_loading import import_string
 
@@ -104,10 +103,8 @@ def _check_new_code(context: Context, running: Mapping[str, str]) -> None:
     if changed := differences(running, fingerprint()):
         raise CommandError(f"changed since the nodes were started: {', '.join(changed)}", returncode=RESTART)
     context.command.check()
-    if settings.WSGI_APPLICATION:
-        get_internal_wsgi_application()
-    if asgi := getattr(settings, "ASGI_APPLICATION", None):
-        import_string(asgi)
+    for application in filter(None, (settings.WSGI_APPLICATION, getattr(settings, "ASGI_APPLICATION", None))):
+        import_string(application)
     _import_applications(context.options["command"])
     _require_program(context.options["command"], _environment(context.options))
 

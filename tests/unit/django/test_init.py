@@ -47,10 +47,10 @@ def content(folder: Path) -> dict[str, bytes | None]:
     }
 
 
-def node_of(machine: Path) -> Any:
+def node_of(machine: Path, role: str = "founder") -> Any:
     """The configuration that a machine's environment gives, as the shell reads it."""
-    script = '. ./generated; printf %s "$RAFTSQLITE_DEFAULT"'
-    text = subprocess.run(["sh", "-c", script], cwd=machine, capture_output=True, text=True, check=True).stdout
+    script = '. ./$0.env; printf %s "$RAFTSQLITE_DEFAULT"'
+    text = subprocess.run(["sh", "-c", script, role], cwd=machine, capture_output=True, text=True, check=True).stdout
     text = text.replace("/etc/shop", str(machine)).replace("/var/lib/shop", str(machine))
     return configure("default", {"ENGINE": "django_raftsqlite", **json.loads(text)}).node
 
@@ -80,13 +80,18 @@ def test_a_later_machine_joins_and_nothing_that_was_edited_is_replaced(folder: P
     said = init("10.0.0.1", "fd00::3", "10.0.0.4")
     after = content(folder)
     assert {name for name in before if after[name] != before[name]} == {
-        *("haproxy.cfg", "site.json", "deploy.sh", "10.0.0.1/generated", "fd00--3/generated")
+        *(
+            "haproxy.cfg",
+            "site.json",
+            "deploy.sh",
+            *(f"{stem}/{role}.env" for stem in ("10.0.0.1", "fd00--3") for role in ("founder", "member")),
+        )
     }
     assert "nginx.conf was edited" in said
     for name in ("haproxy.cfg", "nginx.conf.new"):
         assert "10.0.0.4:8000" in (folder / name).read_text()
         assert "db2" not in (folder / name).read_text()
-    assert node_of(folder / "10.0.0.4").peers == ("10.0.0.1:7100", "[fd00::3]:7100", "10.0.0.4:7100")
+    assert node_of(folder / "10.0.0.4", "member").join == ("10.0.0.1:7100", "[fd00::3]:7100")
     assert "raft remove db2.example.com:7100" in said
 
 
