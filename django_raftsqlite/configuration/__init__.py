@@ -137,6 +137,7 @@ def _read_own(given: Given) -> Configuration:
         log_bytes=read_bytes(given, "log_bytes"),
         snapshot_rate=read_bytes(given, "snapshot_rate"),
         lease_timeout=None if testing else lease_timeout,
+        fixed_lease_timeout=given.option("lease_timeout") is not None,
         mode=read_mode(given),
         host=True if testing else read_host(given),
         durable=not testing,

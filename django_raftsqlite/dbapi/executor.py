@@ -167,6 +167,8 @@ class Executor:
     # ---- statements by kind
 
     def _read_in(self, transaction: Transaction, sql: str, parameters: Any, classified: Classified) -> Answer:
+        if classified.for_update:
+            transaction.lock()
         if classified.skip_locked:
             if transaction.session is None:
                 empty = self._lock_unless_empty(transaction, sql, parameters, classified)

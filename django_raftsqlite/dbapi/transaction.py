@@ -7,6 +7,7 @@ import secrets
 import threading
 import time
 from collections.abc import Mapping, Sequence
+from math import inf
 from typing import NamedTuple
 
 import apsw
@@ -58,8 +59,8 @@ class Transaction:
     normally.
 
     ``implicit``: SAVEPOINT outside of a transaction began it, so the RELEASE of that savepoint commits it.
-    ``immediate``: its first read or write takes the lease (BEGIN IMMEDIATE and EXCLUSIVE). ``allowance`` is the time
-    for each statement of the session. ``fences`` are the locks that must be held when it is committed.
+    ``immediate``: its first read or write takes the lease (BEGIN IMMEDIATE and EXCLUSIVE). ``allowance`` limits how
+    long its session keeps others waiting. ``fences`` are the locks that must be held when it is committed.
     """
 
     def __init__(
@@ -99,6 +100,8 @@ class Transaction:
         self._reason = ""
         self._net: list[NetWrite] = []
         self._savepoints: list[Savepoint] = []
+        if immediate:
+            self.lock()
 
     def _moment(self) -> tuple[int, int]:
         """Clock and seed of the next statement; one draw of the system's randomness is enough for a transaction."""
@@ -118,7 +121,27 @@ class Transaction:
     def keep_turn(self) -> None:
         """Take the write lease at the next statement, and keep it until the end, however long that takes."""
         self.immediate = True
-        self._allowance = Allowance(may_idle=True)
+        self._allow(Allowance(idle=inf))
+
+    def lock(self) -> None:
+        """Keep the write lease through pauses, because the application has asked for a lock and will not retry."""
+        config = self._node.config
+        idle = 0.0 if config.fixed_lease_timeout else self._timeout + config.apply_timeout
+        self._allow(self._allowance._replace(idle=max(idle, self._allowance.idle)))
+
+    def _allow(self, allowance: Allowance) -> None:
+        if allowance == self._allowance:
+            return
+        self._allowance = allowance
+        if self.session is None:
+            return
+        try:
+            self.session.allow(allowance)
+        except (LeaseLost, HostLost):
+            pass  # the next statement begins another session, with this allowance
+        except BaseException as error:
+            self._lose(error)
+            raise
 
     # ---- reads in the snapshot
 

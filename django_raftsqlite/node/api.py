@@ -106,6 +106,8 @@ class NodeConfig:
         The shortest one; it grows if members are far away, unless it is fixed.
     ``lease_timeout``, ``durable``
         None: an idle holder of the write lease keeps it. False: nothing is fsynced. Both are for test databases.
+    ``fixed_lease_timeout``
+        The settings name ``lease_timeout``, so it also applies to transactions that have asked for a lock.
     ``apply_timeout``
         How much later deadlines may pass while one long statement is being applied.
     ``max_transaction_bytes``, ``wal_limit``
@@ -167,6 +169,7 @@ class NodeConfig:
     priority: int = 1
     zone: str = ""
     page_size: int = PAGE_SIZE
+    fixed_lease_timeout: bool = False
     holds_cache: bool = field(default=False, compare=False)
 
     @property
@@ -181,16 +184,16 @@ class NodeConfig:
 
 
 class Allowance(NamedTuple):
-    """For how many seconds a statement may run on scratch, where it keeps the write lease from others.
+    """For how many seconds a transaction may keep the write lease from others.
 
-    ``wanted``: while others wait for it, unless the statement is sure to end or the schema was changed before it.
-    ``at_most``: whoever waits; not infinite for a write in autocommit that is only tried there.
-    ``may_idle``: the transaction keeps its turn between statements, whatever ``lease_timeout`` says.
+    ``wanted`` limits a statement while others wait, unless it is sure to end or the schema was changed before it.
+    ``at_most`` limits a statement even if nobody waits. It is finite for an autocommit write on scratch.
+    ``idle`` limits a pause between statements while others wait, if it is longer than ``lease_timeout``.
     """
 
     wanted: float = inf
     at_most: float = inf
-    may_idle: bool = False
+    idle: float = 0.0
 
 
 UNLIMITED = Allowance()
@@ -246,6 +249,9 @@ class _Session(Protocol):
 
     def resume(self) -> None:
         """After Moved: begin again on the newest state; ``base`` names it. Raises LeaseLost, HostLost."""
+
+    def allow(self, allowance: Allowance) -> None:
+        """Replace the allowance that the session began with. Raises LeaseLost, HostLost."""
 
     @property
     def in_transaction(self) -> bool:
@@ -450,10 +456,9 @@ class Backend(Protocol):
         """See Node."""
 
     def permit_reads(self, *, timeout: float) -> None:
-        """Return when this node's file is as new as whatever was read of it before, or acknowledged.
+        """Return when this node's file may be read: see :class:`~.integrity.read_gate.ReadGate`.
 
-        That is so at once, but after a power failure. Once it is so, it stays so while any process of this node
-        lives. Raises Unavailable.
+        A process needs to ask only once. Raises Unavailable.
         """
 
     def read_barrier(self, *, timeout: float) -> None:

@@ -50,7 +50,8 @@ class Backends:
     Opens one when it is first needed: takes the folder's lock and hosts, or attaches to the process that has it. When
     that process ends, it opens the next at once, so that the node has a host as long as there is a process that may
     be one. The read-only connections to the node's file stay the same. After :meth:`close` (``closed``) there is no
-    next one; in a forked child (not ``mine``) there is none at all.
+    next one; in a forked child (not ``mine``) there is none at all. ``may_read`` says that a host has permitted this
+    process to read.
 
     Thread-safe. ``_mutex`` is held while a backend is opened or closed, and waited for with a deadline.
     """
@@ -59,6 +60,7 @@ class Backends:
         self.config = config
         self.closed = False
         self.mine = True
+        self.may_read = False
         self._mutex = threading.Lock()
         self._backend: Backend | None = None
         self._server: AttachServer | None = None
@@ -259,7 +261,7 @@ class Backends:
             generation = mark.permit()
             deadline = monotonic() + self.config.timeout
             self.ask(lambda backend, left: backend.permit_reads(timeout=left), deadline)
-            pool.permit = mark.permit
+            pool.permit, self.may_read = mark.permit, True
             return generation
 
         pool = ReaderPool(self.config.name, self.config.registrars, permit=permit_first)

@@ -33,6 +33,7 @@ from .group.receipts import Receipts
 from .group.staleness import ASK_AT
 from .group.transactions import ROLLED_BACK, EndRequest, EndRequests, Transactions
 from .integrity.read_gate import ReadGate
+from .integrity.start_gate import StartGate
 from .integrity.suspect import FileHealth
 from .integrity.suspect import unavailable as suspect_node
 from .log.compaction import Cut
@@ -86,6 +87,7 @@ class Calls:
     _transactions: Transactions
     _endings: EndRequests
     _shown: ReadGate
+    _start_gate: StartGate
     _upkeep: Upkeep
     _report: Report
 
@@ -257,7 +259,10 @@ class Calls:
     def permit_reads(self, *, timeout: float) -> None:
         """See Backend."""
         left = self._patience.until(self._patience.now() + timeout)
+        self._await_complete_file(left)
+        self._await_catch_up(left)
 
+    def _await_complete_file(self, left: Callable[[], float]) -> None:
         def stands_still() -> bool:
             held_up = self._applier.stuck or (self._shown.complete and self._applier.applying())
             return self.view.role == "failed" or bool(held_up)
@@ -270,6 +275,16 @@ class Calls:
             "this node cannot serve reads yet: the machine lost power, or its disk is a copy, so the node must first "
             f"reapply writes that it had already served (it is at log index {self._applied.index})"
         )
+
+    def _await_catch_up(self, left: Callable[[], float]) -> None:
+        def cannot_apply() -> bool:
+            return self.view.role == "failed" or self._applier.stuck is not None
+
+        if not self._start_gate.wait(left, unless=cannot_apply):
+            raise self._unavailable(
+                "this node cannot serve reads yet: it has just started, and is catching up with the leader (it is at "
+                f"log index {self._applied.index}; `manage.py raft status` shows the progress)"
+            )
 
     def read_barrier(self, *, timeout: float) -> None:
         """See Backend."""

@@ -55,6 +55,7 @@ from .integrity.divergence import PREFIX as DIVERGENCE
 from .integrity.divergence import Divergence
 from .integrity.note import FileNote
 from .integrity.read_gate import ReadGate
+from .integrity.start_gate import StartGate
 from .integrity.startup_comparison import ORDER_EVERY, StartupComparison
 from .integrity.suspect import FileHealth
 from .integrity.verification import PREFIX as VERIFIED
@@ -86,6 +87,8 @@ APPLY_EVERY = 0.025
 """Seconds for which committed entries collect on a node where nobody waits, so that they share a transaction."""
 SETTLES = 3.0
 """Seconds after a change of roles or sessions: members hear of each other, agree on a protocol, and get ready."""
+KEEP_UNUSED_LEASE = 0.4
+"""Seconds after which a follower gives an unused write lease back, so that its loss would hold up no writer."""
 EXPIRE_EVERY = 60.0
 ORIGINS_KEPT = 64
 STOP_TIMEOUT = 5.0
@@ -117,7 +120,7 @@ class HostedNode(Calls):
     again when its file is replaced by another member's. ``suspect`` and ``failed`` have the reasons.
     """
 
-    def __init__(self, config: NodeConfig, lock: FolderLock, backends: Backends | None = None) -> None:
+    def __init__(self, config: NodeConfig, lock: FolderLock, backends: Backends | None = None) -> None:  # noqa: PLR0915
         """``backends`` has this process's readers."""
         super().__init__(config)
         self._lock, self._backends = lock, backends
@@ -151,7 +154,6 @@ class HostedNode(Calls):
         )
         self._applied = applier.applied
         self._overdue_locks = OverdueLocks(applier.locks)
-        self._shown = ReadGate(self._note, self._applied)
         self._agreement = Agreement(config, machine)
         raft = raft_config(config, machine.protocol, unlogged=machine.unlogged)
         self._driver = driver = RaftDriver(
@@ -176,6 +178,8 @@ class HostedNode(Calls):
             patience=self._patience,
             clocks=self._measures.clocks,
         )
+        self._shown = ReadGate(self._note, self._applied)
+        self._start_gate = StartGate(driver, core, self._applied, takes_over=bool(backends and backends.may_read))
         self._group_commit = GroupCommit(driver, core, self._turns)
         self._protocol = Protocol(address, config.protocols, self, driver, core)
         self._receipts = Receipts(driver, self._applied)
@@ -247,6 +251,7 @@ class HostedNode(Calls):
         if self._archiver is not None:
             self._archiver.start()
         self._driver.call(self._shown.begin, self.config.address, self._driver, self._core.barrier)
+        self._driver.call(self._start_gate.begin, self.config.address)
         self._driver.call(self._tick)
 
     def close(self, *, hand_over: bool = True) -> None:
@@ -427,6 +432,7 @@ class HostedNode(Calls):
         own = {"applied": self._applied.index, "receiving": self._upkeep.receiving}
         self._catching_up.tick({**heard, self.config.address: own}, view.commit_index)
         self._shown.tick()
+        self._start_gate.tick(view)
         self._membership.tick()
         self._agreement.tick()
         self._note_members(view)
@@ -446,8 +452,10 @@ class HostedNode(Calls):
             self._turns.take_away(holder, in_the_way)  # only this node waits for its end
         if self._turns.wanted:
             self._look_for_idleness(now)
-        if self._turns.wanted or self._turns.contested:
+        if self._turns.holder is not None:
             self._core.touch()
+        elif view.role != "leader" and now - self._turns.finished > KEEP_UNUSED_LEASE:
+            self._turns.spare()
         applying = self._busy.here() is not None or any(told.get("applying") for told in heard.values())
         behind = self._applied.index < view.last_index
         if self._overdue_locks.tick_is_due(now, counting=view.role == "leader" and not applying, behind=behind):
@@ -472,9 +480,9 @@ class HostedNode(Calls):
     def _look_for_idleness(self, now: float) -> None:
         """A transaction that does nothing while others wait loses its turn; it may be run again."""
         turn, limit = self._turns.holder, self.config.lease_timeout
-        if turn is None or limit is None or turn.busy or self._lane.turn is not turn or now - turn.used < limit:
+        if turn is None or limit is None or turn.busy or self._lane.turn is not turn:
             return
-        if not turn.allowance.may_idle:
+        if now - turn.used >= max(limit, turn.allowance.idle):
             self._turns.take_away(
                 turn, f"it was idle for {now - turn.used:.1f} s while others waited for the write lease"
             )

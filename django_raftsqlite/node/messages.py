@@ -29,6 +29,9 @@ class RaftPort(Protocol):
     def hears_a_quorum(self) -> bool:
         """Whether this member leads and has heard of a quorum so lately that no other can have been elected since."""
 
+    def receiving(self, peer: str) -> float:
+        """Return the seconds since bytes of a peer arrived that did not complete a message; infinite if none did."""
+
     def propose(self, payload: bytes) -> tuple[int, int] | None: ...
 
     def awaited_by(self, peer: str) -> None:

@@ -291,6 +291,10 @@ class Session:
         """See WriteSession."""
         self._session.resume()
 
+    def allow(self, allowance: Allowance) -> None:
+        """See WriteSession."""
+        self._session.allow(allowance)
+
     @property
     def in_transaction(self) -> bool:
         """See WriteSession."""

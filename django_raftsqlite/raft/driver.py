@@ -232,6 +232,10 @@ class RaftDriver:
         self._want_settle()
         return self._transport.send(peer, message)
 
+    def receiving(self, peer: str) -> float:
+        """Return the seconds since bytes of a peer arrived that did not complete a message; infinite if none did."""
+        return inf if self._transport is None else self._transport.receiving(peer)
+
     def compact(self, index: int) -> None:
         """Let the log begin at ``index``, from tick to tick. The state after it is on the disk for good."""
         self._cut_at = max(self._cut_at, index)

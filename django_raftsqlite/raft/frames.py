@@ -65,6 +65,11 @@ class FrameDecoder:
             self._at = 0
         self._data += data
 
+    @property
+    def incomplete(self) -> bool:
+        """Whether bytes are left that :meth:`read` has not returned."""
+        return len(self._data) > self._at
+
     def read(self) -> dict[str, Any] | None:
         """The next message, or None when it is not complete yet. Keepalives are skipped.
 

@@ -7,6 +7,7 @@ import contextlib
 import logging
 import socket
 import ssl
+from math import inf
 from typing import Any, Protocol, cast
 
 from ..common.addresses import split_address
@@ -47,6 +48,9 @@ class Hub(Protocol):
 
     def unfit(self, peer: str, why: str) -> bool:
         """A proven peer is refused. Returns whether that is news: it tries again every second."""
+
+    def dial_soon(self, peer: str) -> None:
+        """A peer that this node dials has called, so it is probably there again."""
 
     def ended(self, session: Session) -> None:
         """Nothing more comes from, or goes to, a session that was opened."""
@@ -90,6 +94,7 @@ class Session(asyncio.Protocol):
         self.first_release = first_release
         self.done: asyncio.Future[None] = self._loop.create_future()
         self.heard = self.sent = self._loop.time()
+        self.heard_part = -inf  # when the latest bytes arrived that did not complete a message
 
     # asyncio.Protocol
 
@@ -122,6 +127,8 @@ class Session(asyncio.Protocol):
         self._decoder.feed(data)
         if self._handshake is not None:
             self._read(self._handshake)
+        if self._decoder.incomplete:
+            self.heard_part = self.heard
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Called by asyncio, once, except when TLS was never set up."""
@@ -259,6 +266,8 @@ class Session(asyncio.Protocol):
         except HandshakeError as error:
             self.refused = True
             known = isinstance(error, Unfit) and not self._hub.unfit(handshake.claimed or "", str(error))
+            if isinstance(error, OutOfTurn):
+                self._hub.dial_soon(handshake.claimed or "")
             expected = known or isinstance(error, OutOfTurn)
             level = logging.DEBUG if expected else logging.INFO if isinstance(error, NotYetKnown) else None
             self.close(f"{self._claim(handshake)}{error}", answer=error.answer, level=level)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import logging
 import random
 import socket
 import ssl
 from dataclasses import replace
+from math import inf
 from typing import Any, Protocol
 
 from ..common.addresses import split_address
@@ -62,6 +64,8 @@ class Receiver(Protocol):
 class Transport:
     """At most one session per peer; of two members the one with the greater address dials.
 
+    The other member calls once when it starts. That call is refused, and ends the dialler's pause.
+
     The peers may change: :meth:`follow`. A node that knows no member yet dials all that it was told of.
 
     Messages are delivered at most once and are lost with the session.
@@ -83,6 +87,7 @@ class Transport:
         self._idle = asyncio.Event()
         self._servers: list[asyncio.Server] = []
         self._dialers: dict[str, asyncio.Task[None]] = {}
+        self._called: dict[str, asyncio.Event] = {}
         self._keeper: asyncio.TimerHandle | None = None
         self._closing = False
         self._listening = False
@@ -132,7 +137,9 @@ class Transport:
             return
         for gone in self._dialers.keys() - identity.others:
             self._dialers.pop(gone).cancel()
+            del self._called[gone]
         for peer in sorted(identity.others - self._dialers.keys()):
+            self._called[peer] = asyncio.Event()
             task = asyncio.get_running_loop().create_task(self._dial(peer), name=f"dial {peer}")
             self._dialers[peer] = task
 
@@ -183,6 +190,11 @@ class Transport:
             return False
         self._collected = True
         return True
+
+    def receiving(self, peer: str) -> float:
+        """Return the seconds since bytes of a peer arrived that did not complete a message; infinite if none did."""
+        session = self._open.get(peer)
+        return inf if session is None else asyncio.get_running_loop().time() - session.heard_part
 
     def cork(self) -> None:
         """Until :meth:`uncork`, what is sent to a peer collects, to leave in one write.
@@ -239,6 +251,11 @@ class Transport:
         self._receiver.on_refused(peer, why)
         return before != why
 
+    def dial_soon(self, peer: str) -> None:
+        """End the pause before a peer is dialled again."""
+        if peer in self._called:
+            self._called[peer].set()
+
     def ended(self, session: Session) -> None:
         """Announce the end of a peer's session."""
         peer = session.peer
@@ -270,6 +287,8 @@ class Transport:
         delay = _FIRST_DELAY
         last: str | None = None
         missing = loop.time()
+        if self.identity.cluster and not dials(self._config.address, peer):
+            await self._connect(peer, report=False)
         while True:
             if peer in self._open:
                 await asyncio.wait([self._open[peer].done])
@@ -292,8 +311,17 @@ class Transport:
                 # A peer that is down is tried every second; its operator reads about it once.
                 logger.log(level, "No session with %s: %s", peer, failure)
                 last = failure
-            await asyncio.sleep(delay * random.uniform(0.5, 1.0))
+            await self._pause(peer, delay * random.uniform(0.5, 1.0))
             delay = min(2 * delay, _LONGEST_DELAY)
+
+    async def _pause(self, peer: str, seconds: float) -> None:
+        """Wait before the next attempt. The peer's call leaves a short wait, since it is not authenticated."""
+        least, called = _FIRST_DELAY / 2, self._called[peer]
+        await asyncio.sleep(least)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds - least):
+                await called.wait()
+        called.clear()
 
     async def _connect(self, peer: str, *, report: bool) -> tuple[int, str | None]:
         """Dial once and wait for the session to end. Returns a log level, and why no session began (None: it did)."""

@@ -211,7 +211,7 @@ def test_the_wal_that_a_copy_filled_is_emptied(tmp_path: Path) -> None:
         eventually(lambda: node.status()["wal_bytes"] <= 2**20, "the WAL is small again")
 
 
-def test_a_node_that_cannot_take_a_copy_over_says_why_and_goes_on_serving_what_it_has(
+def test_a_node_that_starts_and_cannot_take_a_copy_over_says_why_and_serves_no_old_rows(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A full disk is told and tried again, without an end of the process or of the node."""
@@ -224,7 +224,8 @@ def test_a_node_that_cannot_take_a_copy_over_says_why_and_goes_on_serving_what_i
         monkeypatch.setattr(replacing, "need_space", refuse)
         node = nodes.restart(away)
         eventually(lambda: "7 MiB" in (node.status()["snapshots"]["problem"] or ""), "it says why")
-        assert read(node, "SELECT count(*) FROM t") == [(0,)]
+        with pytest.raises(Unavailable, match="catching up with the leader"):
+            node.backend().permit_reads(timeout=0.2)
         assert node.status()["role"] == "follower"
         monkeypatch.undo()
         nodes.settle()

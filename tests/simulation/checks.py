@@ -71,6 +71,8 @@ class Checks:
         host = machine.host
         if host is None:
             return
+        if host.failed is not None or host._applier.stuck is not None:
+            machine.could_always_apply = False
         if host.failed is not None and self.simulation.changes.stopped(machine, host.failed):
             return
         if host.failed is not None and not machine.excused:

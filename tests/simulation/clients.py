@@ -21,7 +21,9 @@ from django_raftsqlite.exceptions import (
     Unavailable,
     WriteAborted,
 )
+from django_raftsqlite.node.integrity.start_gate import LEAST_SECONDS
 from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.sqlite.classify import FOR_UPDATE
 from django_raftsqlite.sqlite.entry import Fence
 from django_raftsqlite.sqlite.locks import LockAction, LockRequest
 
@@ -223,6 +225,8 @@ class Client:
                     cursor.execute("INSERT INTO done VALUES (-1, ?, -1, '', 0, '')", (key,))
                     cursor.execute("ROLLBACK TO s")
                     cursor.execute("RELEASE s")
+                if chance.random() < 0.1:
+                    cursor.execute(f"SELECT n FROM counter WHERE k = ? {FOR_UPDATE}", (key,)).fetchall()
                 if chance.random() < 0.05:
                     self.simulation.world.sleep(chance.uniform(0.2, 1.5))
                 cursor.execute(
@@ -287,8 +291,19 @@ class Client:
                     f"{self.machine.address} has shown or acknowledged {value} of {key}, and {self.name} reads "
                     f"{counters.get(key)}"
                 )
+        self._check_start(counters)
         self.machine.show(counters)
         self.simulation.history.reads += 1
+
+    def _check_start(self, counters: dict[int, Counter]) -> None:
+        """A member that answers before it would give up on a leader has all that was committed when it started."""
+        machine = self.machine
+        soon = self.simulation.world.now - machine.booted < self.simulation.scenario.timeout / CLOCKS_DIFFER
+        soon = soon and self.simulation.world.now - machine.booted < LEAST_SECONDS / CLOCKS_DIFFER
+        if soon and self.process is machine.process and machine.could_always_apply:
+            for key, value in self.simulation.history.known_at(machine.booted).items():
+                if counters.get(key, NOTHING) < value:
+                    raise Violation(f"{self.name} has just started, and reads {counters.get(key)}, not {value}")
 
     def _leader_read(self, connection: Connection) -> None:
         """It sees all that anybody knew to be committed when it began."""

@@ -310,6 +310,14 @@ class Faults:
         if other is not machine:
             self._simulation.network.reset(machine.address, other.address)
 
+    def _congest(self, fault: Fault, machine: Machine) -> None:
+        """The links to a member, or those from it, carry 10 kB a second."""
+        rates = self._simulation.network.rates
+        for other in self._simulation.machines:
+            link = (other.address, machine.address) if fault.amount < 0.5 else (machine.address, other.address)
+            rates[link] = 10_000
+            self._later(fault, lambda link=link: rates.pop(link, None))
+
     def _slow_network(self, fault: Fault, machine: Machine) -> None:
         network = self._simulation.network
         network.delay = (0.02, 0.02 + 0.3 * fault.amount)

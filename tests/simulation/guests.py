@@ -159,6 +159,9 @@ class GuestSession:
         self.base = self._session.base
         self._in_transaction = True
 
+    def allow(self, allowance: Any) -> None:
+        self._call(lambda: self._session.allow(allowance))
+
     @property
     def in_transaction(self) -> bool:
         return self._in_transaction

@@ -147,6 +147,8 @@ class Machine:
         self.log: Log | None = None
         self.guests: list[Process] = []
         self.boots = 0
+        self.booted = 0.0
+        self.could_always_apply = True  # since it booted
         self.power_failures = 0
         self.reluctant = False
         self.old = simulation.scenario.upgrade
@@ -185,6 +187,7 @@ class Machine:
             timeout=scenario.timeout,
             wal_limit=scenario.wal_limit,
             lease_timeout=scenario.lease_timeout,
+            fixed_lease_timeout=scenario.fixed_lease_timeout,
             log_entries=scenario.log_entries,
             reluctant=self.reluctant,
             holds_cache=scenario.holds_cache,
@@ -233,6 +236,7 @@ class Machine:
         if not self.part:
             return
         self.boots += 1
+        self.booted, self.could_always_apply = self.world.now, True
         if self.old and self.boots > 1 and self.world.random.random() < 0.5:
             self.upgrade()
         # Each time another process hosts it.

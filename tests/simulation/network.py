@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import replace
 from itertools import chain
+from math import inf
 from typing import Any
 
 from django_raftsqlite.raft.filter import ProtocolViolation
@@ -26,7 +27,8 @@ class Network:
     """Who can reach whom, and how fast.
 
     ``delay`` (least, most) are seconds one way. A direction in ``blocked`` holds what is sent, as TCP does, until it
-    is free again or an end gives up; ``down`` pairs cannot begin a session.
+    is free again or an end gives up; ``down`` pairs cannot begin a session. A direction in ``rates`` carries so
+    many bytes a second, and one in ``extra_delays`` takes so many seconds longer.
     """
 
     def __init__(self, world: World) -> None:
@@ -34,6 +36,8 @@ class Network:
         self.random = random.Random(f"network {world.seed}")
         self.delay = (0.0005, 0.003)
         self.blocked: set[Pair] = set()
+        self.rates: dict[Pair, float] = {}
+        self.extra_delays: dict[Pair, float] = {}
         self.down: set[frozenset[str]] = set()
         self.listening: dict[str, Transport] = {}
         self.sessions: dict[frozenset[str], Session] = {}
@@ -61,6 +65,7 @@ class Network:
     def heal(self) -> None:
         """All links are good."""
         self.down.clear()
+        self.rates.clear()
         held, self.blocked = self.blocked, set()
         for a, b in sorted(held):
             session = self.sessions.get(frozenset((a, b)))
@@ -127,6 +132,7 @@ class _End:
         self.inbox: deque[bytes] = deque()
         self.held: list[bytes] = []
         self.last_arrival = 0.0
+        self.transfers: deque[tuple[float, float]] = deque()  # when a frame's first and last byte arrive
         self.reading = False
         self.decoder = FrameDecoder(MAX_FRAME)
 
@@ -180,9 +186,19 @@ class Session:
         if (source, end.transport.address) in self._network.blocked:
             end.held.append(frame)
             return
-        arrival = max(self._world.now + self._network.latency(), end.last_arrival + 1e-6)
+        delay = self._network.latency() + self._network.extra_delays.get((source, end.transport.address), 0.0)
+        arrival = max(self._world.now + delay, end.last_arrival + 1e-6)
+        if rate := self._network.rates.get((source, end.transport.address)):
+            end.transfers.append((arrival, arrival := arrival + len(frame) / rate))
         end.last_arrival = arrival
         self._world.at(arrival, lambda: self._arrive(source, end, frame))
+
+    def receiving(self, source: str, address: str) -> bool:
+        """Whether a frame is arriving at one end, byte by byte."""
+        transfers, now = self._ends[address].transfers, self._world.now
+        while transfers and transfers[0][1] <= now:
+            transfers.popleft()
+        return bool(transfers) and transfers[0][0] <= now and (source, address) not in self._network.blocked
 
     def _arrive(self, source: str, end: _End, frame: bytes) -> None:
         if (source, end.transport.address) in self._network.blocked:
@@ -347,6 +363,10 @@ class Transport:
         for session in list(self.begun):
             session.close(self.address)
         self.sessions.clear()
+
+    def receiving(self, peer: str) -> float:
+        session = self.sessions.get(peer)
+        return 0.0 if session is not None and session.receiving(peer, self.address) else inf
 
     def cork(self) -> None:
         self._corked = True

@@ -48,6 +48,7 @@ class Scenario:
     keys: int
     timeout: float = 5.0
     lease_timeout: float = 1.0
+    fixed_lease_timeout: bool = False
     wal_limit: int = 64 * 1024 * 1024
     tail_entries: int = 16384
     log_entries: int = 10_000
@@ -117,6 +118,7 @@ OF_ONE = {
     "kill_guest",
     "foreign",
     "dread",
+    "congest",
 }
 """The kinds that concern one member and its links, and nobody else."""
 
@@ -192,6 +194,14 @@ def make(seed: int, *, kinds: dict[str, int] | None = None) -> Scenario:
             amount, lasts = round(poisons.random(), 4), round(poisons.expovariate(1 / 1.5), 4)
             faults.append(Fault(when, kind, who, amount=amount, lasts=lasts))
         faults.sort(key=lambda fault: fault.at)
+    # And for links that are congested in one direction.
+    links = random.Random(f"links {seed}")
+    for _ in range(links.choice([0, 0, 0, 1, 3])):
+        when, who = round(links.uniform(0.0, seconds), 4), links.randrange(nodes)
+        faults.append(
+            Fault(when, "congest", who, amount=round(links.random(), 4), lasts=round(links.random() * 2, 4))
+        )
+    faults.sort(key=lambda fault: fault.at)
     return Scenario(
         seed=seed,
         nodes=nodes,
@@ -218,6 +228,7 @@ def make(seed: int, *, kinds: dict[str, int] | None = None) -> Scenario:
         spares=spares,
         restores=restores,
         archive=archive,
+        fixed_lease_timeout=random.Random(f"lease {seed}").random() < 0.3,
         locks=random.Random(f"locks {seed}").random() < 0.15,
         holds_cache=random.Random(f"cache {seed}").random() < 0.15,
         services=random.Random(f"services {seed}").random() < 0.3,

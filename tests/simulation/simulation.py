@@ -183,10 +183,7 @@ class Simulation:
     def run(self) -> None:
         """All of it. Raises Violation, or whatever the product raised and should not."""
         world = self.world
-        for machine in self.there:
-            machine.boot()
-        self.wait(lambda: self.leader() is not None, ELECTED, "a leader is elected")
-        self._set_up()
+        self.found()
         self.ready = True
         if self.scenario.spared:
             leader = self.leader()
@@ -202,6 +199,13 @@ class Simulation:
             world.at(start + fault.at, lambda fault=fault: self.faults.happen(fault))
         world.run(start + self.scenario.seconds)
         Aftermath(self).run()
+
+    def found(self) -> None:
+        """Boot the machines, and make the tables."""
+        for machine in self.there:
+            machine.boot()
+        self.wait(lambda: self.leader() is not None, ELECTED, "a leader is elected")
+        self._set_up()
 
     def leader(self) -> Machine | None:
         """Who leads, and has an entry of its term committed."""

@@ -277,6 +277,9 @@ class DirectSession:
         self.base = self._scratch.begin(self._pragmas)
         self._scratch.record()
 
+    def allow(self, allowance: Allowance) -> None:
+        pass  # nobody takes this lease away
+
     @property
     def in_transaction(self) -> bool:
         return not self._over and self._scratch.in_transaction

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from ...exceptions import LeaseTimeout, OperationalError, Unavailable
 from ...sqlite.entry import Base, Outcome, Result, SeenChanges, Statement, Status
 from ...sqlite.errors import NodeFault, StatementError
-from ..api import LeaseLost
+from ..api import Allowance, LeaseLost
 from ..group.lease import LeaseQueue, Turn
 from ..group.transactions import COMMITTED, ROLLED_BACK, UNKNOWN, Transactions
 from ..requests import Request
@@ -76,6 +76,10 @@ class LocalSession:
         """See BackendSession."""
         self.base = self._enter()
         self._in_transaction = True
+
+    def allow(self, allowance: Allowance) -> None:
+        """Replace the turn's allowance."""
+        self._turn.allowance = allowance
 
     @property
     def in_transaction(self) -> bool:

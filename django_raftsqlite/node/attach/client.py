@@ -132,6 +132,10 @@ class AttachedNode:
         """See Backend."""
         self._call(["note", dict(counts)], CLOSE_TIMEOUT)
 
+    def call_service(self, verb: str, *arguments: object, timeout: float) -> Any:
+        """Call one of the host's :data:`~.server.SERVICE_VERBS`. Raises OperationalError if the host lacks it."""
+        return self._call([verb, *arguments, timeout], timeout)
+
     def watch(self, ended: Callable[[], None]) -> None:
         """Have ``ended`` called, in a thread of its own, as soon as the host has ended; not after :meth:`close`.
 
@@ -281,6 +285,10 @@ class AttachedSession:
         timeout = self._node.config.timeout
         self.base = Base(*self._converse(["resume"], timeout))
         self._in_transaction = True
+
+    def allow(self, allowance: Allowance) -> None:
+        """See BackendSession."""
+        self._converse(["allow", allowance], self._node.config.timeout)
 
     @property
     def in_transaction(self) -> bool:

@@ -8,6 +8,7 @@ import os
 import socket
 import threading
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ... import __version__
@@ -31,6 +32,9 @@ HELLO_TIMEOUT = 2.0
 LONGEST_WAIT = 30 * 86400.0
 """Seconds. The thread of a request that waits for longer would outlive its process forever."""
 _LAST = -1
+
+SERVICE_VERBS: dict[str, Callable[..., Any]] = {}
+"""Verbs that the layers above add. Each function gets the node's configuration, the arguments and ``timeout``."""
 
 
 class AttachServer:
@@ -131,6 +135,7 @@ class _Connection:
             "run": (self._run, None),
             "seal": (self._seal, None),
             "resume": (self._resume, None),
+            "allow": (self._allow, None),
             "commit": (self._commit, _LAST),
             "rollback": (self._rollback, None),
             "permit_reads": (host.permit_reads, _LAST),
@@ -148,6 +153,7 @@ class _Connection:
             "snapshot": (host.snapshot, _LAST),
             "retry": (host.retry, _LAST),
             "abort": (host.abort, _LAST),
+            **{verb: (partial(function, host.config), _LAST) for verb, function in SERVICE_VERBS.items()},
         }
 
     def serve(self) -> None:
@@ -238,6 +244,9 @@ class _Connection:
         session = self._need_session()
         session.resume()
         return tuple(session.base)
+
+    def _allow(self, allowance: Sequence[float]) -> None:
+        self._need_session().allow(Allowance(*allowance))
 
     def _seal(self) -> Any:
         """Answers with the statement's error, which leaves the session open."""

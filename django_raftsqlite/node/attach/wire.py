@@ -25,7 +25,7 @@ from ...sqlite.errors import StatementError
 from ..api import Ended, LeaseLost, Moved
 from ..requests import OriginClosed, Request
 
-PROTOCOL = 8
+PROTOCOL = 9
 
 SOCKET_NAME = "socket"
 MAX_SOCKET_PATH = 103  # sun_path has 104 bytes on macOS and 108 on Linux, one of them a NUL

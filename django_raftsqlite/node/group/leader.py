@@ -13,6 +13,7 @@ from ...raft.config import RaftView
 from ...sqlite.entry import CLOCK_SINCE, Entry, Item, ItemKind, encode_entry
 from ..messages import Host, Message, RaftPort
 from ..telemetry.clocks import DeadlineClock, LogTime
+from .responsiveness import Responsiveness
 from .sequencer import LOCK_TICK, Lease, Refusal, Sequencer, Write
 
 if TYPE_CHECKING:
@@ -71,7 +72,9 @@ class Leader:
         self._sending: tuple[bytes, float, float] | None = None  # a lease, its transaction's first and latest part
         self._untold: set[str] = set()
         self._wait_until = 0.0
-        self.sequencer = Sequencer(lease_timeout)
+        self._revokes = lease_timeout is not None
+        self._responsiveness = Responsiveness(raft)
+        self.sequencer = Sequencer()
         self.view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
         self.stopped = False
         self.stuck: str | None = None
@@ -92,6 +95,7 @@ class Leader:
                 self.sequencer.forget_source(gone)
             if before.role != "leader" or view.term != before.term:
                 self._untold.clear()
+                self._responsiveness.begin_term(view.last_index, monotonic())
                 self._wait_for({*view.connected, view.leader or ""})
 
     def _wait_for(self, members: set[str]) -> None:
@@ -112,11 +116,21 @@ class Leader:
     def tick(self) -> None:
         """Deadlines."""
         if self.view.role == "leader":
-            for refusal in self.sequencer.expire(monotonic(), self._patience.now(), self._blocked):
+            for refusal in self.sequencer.expire(self._patience.now(), self._blocked):
                 self._refuse(refusal)
+            self._revoke_if_silent(monotonic())
             self.pump()
         else:
             self._log_time.now()  # it continues here as well, so that it does not leap when the next one leads
+
+    def _revoke_if_silent(self, now: float) -> None:
+        holder = self.sequencer.holder
+        silence = self._responsiveness.watch(holder, now)
+        if self._revokes and (refusal := self.sequencer.revoke(now, silence)) is not None:
+            self._refuse(refusal)
+
+    def _lags(self, claim: Lease) -> bool:
+        return self._responsiveness.lags(claim, monotonic())
 
     def _blocked(self) -> str | None:
         """Why nobody's writes enter the log."""
@@ -192,6 +206,7 @@ class Leader:
         if self.view.role != "leader" or not self.view.established or self.stopped or not self.sequencer:
             return
         waits = bool(self._untold) and monotonic() < self._wait_until
+        self.sequencer.pass_over(self._lags)
         while not self._in_flight and self.stuck is None and self._host.may_propose():
             batch, solo = self.sequencer.next_batch(commits_alone=waits)
             if not batch:
@@ -206,12 +221,14 @@ class Leader:
             if place is None:
                 break  # no longer leading: the view will say so, and every node sends its own again
             self._in_flight[place[0]] = [write.request for write in batch]
+            self._responsiveness.proposed(place[0], monotonic())
             for source in {write.source for write in batch}:
                 self._raft.awaited_by(source)
         if self.sequencer:
             self._pass_lease(grants=not waits)
 
     def _pass_lease(self, *, grants: bool) -> None:
+        self.sequencer.pass_over(self._lags)
         # A leader that stood still may have been deposed meanwhile, and would grant what is another's to grant.
         grants = grants and self.sequencer.lease_is_next and self._raft.hears_a_quorum
         while grants and (lease := self.sequencer.next_grant(monotonic())) is not None:
@@ -276,6 +293,9 @@ class Leader:
         else:
             if kind is ItemKind.PART:
                 self._on_part(message["lease"])
+            holder = self.sequencer.holder
+            if holder is not None and holder.id == message["lease"]:
+                holder.active = monotonic()
             refusal = self.sequencer.commit(message["lease"], write, again=message["again"])
             if refusal is not None:
                 self._refuse(refusal)
@@ -291,6 +311,7 @@ class Leader:
         if self.view.role != "leader":
             return
         claim = Lease(message["lease"], peer, message["who"], message["nowait"], held=message.get("held"))
+        claim.claimed = monotonic()
         refusal = self.sequencer.request_lease(claim)
         if refusal is not None:
             self._refuse(refusal)

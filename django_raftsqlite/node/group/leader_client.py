@@ -224,7 +224,7 @@ class LeaderClient:
             self._to_leader({"type": "node.defer", "lease": claim})
 
     def touch(self) -> None:
-        """Tell the leader that this node is alive, and which transaction is at work."""
+        """Tell the leader that this node uses the lease, and which transaction is at work."""
         if self._claim is not None:
             self._say_who(self._claim, busy=False)
 

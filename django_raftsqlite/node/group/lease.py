@@ -116,8 +116,8 @@ class LeaseQueue:
     """The node's own queue for the write lease, in order of arrival.
 
     The lease belongs to the node, and passes from one of its transactions to the next without a message to the
-    leader. If none waits, it stays here until another node wants it. When others wait, a run ends after the time that
-    the leader grants.
+    leader. If none waits, it stays here until another node wants it, or the host gives it back. When others wait, a
+    run ends after the time that the leader grants. ``finished`` (monotonic seconds) is when the latest turn ended.
 
     Invariants: one holder at a time; a claim is out exactly while the lease is held or waited for; the lease never
     leaves before a COMMIT that was sent under it.
@@ -140,6 +140,7 @@ class LeaseQueue:
         # Others wait: the run ends then (monotonic seconds). Never, but with its last transaction, for locks.
         self._ends: float | None = None
         self._elsewhere: str | None = None
+        self.finished = -inf
 
     def __len__(self) -> int:
         return len(self._waiting)
@@ -192,7 +193,8 @@ class LeaseQueue:
         """The turn is over: its COMMIT was sent, or it was rolled back. Harmless when it is over already."""
         with self._mutex:
             if self._holder is turn:
-                self._held(monotonic() - turn.began)
+                self.finished = monotonic()
+                self._held(self.finished - turn.began)
                 self._holder = None
                 self._next()
 

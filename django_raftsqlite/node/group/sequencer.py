@@ -24,8 +24,6 @@ RUN = 0.05
 LOCK_TICK = b"lock tick"
 """Names the item that lets the time of locks pass. It queues like a renewal, so it costs no transaction its turn."""
 
-LEASE_GRACE = 1.0  # beyond lease_timeout, which the holder's node enforces itself: it is stopped, or cut off
-
 
 @dataclass(slots=True)
 class Write:
@@ -51,7 +49,8 @@ class Lease:
     127.0.0.1:7101, process 4711, for 0.2 s: UPDATE ..."); ``asked`` is true once its node was told that others wait,
     ``spare`` that it is to give the lease back as soon as nothing is at work, for the sake of locks; ``arrived`` is
     its place in the order of arrival. ``held`` says that a transaction is at work under it already, since an earlier
-    leader, or this one in an earlier session, granted it from that log index on.
+    leader, or this one in an earlier session, granted it from that log index on. ``claimed`` (seconds) is when it
+    arrived, and ``lags`` says that it was passed over because its node had not acknowledged the log.
     """
 
     id: bytes
@@ -64,6 +63,8 @@ class Lease:
     spare: bool = False
     arrived: int = 0
     held: int | None = None
+    claimed: float = 0.0
+    lags: bool = False
 
     def run(self, now: float) -> float:
         """Seconds for which the holder may begin further transactions while others wait."""
@@ -94,8 +95,7 @@ class Sequencer:
     Owned by the thread that runs the node's loop.
     """
 
-    def __init__(self, lease_timeout: float | None) -> None:
-        self._lease_timeout = lease_timeout
+    def __init__(self) -> None:
         self._queue: deque[Write | Lease] = deque()
         self._commits: deque[Write] = deque()
         self._locks: deque[Write] = deque()
@@ -162,6 +162,15 @@ class Sequencer:
             self.holder.asked = self.holder.spare = False
             self._behind.append(self.holder)
             self.holder = None
+
+    def pass_over(self, lags: Callable[[Lease], bool]) -> None:
+        """Let others pass the claims whose nodes lag. A claim gets its place back when its node has caught up."""
+        for ready in [claim for claim in self._behind if claim.lags and not lags(claim)]:
+            self._put_back(ready.id)
+        while self.lease_is_next and isinstance(first := self._queue[0], Lease) and lags(first):
+            self._queue.popleft()
+            first.lags = True
+            self._behind.append(first)
 
     def touch(self, lease: bytes, who: str, now: float) -> bool:
         """The holder's node is alive, and ``who`` is at work; False when it holds the lease no longer."""
@@ -246,31 +255,29 @@ class Sequencer:
                     return batch, True
         return batch, False
 
-    def expire(
-        self, now: float, patience: float | None = None, blocked: Callable[[], str | None] = lambda: None
-    ) -> Iterator[Refusal]:
-        """Refuse writes that waited too long, and take the lease from a node that does not answer while others wait.
+    def expire(self, now: float, blocked: Callable[[], str | None] = lambda: None) -> Iterator[Refusal]:
+        """Refuse the writes whose deadline has passed.
 
-        ``patience`` is the time by which deadlines are counted, where it is another; ``blocked()`` says why nobody's
-        writes enter the log, whoever holds the lease. That node's refusal has the reason "revoked".
+        ``blocked()`` says why nobody's writes enter the log, whoever holds the lease.
         """
-        patience = now if patience is None else patience
         late = [
             waiting
             for waiting in (*self._locks, *self._queue)
-            if isinstance(waiting, Write) and waiting.deadline <= patience
+            if isinstance(waiting, Write) and waiting.deadline <= now
         ]
         for write in late:
             (self._locks if write.item.kind is ItemKind.LOCK else self._queue).remove(write)
             self._known.discard(write.request)
             yield self._locked(write, blocked())
+
+    def revoke(self, now: float, silence: float) -> Refusal | None:
+        """Take the lease from a node that has not been heard for ``silence`` seconds, if others wait for it."""
         holder = self.holder
-        if holder is None or self._lease_timeout is None or not (self._queue or self._locks):
-            return
-        if now - holder.active >= self._lease_timeout + LEASE_GRACE:
-            self.holder = None
-            why = f"its holder was silent for {now - holder.active:.1f} s while others waited for it"
-            yield Refusal(holder.source, holder.id, "revoked", why)
+        if holder is None or not (self._queue or self._locks) or now - holder.active < silence:
+            return None
+        self.holder = None
+        why = f"its holder was silent for {now - holder.active:.1f} s while others waited for it"
+        return Refusal(holder.source, holder.id, "revoked", why)
 
     def forget_source(self, source: str) -> None:
         """A member's session ended: its lease and its claims are gone; its writes keep their place."""
@@ -296,6 +303,7 @@ class Sequencer:
         """It was the first when it was deferred, so only those that were deferred as well may be before it."""
         ready = next(behind for behind in self._behind if behind.id == lease)
         self._behind.remove(ready)
+        ready.lags = False
         earlier = takewhile(lambda i: isinstance(i, Lease) and i.arrived < ready.arrived, self._queue)
         self._queue.insert(sum(1 for _ in earlier), ready)
 

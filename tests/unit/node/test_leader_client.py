@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from math import inf
 from types import SimpleNamespace
@@ -68,6 +69,9 @@ class Port:
 
     def awaited_by(self, peer: str) -> None:
         self.awaited[peer] = len(self.group.log)
+
+    def receiving(self, peer: str) -> float:
+        return inf
 
     def propose(self, payload: bytes) -> tuple[int, int] | None:
         if self.group.leader != self.address:
@@ -154,7 +158,18 @@ class Group:
     def view_of(self, address: str) -> RaftView:
         others = frozenset(a for a in MEMBERS if a != address and frozenset((a, address)) not in self.cut)
         role = "leader" if self.leader == address else "follower"
-        return RaftView(role, self.term, self.leader, 0, len(self.log), others, {}, established=role == "leader")
+        view = RaftView(role, self.term, self.leader, 0, len(self.log), others, {}, established=role == "leader")
+        return replace(view, election_timeout=0.4)
+
+    def let_pass(self, seconds: float, *touching: str) -> None:
+        """Time passes in ticks of the leader, and these members report their transactions."""
+        for _ in range(round(seconds / 0.05)):
+            self.now += 0.05
+            for address in touching:
+                self.cores[address].touch()
+            self.deliver()
+            self.cores[self.leader].tick()
+            self.deliver()
 
     def elect(self, leader: str | None, *, told: bool = True) -> None:
         """``told``: the new leader hears at once that it has been told everything, and does not wait for that."""
@@ -485,11 +500,31 @@ def test_a_node_that_does_not_answer_loses_the_lease_while_others_wait() -> None
     group.submit("n3", group.request("n3", b"waits"))
     group.deliver()
     assert group.log == []
-    group.now += 2.1
-    group.cores["n1"].tick()
-    group.deliver()
+    group.let_pass(0.7)
+    assert turn.lost is None
+    group.let_pass(0.15)
     assert turn.lost is not None and "its holder was silent" in turn.lost
     assert group.payloads() == [[b"waits"]]
+
+
+def test_a_leader_that_stood_still_does_not_take_that_for_the_silence_of_the_holder() -> None:
+    group = Group()
+    group.elect("n1")
+    turn = group.take_granted("n2", "first")
+    group.submit("n3", group.request("n3", b"waits"))
+    group.let_pass(0.1)
+    group.now += 2.0
+    group.let_pass(0.1)
+    assert turn.lost is None
+
+
+def test_the_lease_of_a_test_database_stays_with_a_silent_node() -> None:
+    group = Group(lease_timeout=None)
+    group.elect("n1")
+    turn = group.take_granted("n2", "first")
+    group.submit("n3", group.request("n3", b"waits"))
+    group.let_pass(3.0)
+    assert turn.lost is None and group.log == []
 
 
 def test_a_node_that_answers_keeps_the_lease_for_a_transaction_at_work() -> None:
@@ -498,12 +533,7 @@ def test_a_node_that_answers_keeps_the_lease_for_a_transaction_at_work() -> None
     turn = group.take_granted("n2", "first")
     group.submit("n3", group.request("n3", b"waits"))
     group.deliver()
-    for _ in range(5):
-        group.now += 1.0
-        group.cores["n2"].touch()
-        group.deliver()
-        group.cores["n1"].tick()
-        group.deliver()
+    group.let_pass(4.0, "n2")
     assert turn.lost is None and group.log == []
 
 

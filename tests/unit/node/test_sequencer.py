@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from django_raftsqlite.node.group.sequencer import LEASE_GRACE, MAX_BATCH_ITEMS, RUN, Lease, Sequencer, Write
+from django_raftsqlite.node.group.sequencer import MAX_BATCH_ITEMS, RUN, Lease, Sequencer, Write
 from django_raftsqlite.sqlite.entry import Item, ItemKind
 
 FOREVER = float("inf")
@@ -21,7 +21,7 @@ def names(batch: list[Write]) -> list[str]:
 
 
 def test_writes_that_wait_share_one_entry_in_order_of_arrival() -> None:
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     for name in "abc":
         sequencer.submit(write(name))
     batch, solo = sequencer.next_batch()
@@ -30,7 +30,7 @@ def test_writes_that_wait_share_one_entry_in_order_of_arrival() -> None:
 
 
 def test_a_solo_transaction_has_an_entry_to_itself() -> None:
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     for w in (write("a"), write("solo", solo=True), write("b")):
         sequencer.submit(w)
     taken = [sequencer.next_batch() for _ in range(3)]
@@ -38,7 +38,7 @@ def test_a_solo_transaction_has_an_entry_to_itself() -> None:
 
 
 def test_an_entry_is_bounded_in_bytes_and_items() -> None:
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     sequencer.submit(write("big1", size=400_000))
     sequencer.submit(write("big2", size=400_000))
     assert names(sequencer.next_batch()[0]) == ["big1"]
@@ -50,7 +50,7 @@ def test_an_entry_is_bounded_in_bytes_and_items() -> None:
 
 
 def test_a_request_that_is_sent_again_is_queued_once_until_it_is_settled() -> None:
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     sequencer.submit(write("a"))
     sequencer.submit(write("a"))
     assert names(sequencer.next_batch()[0]) == ["a"]
@@ -62,7 +62,7 @@ def test_a_request_that_is_sent_again_is_queued_once_until_it_is_settled() -> No
 
 
 def test_the_lease_is_granted_in_order_of_arrival_and_stops_the_writes_behind_it() -> None:
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     sequencer.submit(write("before"))
     assert sequencer.request_lease(lease("L1")) is None
     sequencer.submit(write("behind"))
@@ -76,7 +76,7 @@ def test_the_lease_is_granted_in_order_of_arrival_and_stops_the_writes_behind_it
 
 
 def test_the_holders_commits_go_ahead_of_everybody_and_its_lease_goes_on() -> None:
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     sequencer.request_lease(lease("L1"))
     granted = sequencer.next_grant(0.0)
     sequencer.submit(write("waiting"))
@@ -89,7 +89,7 @@ def test_the_holders_commits_go_ahead_of_everybody_and_its_lease_goes_on() -> No
 
 
 def test_a_holders_node_is_told_once_that_others_wait_and_for_how_long_it_may_go_on() -> None:
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     sequencer.request_lease(lease("L1"))
     sequencer.next_grant(0.0)
     assert sequencer.wanted(0.0) is None
@@ -102,7 +102,7 @@ def test_a_holders_node_is_told_once_that_others_wait_and_for_how_long_it_may_go
 
 def test_the_lease_is_granted_only_behind_the_commits_that_came_before() -> None:
     """The grant is good from the last entry in the log on, and would begin before them else."""
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     sequencer.request_lease(lease("L1"))
     assert sequencer.next_grant(0.0) is not None
     assert sequencer.commit(b"L1", write("tx")) is None
@@ -115,7 +115,7 @@ def test_the_lease_is_granted_only_behind_the_commits_that_came_before() -> None
 
 
 def test_a_commit_whose_lease_went_to_another_is_refused_as_a_conflict() -> None:
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     sequencer.request_lease(lease("L2", source="b"))
     sequencer.next_grant(0.0)
     refusal = sequencer.commit(b"L1", write("late"))
@@ -125,14 +125,14 @@ def test_a_commit_whose_lease_went_to_another_is_refused_as_a_conflict() -> None
 
 def test_a_commit_without_a_lease_is_left_to_its_base_when_nobody_holds_one() -> None:
     """After a change of leader the new one knows no lease; apply decides."""
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     assert sequencer.commit(b"from the old leader", write("commit")) is None
     assert names(sequencer.next_batch()[0]) == ["commit"]
 
 
 def test_a_commit_that_was_sent_before_is_left_to_apply_whoever_holds_the_lease_now() -> None:
     """An earlier leader may have put it into the log: a refusal would leave its author without an answer."""
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     sequencer.request_lease(lease("L2", source="b"))
     granted = sequencer.next_grant(0.0)
     assert sequencer.commit(b"L1", write("sent to the leader before"), again=True) is None
@@ -141,7 +141,7 @@ def test_a_commit_that_was_sent_before_is_left_to_apply_whoever_holds_the_lease_
 
 
 def test_what_waits_past_its_deadline_is_refused_and_never_enters_the_log() -> None:
-    sequencer = Sequencer(None)
+    sequencer = Sequencer()
     sequencer.request_lease(lease("L1"))
     sequencer.next_grant(0.0)
     sequencer.submit(write("w", deadline=5.0))
@@ -156,7 +156,7 @@ def test_what_waits_past_its_deadline_is_refused_and_never_enters_the_log() -> N
 
 
 def test_who_is_refused_while_nothing_is_committed_is_told_why_and_not_that_the_database_is_locked() -> None:
-    sequencer = Sequencer(None)
+    sequencer = Sequencer()
     sequencer.request_lease(lease("L1"))
     sequencer.next_grant(0.0)
     sequencer.submit(write("w", deadline=5.0))
@@ -170,29 +170,32 @@ def test_who_is_refused_while_nothing_is_committed_is_told_why_and_not_that_the_
 
 def test_a_node_that_is_silent_loses_the_lease_only_when_others_wait() -> None:
     """Its own node ends an idle transaction; the leader takes the lease from a node that does not even do that."""
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     sequencer.request_lease(lease("L1"))
     sequencer.next_grant(0.0)
-    assert list(sequencer.expire(100.0)) == []
+    assert sequencer.revoke(100.0, 1.0) is None
     sequencer.submit(write("waits"))
     assert sequencer.touch(b"L1", "at work", 100.0)
-    assert list(sequencer.expire(100.9 + LEASE_GRACE)) == []
-    (refusal,) = sequencer.expire(101.0 + LEASE_GRACE)
+    assert sequencer.revoke(100.9, 1.0) is None
+    refusal = sequencer.revoke(101.0, 1.0)
     assert (refusal.reason, refusal.subject) == ("revoked", b"L1")
     assert not sequencer.touch(b"L1", "back", 103.0)
     assert names(sequencer.next_batch()[0]) == ["waits"]
 
 
-def test_a_lease_that_is_never_recalled_stays_with_a_silent_node() -> None:
-    sequencer = Sequencer(None)
-    sequencer.request_lease(lease("L1"))
-    sequencer.next_grant(0.0)
-    sequencer.submit(write("waits"))
-    assert list(sequencer.expire(1e6)) == []
+def test_a_claim_whose_node_lags_is_passed_over_and_gets_its_place_back() -> None:
+    sequencer = Sequencer()
+    sequencer.request_lease(lease("L1", source="slow"))
+    sequencer.submit(write("passes"))
+    sequencer.request_lease(lease("L2"))
+    sequencer.pass_over(lambda claim: claim.source == "slow")
+    assert names(sequencer.next_batch()[0]) == ["passes"]
+    sequencer.pass_over(lambda _claim: False)
+    assert sequencer.next_grant(0.0).id == b"L1"
 
 
 def test_nowait_is_refused_at_once_when_others_wait() -> None:
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     sequencer.request_lease(lease("L1"))
     sequencer.next_grant(0.0)
     sequencer.request_lease(lease("L2"))
@@ -201,7 +204,7 @@ def test_nowait_is_refused_at_once_when_others_wait() -> None:
 
 
 def test_nowait_is_refused_when_the_holders_node_says_that_a_transaction_is_at_work() -> None:
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     sequencer.request_lease(lease("L1"))
     sequencer.next_grant(0.0)
     assert sequencer.request_lease(lease("L2", nowait=True)) is None
@@ -213,7 +216,7 @@ def test_nowait_is_refused_when_the_holders_node_says_that_a_transaction_is_at_w
 
 
 def test_nowait_gets_a_lease_that_was_held_for_nothing() -> None:
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     sequencer.request_lease(lease("L1"))
     sequencer.next_grant(0.0)
     sequencer.request_lease(lease("L2", nowait=True))
@@ -223,7 +226,7 @@ def test_nowait_gets_a_lease_that_was_held_for_nothing() -> None:
 
 
 def test_a_lost_member_takes_its_lease_and_claims_along_but_not_its_writes() -> None:
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     sequencer.request_lease(lease("L1", source="b"))
     sequencer.next_grant(0.0)
     sequencer.request_lease(lease("L2", source="b"))
@@ -235,7 +238,7 @@ def test_a_lost_member_takes_its_lease_and_claims_along_but_not_its_writes() -> 
 
 
 def test_a_claim_sent_again_keeps_its_place() -> None:
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     for name in ("L1", "L2", "L1"):
         sequencer.request_lease(lease(name))
     first = sequencer.next_grant(0.0)
@@ -249,7 +252,7 @@ def test_a_claim_sent_again_keeps_its_place() -> None:
 
 
 def test_who_says_that_it_holds_the_lease_goes_first_and_before_it_who_was_granted_it_later() -> None:
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     sequencer.submit(write("autocommit"))
     sequencer.request_lease(lease("waits"))
     for name, index in (("lost it since", 7), ("at work", 9), ("lost it long ago", 3)):
@@ -265,7 +268,7 @@ def test_who_says_that_it_holds_the_lease_goes_first_and_before_it_who_was_grant
 
 
 def test_commits_alone_may_go_while_the_leader_waits_to_be_told() -> None:
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     sequencer.submit(write("autocommit"))
     assert sequencer.commit(b"L1", write("commit")) is None
     assert names(sequencer.next_batch(commits_alone=True)[0]) == ["commit"]
@@ -274,7 +277,7 @@ def test_commits_alone_may_go_while_the_leader_waits_to_be_told() -> None:
 
 
 def test_nobody_waits_for_a_node_that_has_yet_to_apply_up_to_its_lease() -> None:
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     for name in ("L1", "L2"):
         sequencer.request_lease(lease(name, source=name))
     sequencer.submit(write("autocommit"))
@@ -289,7 +292,7 @@ def test_nobody_waits_for_a_node_that_has_yet_to_apply_up_to_its_lease() -> None
 
 
 def test_nodes_that_have_caught_up_are_first_again_in_order_of_arrival() -> None:
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     for name in ("L1", "L2", "L3"):
         sequencer.request_lease(lease(name))
     for name in (b"L1", b"L2"):
@@ -312,7 +315,7 @@ def test_a_deferred_lease_is_gone_with_its_node_its_claim_or_the_leadership() ->
         lambda sequencer: sequencer.forget_source("a"),
         lambda sequencer: sequencer.clear(),
     ):
-        sequencer = Sequencer(1.0)
+        sequencer = Sequencer()
         sequencer.request_lease(lease("L1"))
         sequencer.next_grant(0.0)
         sequencer.defer(b"L1")
@@ -321,7 +324,7 @@ def test_a_deferred_lease_is_gone_with_its_node_its_claim_or_the_leadership() ->
 
 
 def test_only_the_holder_can_be_deferred() -> None:
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     for name in ("L1", "L2"):
         sequencer.request_lease(lease(name))
     held = sequencer.next_grant(0.0)
@@ -336,7 +339,7 @@ def asked(name: str, *, deadline: float = FOREVER) -> Write:
 
 def test_renewals_go_before_the_commit_of_whoever_holds_the_lease_and_not_without_one() -> None:
     """An entry of their own would interrupt the transaction at work, and the log must not live on without them."""
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     sequencer.request_lease(lease("L1"))
     sequencer.next_grant(0.0)
     sequencer.submit(write("waits"))
@@ -351,7 +354,7 @@ def test_renewals_go_before_the_commit_of_whoever_holds_the_lease_and_not_withou
 
 
 def test_renewals_wait_for_no_other_writes_and_no_transaction_begins_before_them() -> None:
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     sequencer.submit(write("first", size=600_000))
     sequencer.request_lease(lease("L1"))
     sequencer.submit(asked("renewal"))
@@ -365,7 +368,7 @@ def test_renewals_wait_for_no_other_writes_and_no_transaction_begins_before_them
 
 def test_for_locks_a_node_gives_the_lease_back_but_ends_no_transaction() -> None:
     """It is told so once, and once more when others wait as well."""
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     sequencer.request_lease(lease("L1"))
     sequencer.next_grant(0.0)
     sequencer.submit(asked("renewal"))
@@ -380,19 +383,19 @@ def test_for_locks_a_node_gives_the_lease_back_but_ends_no_transaction() -> None
 
 def test_a_silent_node_loses_the_lease_also_for_locks() -> None:
     """Else nobody could take the lock of a machine that stands still."""
-    sequencer = Sequencer(1.0)
+    sequencer = Sequencer()
     sequencer.request_lease(lease("L1"))
     sequencer.next_grant(0.0)
     sequencer.submit(asked("take"))
     assert sequencer.wanted(100.0) is not None
-    assert list(sequencer.expire(100.9 + LEASE_GRACE)) == []
-    (refusal,) = sequencer.expire(101.0 + LEASE_GRACE)
+    assert sequencer.revoke(100.9, 1.0) is None
+    refusal = sequencer.revoke(101.0, 1.0)
     assert refusal.reason == "revoked"
     assert names(sequencer.next_batch()[0]) == ["take"]
 
 
 def test_what_is_asked_of_a_lock_has_a_deadline_too() -> None:
-    sequencer = Sequencer(None)
+    sequencer = Sequencer()
     sequencer.request_lease(lease("L1"))
     sequencer.next_grant(0.0)
     for name, deadline in (("early", 5.0), ("late", 6.0)):

@@ -1,0 +1,67 @@
+"""Whether a member responds well enough to be given the write lease, and to keep it."""
+
+from __future__ import annotations
+
+from collections import deque
+from math import inf
+
+from ..messages import RaftPort
+from .lease import MOMENT
+from .sequencer import Lease
+
+SILENCE_MARGIN = 0.35
+"""Seconds beyond the election timeout. The loss of a leader stops writes for longer, since its successor waits."""
+
+LATE_TICK = 0.2
+"""Seconds between two ticks, beyond which the leader itself has stood still, and has heard nobody."""
+
+REMEMBERED_ENTRIES = 4096
+
+
+class Responsiveness:
+    """The leader's judgement of the members that claim or hold the write lease.
+
+    A grant travels behind the log, so a member that lags would hold the lease without using it. A holder is silent if
+    it neither reports a transaction at work nor sends a COMMIT. Safety depends on neither judgement.
+
+    Times are monotonic seconds. Owned by the loop thread.
+    """
+
+    def __init__(self, raft: RaftPort) -> None:
+        self._raft = raft
+        self._proposed: deque[tuple[int, float]] = deque(maxlen=REMEMBERED_ENTRIES)  # index and time
+        self._ticked = -inf
+
+    def begin_term(self, last_index: int, now: float) -> None:
+        """Forget the entries of earlier terms, and count the whole log as proposed ``now``."""
+        self._proposed.clear()
+        self.proposed(last_index, now)
+
+    def proposed(self, index: int, now: float) -> None:
+        """Record when an entry was proposed."""
+        self._proposed.append((index, now))
+
+    def lags(self, claim: Lease, now: float) -> bool:
+        """Return whether a claim has to wait until its node has acknowledged more of the log.
+
+        The tolerated lag grows as the claim waits, so that a slow member gets its turn too. It never exceeds the time
+        after which the lease would be revoked.
+        """
+        view = self._raft.view
+        acknowledged = view.match.get(claim.source)
+        if acknowledged is None or claim.held is not None:
+            return False
+        tolerated = min(max(MOMENT, now - claim.claimed), view.election_timeout + SILENCE_MARGIN)
+        before = now - tolerated - view.round_trips.get(claim.source, 0.0)
+        return acknowledged < next((index for index, time in reversed(self._proposed) if time < before), 0)
+
+    def watch(self, holder: Lease | None, now: float) -> float:
+        """Update ``holder.active``, and return for how long the holder may be silent. Call it on every tick."""
+        stood, self._ticked = max(now - self._ticked - LATE_TICK, 0.0), now
+        if holder is None:
+            return inf
+        view = self._raft.view
+        holder.active = max(min(holder.active + stood, now), now - self._raft.receiving(holder.source))
+        if holder.source == view.leader:
+            return inf
+        return view.election_timeout + SILENCE_MARGIN + view.round_trips.get(holder.source, 0.0)

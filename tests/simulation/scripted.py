@@ -1,0 +1,87 @@
+"""A simulation of three machines without clients or faults, in which a test says what happens."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from django_raftsqlite.dbapi.connection import Connection
+from django_raftsqlite.exceptions import Error
+from tests.support.scratch import scratch_folder
+
+from .clients import leave_to_the_dead
+from .guests import Share
+from .machine import Machine
+from .scenario import Scenario
+from .simulation import Simulation, prepared
+from .world import Process
+
+
+class Visit:
+    """What a thread did with its connection: ``result`` is its value or its error, ``seconds`` the time it took."""
+
+    over = False
+    result: Any = None
+    seconds = 0.0
+
+
+class Scripted(Simulation):
+    """``first`` leads at the beginning, and ``second`` and ``third`` follow."""
+
+    first: Machine
+    second: Machine
+    third: Machine
+
+    def begin(self, machine: Machine, act: Callable[[Connection], Any], process: Process | None = None) -> Visit:
+        """Start a thread with a connection, by default in the process that hosts the node."""
+        visit, process = Visit(), process or machine.process
+
+        def run() -> None:
+            began = self.world.now
+            connection = Connection(Share(machine, process), timeout=self.scenario.timeout)
+            try:
+                try:
+                    visit.result = act(connection)
+                except Error as error:
+                    visit.result = error
+                visit.seconds = self.world.now - began
+                connection.close()
+            finally:
+                leave_to_the_dead(connection)
+            visit.over = True
+
+        self.world.spawn(process, run, "visit")
+        return visit
+
+    def end(self, visit: Visit) -> Visit:
+        self.wait(lambda: visit.over, 200.0, "the thread ends")
+        return visit
+
+    def do(self, machine: Machine, act: Callable[[Connection], Any]) -> Visit:
+        return self.end(self.begin(machine, act))
+
+    def guest(self, machine: Machine) -> Process:
+        """Return a new process that is attached to a machine's host."""
+        machine.guests.append(Process(self.world, f"{machine.address}.guest{len(machine.guests)}"))
+        return machine.guests[-1]
+
+    def let_pass(self, seconds: float) -> None:
+        self.world.run(self.world.now + seconds)
+
+    def silence(self, machine: Machine) -> None:
+        """Drop all packets to and from a machine."""
+        for other in self.machines:
+            self.network.block(machine.address, other.address)
+            self.network.block(other.address, machine.address)
+
+
+@contextmanager
+def scripted(seed: int = 0, **settings: Any) -> Iterator[Scripted]:
+    """Yield a cluster that has its tables, and is idle."""
+    scenario = Scenario(seed, 3, 0.0, (0.0005, 0.003), (), clients=0, guests=0, keys=1, **settings)
+    with scratch_folder() as folder, prepared(folder, lambda place: Scripted(scenario, place)) as made:
+        made.found()
+        made.let_pass(4.0)
+        made.first, made.second, made.third = sorted(made.machines, key=lambda machine: machine is not made.leader())
+        yield made
