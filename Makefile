@@ -13,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # Two runs of pip must not write to one environment.
 .NOTPARALLEL:
-.PHONY: install demo test test-slow test-fast lock versions runbook pictures lint docs package bench bench-orm bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-backups simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
+.PHONY: install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-orm bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-backups simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
 
 # The second is for what newer versions of pip build packages with.
 LOCKED := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
@@ -58,6 +58,9 @@ versions: $(WITH)test-quick  ## The unit tests with the oldest, then with the ne
 runbook: $(INSTALLED)  ## docs/runbook.md from top to bottom on loopback, all members moved: the longest pause of each step is printed.
 	RAFTSQLITE_SOAK_SECONDS=60 $(BIN)/python -m pytest tests/process/test_runbook.py --quiet --capture=no
 
+real-deploy: $(INSTALLED)  ## The tutorial and deploy.sh on Debian hosts with real systemd, sshd and pip. Needs root and mmdebstrap.
+	RAFTSQLITE_DEBIAN=$${TMPDIR:-/tmp}/raftsqlite-debian $(BIN)/python -m pytest tests/process/test_real_systemd.py --quiet --capture=no
+
 pictures: $(INSTALLED)  ## The pictures of the admin page, into docs/images. Needs Chromium.
 	RAFTSQLITE_SCREENSHOTS=1 $(BIN)/python -m pytest tests/process/test_admin_page.py::test_pictures_of_the_page
 
@@ -68,7 +71,7 @@ lint: $(WITH)lint $(WITH)test-quick  ## mypy reads the optional libraries, too.
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
-	$(BIN)/hadolint deploy/docker/Dockerfile deploy/fly/Dockerfile
+	$(BIN)/hadolint deploy/docker/Dockerfile
 
 docs: $(WITH)docs  ## The documentation, into docs/_build; any warning is an error.
 	$(BIN)/python docs/generate_commands.py

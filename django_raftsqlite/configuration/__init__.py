@@ -20,7 +20,7 @@ from ..dbapi.freshness import Freshness
 from ..node.api import NodeConfig
 from ..signals import Sender
 from .archive import read_archive
-from .environment import environment_variable, is_short_lived, merge_environment
+from .environment import environment_variable, is_hosting_command, is_short_lived, merge_environment
 from .following import Databases, complete, follow, read_follows
 from .given import Given, Problem
 from .members import LOCALHOST, read_discovery, read_join, read_learner, read_members
@@ -139,7 +139,7 @@ def _read_own(given: Given) -> Configuration:
         lease_timeout=None if testing else lease_timeout,
         fixed_lease_timeout=given.option("lease_timeout") is not None,
         mode=read_mode(given),
-        host=True if testing else read_host(given),
+        host=True if testing else read_host(given) or is_hosting_command(sys.argv),
         durable=not testing,
         registrars=read_registrars(given),
         on_divergence=read_on_divergence(given),

@@ -33,8 +33,9 @@ from .alike import refuse_unlike
 from .counting import Counting, Inserted
 from .errors import from_reader, from_statement, operational
 from .freshness import LOCAL, Freshness, ensure
+from .functions import Functions
 from .literals import MOST, with_literals
-from .reading import Answer, Reader, Readers, bind, moment, select
+from .reading import Answer, Reader, Readers, bind, moment
 from .transaction import Transaction
 from .types import adapt_all
 
@@ -43,8 +44,8 @@ class Executor:
     """Runs the statements of one Connection, whose lock the caller holds.
 
     All state that changes what a statement means (state pragmas, open savepoints, the transaction) is kept here and
-    not on a SQLite connection, because each statement may run on another one. ``local_functions`` (lower case) are
-    registered on this Connection's readers alone.
+    not on a SQLite connection, because each statement may run on another one. ``functions`` knows which of them
+    have a function, a collation or a module.
     """
 
     def __init__(
@@ -60,7 +61,7 @@ class Executor:
         self.timeout = timeout
         self.transaction: Transaction | None = None
         self.isolation_level: str | None = None
-        self.local_functions: frozenset[str] = frozenset()
+        self.functions = Functions(readers)
         self.trace: Callable[[str], object] | None = None
         self.write_observers: list[Callable[[str], object]] = []
         self.fences: Sequence[Fence] = ()
@@ -100,7 +101,7 @@ class Executor:
             sql, parameters = with_literals(sql, parameters)
         home = self._readers.home or self._readers.current()
         try:
-            classified = classify(home.connection, sql, self.local_functions)
+            classified = classify(home.connection, sql)
         except Exception as error:
             classified = self._classified_after(error, sql)
         if self.trace is not None:
@@ -128,7 +129,7 @@ class Executor:
             reader = self._readers.idle()
         if classified.counting:
             reader.connection.counters.go_on_from(self.counting.counts())
-        answer = select(reader, sql, parameters, self._readers)
+        answer = self.functions.select(reader, sql, parameters)
         if "defer_foreign_keys" in self._pragmas and has_from(sql):  # without a table, nothing was begun
             self._end_deferral()
         return answer
@@ -151,7 +152,8 @@ class Executor:
             sql, parameters = with_literals(sql, parameters)
         reader = self._readers.current()
         try:
-            found = classify(reader.connection, sql, self.local_functions)
+            found = classify(reader.connection, sql)
+            self.functions.check_write(sql)
             plain = found.kind is Kind.WRITE and found.dml and not found.counting and not borrowed_by(sql, parameters)
             if (
                 plain
@@ -167,6 +169,8 @@ class Executor:
     # ---- statements by kind
 
     def _read_in(self, transaction: Transaction, sql: str, parameters: Any, classified: Classified) -> Answer:
+        if transaction.session is not None or classified.for_update or transaction.immediate:
+            self.functions.check_locked_read(sql)
         if classified.for_update:
             transaction.lock()
         if classified.skip_locked:
@@ -192,11 +196,14 @@ class Executor:
         if counts is not None:
             reader.connection.counters.go_on_from(counts)
         if reader.private and names_private(reader.connection, sql):
-            transaction.record_unrepeatable(sql)
-            return select(reader, sql, parameters, self._readers)
+            transaction.record_unrepeatable(sql, "used temporary or attached tables")
+            return self.functions.select(reader, sql, parameters)
+        if (why := self.functions.reader_only(sql)) is not None:
+            transaction.record_unrepeatable(sql, f"needs its own connection ({why})")
+            return self.functions.select(reader, sql, parameters)
         adapted = self._adapted(sql, parameters)
         read = transaction.record(sql, adapted, counts)
-        return select(reader, sql, adapted, self._readers, read)
+        return self.functions.select(reader, sql, adapted, read)
 
     def _lock_unless_empty(
         self, transaction: Transaction, sql: str, parameters: Any, classified: Classified
@@ -211,7 +218,7 @@ class Executor:
         reader, counts = self._readers.idle(), self._counts(classified, writes=False)
         if counts is not None:
             reader.connection.counters.go_on_from(counts)
-        found = select(reader, sql, parameters, self._readers)
+        found = self.functions.select(reader, sql, parameters)
         if found.stream is not None:
             found.stream.close()
         elif not found.rows:
@@ -238,6 +245,7 @@ class Executor:
         return answer
 
     def _write(self, sql: str, parameters: Any, classified: Classified) -> Answer:
+        self.functions.check_write(sql)
         for observer in self.write_observers:
             observer(sql)
         refuse_unlike(self._node, borrowed_by(sql, parameters), self.timeout)
@@ -366,7 +374,7 @@ class Executor:
             sql = f"PRAGMA {classified.pragma[0]}"
         if classified.counting:
             reader.connection.counters.go_on_from(self.counting.counts())
-        answer = select(reader, sql, parameters, self._readers)
+        answer = self.functions.select(reader, sql, parameters)
         if answer.stream is not None:
             answer.stream.drain()
         if classified.dml:
@@ -489,7 +497,7 @@ class Executor:
         text = str(error)
         if self._readers.current().private and "no such table" in text:
             what = "temporary and attached tables exist"
-        elif self.local_functions and ("no such function" in text or "no such collation" in text):
+        elif self.functions.any_local and ("no such function" in text or "no such collation" in text):
             what = "functions and collations that are not registered with OPTIONS['functions'] exist"
         else:
             return
@@ -535,7 +543,7 @@ class Executor:
     def _classified_after(self, error: Exception, sql: Any) -> Classified:
         if self._catch_up_after(error, sql):
             try:
-                return classify(self._readers.current().connection, sql, self.local_functions)
+                return classify(self._readers.current().connection, sql)
             except Exception as again:
                 error = again
         return self._classified_by_text(sql, error)

@@ -174,9 +174,9 @@ class Transaction:
         """The next read of the snapshot, as an item of the script."""
         return self._script.read(Statement(sql, parameters, *self._moment(), counts=counts))
 
-    def record_unrepeatable(self, sql: str) -> None:
-        """A read that no other connection can run: it used temporary or attached tables."""
-        self._script.unrepeatable(sql, "used temporary or attached tables, and cannot be checked again")
+    def record_unrepeatable(self, sql: str, why: str) -> None:
+        """Record a read that no other connection can run."""
+        self._script.unrepeatable(sql, f"{why}, and cannot be checked again")
 
     def _close_snapshot(self, *, undo: bool = False) -> None:
         reader, self.reader = self.reader, None
