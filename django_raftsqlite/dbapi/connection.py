@@ -15,12 +15,10 @@ from ..sqlite import forking
 from ..sqlite.entry import Fence
 from ..sqlite.extensions import Library
 from ..sqlite.functions import COLLATION, FunctionRegistry
-from ..sqlite.names import without_kind
 from . import dump
 from .cursor import Cursor
 from .executor import Executor
 from .freshness import Freshness
-from .functions import Functions
 from .reading import Readers
 from .slow import WatchedExecutor
 
@@ -76,7 +74,6 @@ class Connection:
             transaction_mode=transaction_mode,
             committed=committed,
         )
-        self._functions = getattr(self._executor, "functions", None) or Functions(self._readers)
         self.lock = self._readers.lock
         self.unusable: Exception | None = None  # from here on; what was made in part closes nothing
         self.run = self._executor.run
@@ -269,17 +266,13 @@ class Connection:
     def _create(self, name: str, narg: int, code: object, register: Callable[[FunctionRegistry], None]) -> None:
         self.check()
         with self.lock:
-            self._functions.create(name, narg, code, register)
-            self._note_local()
-
-    def _note_local(self) -> None:
-        vars(self._executor)["local_functions"] = frozenset(map(without_kind, self._functions._local))
+            self._executor.functions.create(name, narg, code, register)
 
     def enable_load_extension(self, enabled: bool, /) -> None:
         """Whether :meth:`load_extension` may be called; off at first."""
         self.check()
         with self.lock:
-            self._functions.enable_loading(enabled=enabled)
+            self._executor.functions.enable_loading(enabled=enabled)
 
     def load_extension(self, path: str, /, *, entrypoint: str | None = None) -> None:
         """Load functions, collations and modules for the *reads* of this connection; see :meth:`create_function`.
@@ -288,8 +281,7 @@ class Connection:
         """
         self.check()
         with self.lock:
-            self._functions.load(Library(os.fspath(path), entrypoint))
-            self._note_local()
+            self._executor.functions.load(Library(os.fspath(path), entrypoint))
 
     def getlimit(self, category: int, /) -> int:
         """One of SQLite's limits (``SQLITE_LIMIT_*``) on this connection's readers."""

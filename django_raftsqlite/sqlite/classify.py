@@ -81,15 +81,12 @@ class Classified:
     counting: bool = False
 
 
-def classify(connection: apsw.Connection, sql: str, local_functions: frozenset[str] = _NO_FUNCTIONS) -> Classified:
+def classify(connection: apsw.Connection, sql: str) -> Classified:
     """Classify one statement; prepares it on ``connection``, without running it, unless its text tells all.
 
     The classification is kept by text, for all connections with the same registrars, and stays right when the
     schema changes: READ or WRITE follows from the verb alone, as long as the connection has no temporary or
     attached tables. Once it has (``connection.private``), its statements are classified afresh each time.
-
-    ``local_functions`` are the functions, collations and modules (lower case) registered on this connection alone: a
-    write that uses one is refused, since no other node has it.
 
     Raises ProgrammingError for several statements in one text; NotSupportedError for what a replicated
     database refuses; apsw.Error where SQLite cannot prepare it.
@@ -97,22 +94,17 @@ def classify(connection: apsw.Connection, sql: str, local_functions: frozenset[s
     try:
         found: Classified = connection.classified[sql]  # type: ignore[attr-defined]
     except (KeyError, AttributeError):
-        return _classify_anew(connection, sql, local_functions)
-    if local_functions and found.kind is Kind.WRITE:
-        _refuse_local(sql, found.functions, local_functions)
+        return _classify_anew(connection, sql)
     return found
 
 
-def _classify_anew(connection: apsw.Connection, sql: str, local_functions: frozenset[str]) -> Classified:
+def _classify_anew(connection: apsw.Connection, sql: str) -> Classified:
     found = _classify(connection, sql)
-    if local_functions and found.kind is Kind.WRITE:
-        _refuse_local(sql, found.functions, local_functions)
     if isinstance(connection, Connection):
         if found.private:
             connection.private = True
             connection.classified = {}
-        # With functions of its own, this connection prepares what others could not.
-        if not connection.private and not local_functions and found.kind is not Kind.LOCAL:
+        if not connection.private and found.kind is not Kind.LOCAL:
             _remember(connection.classified, sql, found)
     return found
 
@@ -500,12 +492,3 @@ def _is_physical(table: str) -> bool:
 
 def _refuse_stacked() -> None:
     raise ProgrammingError("You can only execute one statement at a time.")
-
-
-def _refuse_local(sql: str, functions: frozenset[str], local: frozenset[str]) -> None:
-    used = functions & local or {token.name.lower() for token in tokens(sql)} & local
-    if used:
-        raise NotSupportedError(
-            f"{min(used)}() is registered on this connection only; a write may use only what every node has. Register"
-            " functions with OPTIONS['functions'], and create an extension's virtual tables in the schema temp."
-        )

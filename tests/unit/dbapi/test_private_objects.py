@@ -9,7 +9,7 @@ import apsw
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.exceptions import NotSupportedError, OperationalError, TransactionConflict
+from django_raftsqlite.exceptions import NotSupportedError, TransactionConflict
 from tests.support.direct_node import DirectNode
 
 EXTENSION = Path(apsw.__file__).with_name("sqlite_extra_binaries") / "spellfix.so"
@@ -59,7 +59,7 @@ def test_a_module_of_an_extension_serves_temporary_tables_only(
 ) -> None:
     connection.enable_load_extension(True)
     connection.load_extension(str(EXTENSION))
-    with pytest.raises(NotSupportedError, match=r"spellfix1.* is registered on this connection only"):
+    with pytest.raises(NotSupportedError, match="module spellfix1 is registered on this connection only"):
         connection.execute("CREATE VIRTUAL TABLE words USING spellfix1")
     assert not node.submitted
     connection.execute("CREATE VIRTUAL TABLE temp.words USING spellfix1")
@@ -70,6 +70,6 @@ def test_a_module_of_an_extension_serves_temporary_tables_only(
 def test_nor_does_it_enter_the_log_if_sql_loaded_it(connection: dbapi.Connection, node: DirectNode) -> None:
     connection.enable_load_extension(True)
     connection.execute("SELECT load_extension(?)", (str(EXTENSION),))
-    with pytest.raises((NotSupportedError, OperationalError), match=r"module.* spellfix1"):
+    with pytest.raises(NotSupportedError, match="module spellfix1"):
         connection.execute("CREATE VIRTUAL TABLE words USING spellfix1")
     assert not node.submitted

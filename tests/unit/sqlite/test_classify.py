@@ -202,28 +202,6 @@ class TestCache:
         reader.execute("DROP TABLE temp.t")
         assert classify(reader, sql).kind is Kind.WRITE
 
-    def test_what_one_connection_has_is_not_taken_for_everybodys(self, replica: Replica) -> None:
-        """Its functions let it prepare what the others cannot."""
-        one, two = (open_reader(replica.path, REGISTRARS) for _ in range(2))
-        one.create_scalar_function("mine", lambda: 1, 0)
-        sql = "INSERT INTO t(a) SELECT mine() /* not cached */"
-        with pytest.raises(NotSupportedError, match=r"mine\(\) is registered on this connection only"):
-            classify(one, sql, frozenset({"mine"}))
-        with pytest.raises(apsw.SQLError, match="no such function"):
-            classify(two, sql)
-        one.close()
-        two.close()
-
-    def test_local_functions_are_refused_in_cached_writes_too(self, reader: Connection) -> None:
-        """A function of this connection may hide one that all nodes have, and a collation is no function."""
-        sql = "UPDATE t SET a = upper(a)"
-        classify(reader, sql)
-        with pytest.raises(NotSupportedError):
-            classify(reader, sql, frozenset({"upper"}))
-        with pytest.raises(NotSupportedError):
-            classify(reader, "DELETE FROM t WHERE a < 'x' COLLATE nocase", frozenset({"nocase"}))
-        assert classify(reader, "SELECT upper(a) FROM t", frozenset({"upper"})).kind is Kind.READ
-
 
 class TestRefusals:
     @pytest.mark.parametrize(
