@@ -139,7 +139,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "No restore drill of {{ $labels.alias }} has passed for eight days"
-          description: "Check the timer that runs manage.py raft drill."
+          description: "raft serve runs it after a nightly backup. manage.py raft status says if it lacks the room."
       - alert: RaftNotArchived
         expr: raftsqlite_archive_gap > 0 or raftsqlite_archive_failing > 0 or delta(raftsqlite_archive_behind_entries[15m]) > 0
         for: 15m

@@ -56,7 +56,7 @@ def with_port(host: str, port: int) -> str:
 class Project:
     """What the files need to know of the settings.
 
-    ``followers`` maps each alias that follows the default one to whether it is a cache. ``folders`` are those that
+    ``followers`` are the aliases that follow the default one, and inherit its archive. ``folders`` are those that
     the service writes to besides its own, and ``archive_folder`` is the one of them that all machines share.
     ``local`` has the paths within the project that are not deployed.
     """
@@ -64,7 +64,7 @@ class Project:
     settings_module: str
     application: str
     has_tasks: bool
-    followers: Mapping[str, bool]
+    followers: tuple[str, ...]
     folders: tuple[str, ...] = ()
     archive_folder: str | None = None
     local: tuple[str, ...] = ()
@@ -122,9 +122,9 @@ class Plan:
         archive = {} if self.archive is None else {"archive": {"storage": self.archive}}
         options = {"node": with_port(host, RAFT_PORT), **members, "tls": tls, "host": False, **archive}
         databases = {DEFAULT_DB_ALIAS: {"NAME": f"/var/lib/{self.name}/db.sqlite3", "OPTIONS": options}}
-        for alias, is_cache in project.followers.items():
+        for alias in project.followers:
             # Without a NAME, a follower's file lies beside that of the default database.
-            databases[alias] = {"NAME": "", "OPTIONS": {} if is_cache else archive}
+            databases[alias] = {"NAME": ""}
         lines = [
             f"# The settings of the machine {host}, from raft init.",
             '# With "host": false, only raft serve hosts the nodes, so they stop when the service stops.',

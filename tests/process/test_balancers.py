@@ -33,7 +33,7 @@ PROGRAMS = {"haproxy": "haproxy", "nginx": "nginx-light"}
 """The programs, and Debian's packages of them."""
 
 HOSTS = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
-PROJECT = Project("shop.settings", "shop.wsgi", has_tasks=False, followers={})
+PROJECT = Project("shop.settings", "shop.wsgi", has_tasks=False, followers=())
 LIMIT = 100_000
 BLOG = Plan("blog", None, ("10.0.0.4",), "blog", (".blog.example.com",), 2 * LIMIT)
 FILES = Plan("shop", None, HOSTS, "shop", ("shop.example.com",), LIMIT).files(PROJECT, [BLOG])

@@ -305,8 +305,11 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
     made = [crew.machine(each, peers=peers, **group) for each in peers]
     for machine in made:
         machine.start("shop-node")
+    for machine in made:
+        machine.manage("raft", "status", "--wait", str(PATIENCE))
     crew.do(lines, made[0])
-    assert rows_in(made[1].file) == rows_in(newest)
+    made[0].manage("raft", "verify")
+    assert set(rows_in(made[1].file)) > set(rows_in(newest)), "the archive has the writes since that backup"
     crew.end()
 
     stop, put_aside, start, *load = book.take("A node is suspect", 1)  # "No member is healthy"

@@ -82,8 +82,6 @@ class Site:
             elif "exit status 1" in comment:
                 with pytest.raises(Failed, match=r"^exit status 1 "):
                     self.hosts.run(line, on=on)
-            elif found := re.match(r"until (\S+) is a voter", comment):
-                self.until(line, on, rf"{found[1]}:7100 .* yes$[\s\S]*{found[1]}:7200 .* yes$")
             else:
                 said = self.hosts.run(line, on=on, answers=ANSWERS)
         return said

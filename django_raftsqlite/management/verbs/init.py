@@ -17,7 +17,6 @@ from django.db import DEFAULT_DB_ALIAS
 from django.http.request import validate_host
 from django.urls import is_valid_path
 
-from ...checks.caches import only_caches
 from ...common.wording import listed
 from ...configuration.following import with_followers
 from ...status import aliases
@@ -161,7 +160,7 @@ def _project(plan: Plan) -> Project:
         settings_module=_settings_module(),
         application=f"{module}:{attribute}",
         has_tasks=apps.is_installed("django_tasks_db"),
-        followers={alias: only_caches(alias) for alias in group[1:]},
+        followers=tuple(group[1:]),
         folders=tuple(dict.fromkeys(on_machines.values())),
         archive_folder=on_machines.get(archive or ""),
         local=tuple(dict.fromkeys(str(path) for path in local if path is not None and path.parts)),

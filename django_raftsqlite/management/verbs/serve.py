@@ -246,7 +246,7 @@ def _backup(options: Mapping[str, Any], environment: Mapping[str, str]) -> Backu
     at = options["backup_at"]
     if at is None or not nightly.archived_aliases():
         return None
-    arguments = (*_raft(), "backup", "--nightly", f"{at:%H:%M}", "--keep", str(options["keep"]))
+    arguments = (*_raft(), "backup", "--nightly", f"{at:%H:%M}", "--keep", str(options["keep"]), "--drill")
 
     def next_due() -> float:
         return nightly.period(at, datetime.now(UTC))[1].timestamp()
