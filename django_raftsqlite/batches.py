@@ -20,10 +20,10 @@ from django.utils.asyncio import async_unsafe
 
 from . import exceptions as driver
 from .base import driver_style
-from .common.clock import monotonic
 from .configuration import configure
 from .consistency import AliasUsage
 from .gateway import Fence, Gateway, Result, batches, gateway
+from .gateway.batches import OUTAGES, TOLD_EVERY, count_dropped  # noqa: F401 - earlier releases had them here
 from .gateway.connections import fences_of, has_node, in_own_transaction
 from .retrying import note_commit
 
@@ -35,13 +35,8 @@ Answer = Result | Exception
 """What a statement gave: ``columns``, ``rows``, ``rowcount`` and ``lastrowid``, or the error (of ``django.db``)."""
 Failed = Callable[[Exception], object]
 
-TOLD_EVERY = 10.0
-"""Seconds from one line in the log about writes that were dropped to the next."""
 SHOWN = 200
 """Characters of a statement in the log; its parameters are never there."""
-
-OUTAGES = (driver.Unavailable, driver.LeaseTimeout, driver.CommitOutcomeUnknown, driver.HostLost)
-"""The causes of errors that are not a statement's own."""
 
 
 @async_unsafe
@@ -99,16 +94,30 @@ def send(
     timeout: float | None = None,
     failed: Failed | None = None,
 ) -> None:
-    """Queue statements, and return at once. Within ``atomic()`` they are sent after its COMMIT, or never.
+    """Queue statements, and do not wait for them. Within ``atomic()`` they are sent after its COMMIT, or never.
 
-    Statements are dropped and counted if the queue is full, or if the cluster cannot take them within ``timeout``
+    A caller that is faster than the cluster waits for room in the queue. Statements are dropped and counted if the
+    queue is full and has stood still for half a second, or if the cluster cannot take them within ``timeout``
     seconds (default: ``OPTIONS["timeout"]``). ``failed`` is called with each error, also for dropped statements, and
     must not wait for another batch. Without ``failed``, errors go to the log.
 
     Raises ProgrammingError for a statement that is not allowed in a batch, but never an error from the cluster.
     """
+    _send(statements, atomic=atomic, using=using, timeout=timeout, failed=failed, paced=True)
+
+
+def _send(
+    statements: Sequence[Statement],
+    *,
+    atomic: bool,
+    using: str,
+    timeout: float | None,
+    failed: Failed | None,
+    paced: bool,
+) -> None:
+    """Do what :func:`send` does. Unless the call is ``paced``, a full queue drops the statements at once."""
     connection = connections[using]
-    sent = _Sent(using, _asked(connection, statements), atomic, timeout, failed, fences_of(connection))
+    sent = _Sent(using, _asked(connection, statements), atomic, timeout, failed, fences_of(connection), paced)
     if in_own_transaction(connection):
         transaction.on_commit(sent.deliver, using=using, robust=True)
     else:
@@ -161,6 +170,7 @@ class _Sent:
     timeout: float | None
     failed: Failed | None
     fences: tuple[Fence, ...]
+    paced: bool
 
     def deliver(self) -> None:
         """Hand it over now. Raises nothing that comes from the group."""
@@ -172,7 +182,7 @@ class _Sent:
         asked = [driver_style(*each) for each in self.asked]
         try:
             answers = node.batches.send(
-                asked, atomic=self.atomic, timeout=self.timeout, patient=False, fences=self.fences
+                asked, atomic=self.atomic, timeout=self.timeout, patient=False, paced=self.paced, fences=self.fences
             )
         except driver.Unavailable as error:
             self._tell([error], node)
@@ -230,28 +240,3 @@ def _as_django(connection: Any, error: Exception) -> Exception:
 def code_of(error: Exception) -> str:
     """Return SQLite's name for the error, or the exception's. Neither contains any of the user's values."""
     return str(getattr(error.__cause__, "sqlite_errorname", None) or type(error).__name__)
-
-
-def count_dropped(node: Gateway, why: Exception) -> None:
-    """Record in the metrics and the log that the group did not take a write which nobody waited for."""
-    node.note("dropped")
-    _dropped.add(why)
-
-
-class _Dropped:
-    """Says in the log how many writes were dropped, every few seconds. Any thread; a race costs a number."""
-
-    def __init__(self) -> None:
-        self._count = 0
-        self._told = -TOLD_EVERY
-
-    def add(self, why: Exception) -> None:
-        """One more."""
-        self._count += 1
-        now = monotonic()
-        if now - self._told >= TOLD_EVERY:
-            count, self._count, self._told = self._count, 0, now
-            logger.warning("writes that nobody waited for were dropped (%d): %s", count, why)
-
-
-_dropped = _Dropped()

@@ -22,6 +22,7 @@ from django.db.models.sql import InsertQuery, UpdateQuery
 
 from . import batches
 from .batches import flush
+from .gateway.batches import OUTAGES
 from .signals import send_later_failed
 
 __all__ = ["flush", "insert", "update"]
@@ -69,10 +70,10 @@ def insert(instance: Model, *, using: str | None = None) -> None:
 
 def _send(model: type[Model], sql: str, parameters: Any, using: str) -> None:
     def failed(error: Exception) -> None:
-        if isinstance(error, OperationalError) and isinstance(error.__cause__, batches.OUTAGES):
+        if isinstance(error, OperationalError) and isinstance(error.__cause__, OUTAGES):
             return  # counted, and in the log
         code = batches.code_of(error)
         logger.error("later: a write of %s failed with %s", model._meta.label, code)
         send_later_failed(using, model, code)
 
-    batches.send([(sql, tuple(parameters))], using=using, failed=failed)
+    batches._send([(sql, tuple(parameters))], atomic=True, using=using, timeout=None, failed=failed, paced=False)

@@ -81,6 +81,11 @@ class Inbox:
         self.position = 0
         """The id of the newest row that was delivered."""
 
+    @property
+    def has_consumers(self) -> bool:
+        """Whether any channel of this process is in use."""
+        return self._running
+
     def owns(self, channel: str) -> bool:
         """Return whether this is the channel of a consumer in this process."""
         return f"{self._outbox.prefix}!" in channel

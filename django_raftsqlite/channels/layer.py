@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
 import os
 import secrets
 import threading
 from collections.abc import Callable, Mapping
+from concurrent.futures import Executor, ThreadPoolExecutor
 from typing import Any, NamedTuple, TypeVar
 
 import msgpack
@@ -16,10 +18,12 @@ from channels.layers import BaseChannelLayer
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, OperationalError, connections
 
-from ..batches import count_dropped
+from ..common.clock import monotonic
 from ..exceptions import Unavailable
 from ..gateway import Gateway, gateway
+from ..gateway.batches import STALLED, count_dropped
 from ..gateway.connections import has_node
+from ..gateway.relay import Relayed
 from . import table
 from .inbox import LOOK, Inbox
 from .outbox import Outbox
@@ -41,12 +45,14 @@ class _Process(NamedTuple):
     node: Gateway
     outbox: Outbox
     inbox: Inbox
+    threads: Executor
 
 
 class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
     """A channel layer whose messages are rows of a replicated table; see docs/channels.md.
 
-    Any thread and any event loop may use it. Whatever reads the database runs in the loop's default executor.
+    Any thread and any event loop may use it. Whatever may block runs in the layer's own threads: writes in the
+    outbox's one thread, in the order of the calls, and everything else in a pool.
     """
 
     extensions = ["groups", "flush"]
@@ -86,22 +92,27 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
 
     async def new_channel(self, prefix: str = "specific") -> str:
         """Return the name of a new channel, which only this process can receive from."""
-        process = await self._process()
+        process = self._process()
         channel = f"{prefix}.{process.outbox.prefix}!{secrets.token_hex(8)}"
-        await self._run(process.inbox.open, channel)
+        await self._run(process.threads, process.inbox.open, channel)
         return channel
 
     async def send(self, channel: str, message: Message) -> None:
-        """Queue a message for a channel. Raises ChannelFull and MessageTooLarge."""
+        """Hand a message for a channel to the hosting process. Raises ChannelFull and MessageTooLarge."""
         self.require_valid_channel_name(channel)
-        body, process = _encode(message), await self._process()
-        await self._run(self._send, process, channel, body)
-        await self._pace(process)
+        body, process = _encode(message), self._process()
+        row = _row(Kind.DIRECT, channel, process.outbox.new_id(), self.expiry, body)
+        try:
+            await self._write(process, table.INSERT, row, channel=channel)
+        except OperationalError as error:
+            if not isinstance(error.__cause__, Unavailable):
+                raise
+            raise ChannelFull(channel) from error
 
     async def receive(self, channel: str) -> Message:
         """Return the next message of a channel. A call that is cancelled loses no message."""
         self.require_valid_channel_name(channel)
-        process, named = await self._process(), "!" not in channel
+        process, named = self._process(), "!" not in channel
         if not named and not process.inbox.owns(channel):  # channels_redis raises the same class
             raise AssertionError(f"only the process whose new_channel() returned {channel!r} can receive from it")
         while (body := process.inbox.pop(channel)) is None:
@@ -110,7 +121,7 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
                 continue
             position = process.inbox.position
             try:
-                if not await self._run(self._take, process, channel):
+                if not await self._run(process.threads, self._take, process, channel):
                     await process.inbox.wait(channel, position)
             except OperationalError as error:  # `runworker` would end
                 logger.warning("cannot receive from the channel %s, retrying: %s", channel, error)
@@ -122,88 +133,106 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
         """Add a channel to a group. This writes nothing if the channel belongs to this process."""
         self.require_valid_group_name(group)
         self.require_valid_channel_name(channel)
-        process = await self._process()
+        process = self._process()
         if process.inbox.owns(channel):
-            await self._run(process.inbox.join, group, channel, self.group_expiry)
+            await self._run(process.threads, process.inbox.join, group, channel, self.group_expiry)
             return
         sql, kind = (table.INSERT, Kind.JOIN) if "!" in channel else (table.ADD_MEMBER, Kind.MEMBER)
-        await self._run(process.outbox.write, sql, _row(kind, group, channel, self.group_expiry))
-        await process.outbox.drain(0)
+        await self._write(process, sql, _row(kind, group, channel, self.group_expiry), wait=True)
 
     async def group_discard(self, group: str, channel: str) -> None:
         """Remove a channel from a group. This writes nothing if the channel belongs to this process."""
         self.require_valid_group_name(group)
         self.require_valid_channel_name(channel)
-        process = await self._process()
+        process = self._process()
         if process.inbox.owns(channel):
             process.inbox.leave(group, channel, self.expiry)
             return
         if "!" in channel:
-            await self._run(process.outbox.write, table.INSERT, _row(Kind.LEAVE, group, channel, self.group_expiry))
+            await self._write(process, table.INSERT, _row(Kind.LEAVE, group, channel, self.group_expiry), wait=True)
         else:
-            await self._run(process.outbox.write, table.DISCARD_MEMBER, (group, channel))
-        await process.outbox.drain(0)
+            await self._write(process, table.DISCARD_MEMBER, (group, channel), wait=True)
 
     async def group_send(self, group: str, message: Message) -> None:
-        """Queue one row for all members of a group. Raises MessageTooLarge; what finds no room is dropped."""
+        """Hand one row for all members of a group to the hosting process. Raises MessageTooLarge."""
         self.require_valid_group_name(group)
-        body, process = _encode(message), await self._process()
-        await self._run(self._group_send, process, group, body)
-        await self._pace(process)
+        body, process = _encode(message), self._process()
+        row = _row(Kind.GROUP, group, process.outbox.new_id(), self.expiry, body)
+        try:
+            await self._write(process, table.INSERT, row)
+        except OperationalError as error:
+            if not isinstance(error.__cause__, Unavailable):
+                raise
+            count_dropped(process.node, error)
 
     async def flush(self) -> None:
         """Remove all messages and groups, in all processes."""
-        await self._run(self._flush, await self._process())
+        process = self._process()
+        await self._run(process.outbox.thread, self._flush, process)
 
-    async def _process(self) -> _Process:
+    def _process(self) -> _Process:
+        """Return the layer's state in this process. Nothing is read or started yet."""
         opened = self._opened
         if opened is None or opened.pid != os.getpid() or opened.node.closed:
-            node = await self._run(gateway, self.database)
+            node = gateway(self.database)
             outbox = Outbox(node)
-            fresh = _Process(os.getpid(), node, outbox, Inbox(node, outbox, self.get_capacity))
+            inbox = Inbox(node, outbox, self.get_capacity)
+            fresh = _Process(os.getpid(), node, outbox, inbox, ThreadPoolExecutor(None, "raftsqlite-channels"))
             with self._mutex:
                 if self._opened is opened:
                     self._opened = fresh
         assert self._opened is not None
         return self._opened
 
-    async def _run(self, work: Callable[..., T], *arguments: Any) -> T:
+    async def _run(self, threads: Executor, work: Callable[..., T], *arguments: Any) -> T:
         def run() -> T:
             with connections[self.database].wrap_database_errors:
                 return work(*arguments)
 
-        return await asyncio.get_running_loop().run_in_executor(None, run)
+        return await asyncio.get_running_loop().run_in_executor(threads, run)
 
-    async def _pace(self, process: _Process) -> None:
-        """Slow a loop of sends down to the pace of the log, so that it cannot overrun the queues on its way."""
-        if await process.outbox.drain(int(min(self.capacity, 1000)) // 4):
-            await self._run(process.inbox.catch_up)
+    async def _write(
+        self, process: _Process, sql: str, values: tuple[Any, ...], *, channel: str = "", wait: bool = False
+    ) -> None:
+        """Return when the hosting process has a write. ``channel`` must have room; ``wait`` awaits the commit."""
+        outbox, called = process.outbox, monotonic()
 
-    def _send(self, process: _Process, channel: str, body: bytes) -> None:
-        _, node, outbox, inbox = process
-        try:
-            if "!" in channel:
-                full = inbox.is_full(channel)
-            else:
-                unread = outbox.under_way(Kind.DIRECT, channel)
-                if node.rows(TABLE.lookup):
-                    unread.update(detail for (detail,) in node.rows(table.UNREAD, (channel, node.log_time())))
-                full = len(unread) >= self.get_capacity(channel)
-            if full:
-                raise ChannelFull(channel)
-            outbox.write(table.INSERT, _row(Kind.DIRECT, channel, outbox.new_id(), self.expiry, body))
-        except Unavailable as error:
-            raise ChannelFull(channel) from error
+        def write() -> Relayed:
+            with outbox.failing_since(called):
+                if channel and self._is_full(process, channel):
+                    raise ChannelFull(channel)
+                batch = outbox.write(sql, values)
+            # Senders keep to the pace of the log, so that they cannot overrun the queues on the way.
+            if outbox.drain(int(min(self.capacity, 1000)) // 4, STALLED):
+                process.inbox.catch_up()
+            return batch
 
-    def _group_send(self, process: _Process, group: str, body: bytes) -> None:
-        try:
-            process.outbox.write(table.INSERT, _row(Kind.GROUP, group, process.outbox.new_id(), self.expiry, body))
-        except Unavailable as error:
-            count_dropped(process.node, error)
+        batch = await self._run(outbox.thread, write)
+        if outbox.is_local and not process.inbox.has_consumers:
+            # This may be a job, and nobody else would have the write if the process ended now.
+            await self._run(process.threads, outbox.wait, batch, process.node.config.timeout)
+        elif wait:
+            await self._run(process.threads, outbox.wait, batch, STALLED)
+
+    def _is_full(self, process: _Process, channel: str) -> bool:
+        if "!" in channel:
+            return process.inbox.is_full(channel)
+        node, outbox = process.node, process.outbox
+
+        def has_no_room() -> bool:
+            under_way = outbox.under_way(Kind.DIRECT, channel)
+            values = (channel, node.log_time(), json.dumps(under_way))
+            stored: int = node.rows(table.UNREAD, values)[0][0] if node.rows(TABLE.lookup) else 0
+            return bool(stored + len(under_way) >= self.get_capacity(channel))
+
+        if not has_no_room():
+            return False
+        outbox.drain(0, STALLED)  # a worker may already have taken what still counts as under way
+        return has_no_room()
 
     def _take(self, process: _Process, channel: str) -> bool:
         """Try to move the next message of a named channel into this process. Return False if there is none."""
-        _, node, _, inbox = process
+        node, inbox = process.node, process.inbox
         inbox.catch_up(start=True)
         now = node.log_time()
         rows = node.rows(table.NEXT, (channel, now)) if node.rows(TABLE.lookup) else []
@@ -217,7 +246,8 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
         return bool(rows)
 
     def _flush(self, process: _Process) -> None:
-        asked = process.outbox.statements((table.CLEAR, ()), (table.INSERT, _row(Kind.FLUSH, "", "", self.expiry)))
+        process.outbox.drain(0, process.node.config.timeout)
+        asked = [*TABLE.statements, (table.CLEAR, ()), (table.INSERT, _row(Kind.FLUSH, "", "", self.expiry))]
         for answer in process.node.batches.execute(asked, atomic=False):
             if isinstance(answer, Exception):
                 raise answer

@@ -2,33 +2,32 @@
 
 from __future__ import annotations
 
-import asyncio
-import functools
-import logging
 import secrets
-import threading
-from concurrent.futures import Future
-from contextlib import suppress
-from itertools import count, islice
+from collections.abc import Iterator
+from concurrent import futures
+from contextlib import contextmanager, suppress
+from itertools import count
+from math import inf
 from typing import Any
 
-from ..batches import OUTAGES, count_dropped
 from ..common.clock import monotonic
+from ..exceptions import Error, Unavailable
 from ..gateway import Gateway
-from ..gateway.batches import Answer, Asked
-from .table import PRUNE, TABLE
+from ..gateway.batches import Asked
+from ..gateway.relay import Relayed
+from .table import ONCE, PRUNE, TABLE
 
-logger = logging.getLogger("django_raftsqlite.channels")
-
-STALLED = 0.5
-"""Seconds after which nobody waits for a write any more: there is no leader, or a transaction is in its way."""
 PRUNE_EVERY = 1.0
+USUAL_COMMIT = 0.02
+"""Seconds after which a wait checks that it is not held up by its own process."""
+REMEMBERED = 60
+"""Seconds beyond the timeout for which the table recognizes a write that arrives again."""
 
 
 class Outbox:
-    """Hands rows to the process's queue of writes, and knows which of them are still under way.
+    """Hands rows to the hosting process, and knows which of them are still under way.
 
-    Any thread may call it; ``_mutex`` guards ``_pending``.
+    Only ``thread`` writes, so that writes keep their order. Any thread may use the ids and :meth:`wait`.
     """
 
     def __init__(self, node: Gateway) -> None:
@@ -36,9 +35,16 @@ class Outbox:
         self.numbers = count(1)
         """Orders this process's messages and its changes of memberships."""
         self._node = node
-        self._mutex = threading.Lock()
-        self._pending: dict[Future[None], tuple[float, tuple[Any, ...]]] = {}
+        self._relay = node.relay()
+        self.thread = self._relay.sending
+        self._writes = count(1)
         self._pruned = 0.0
+        self._failure = (-inf, "")
+
+    @property
+    def is_local(self) -> bool:
+        """Whether writes wait in this process, and so would end with it."""
+        return self._relay.is_local
 
     def new_id(self) -> str:
         """Return the ``detail`` of a new message."""
@@ -49,48 +55,50 @@ class Outbox:
         prefix, _, number = detail.partition(".")
         return int(number) if prefix == self.prefix else None
 
-    def statements(self, *asked: Asked) -> list[Asked]:
-        """Return the statements with the upkeep that is due: creating the table, and removing expired rows."""
+    def write(self, sql: str, values: tuple[Any, ...]) -> Relayed:
+        """Return when the hosting process has a write. Raises Unavailable; a later failure is logged."""
+        statements: list[Asked] = []
         if not self._node.rows(TABLE.lookup):
-            return [*TABLE.statements, *asked]
-        if monotonic() - self._pruned < PRUNE_EVERY:
-            return [*asked]
-        self._pruned = monotonic()
-        return [(PRUNE, ()), *asked]
+            self._relay.send(TABLE.statements)
+        elif monotonic() - self._pruned >= PRUNE_EVERY:
+            self._pruned = monotonic()
+            statements.append((PRUNE, ()))
+        if not self._node.hosting:
+            remembered = round((self._node.config.timeout + REMEMBERED) * 1000)
+            statements.append((ONCE, (f"{self.prefix}!", remembered, next(self._writes))))
+        return self._relay.send([*statements, (sql, values)])
 
-    def write(self, sql: str, values: tuple[Any, ...]) -> None:
-        """Queue a write. Raises Unavailable if the queue is full; a later failure is logged."""
-        answers = self._node.batches.send(self.statements((sql, values)), atomic=False, patient=False)
-        settled: Future[None] = Future()
-        settled.set_running_or_notify_cancel()  # so that a task which gives up waiting cannot cancel it
-        with self._mutex:
-            self._pending[settled] = monotonic(), values
-        answers.add_done_callback(functools.partial(self._settle, settled))
+    @contextmanager
+    def failing_since(self, called: float) -> Iterator[None]:
+        """Let a timeout in the block also fail the calls that wait behind it, so that timeouts do not add up."""
+        failed, why = self._failure
+        if called < failed:
+            raise Unavailable(why, "too slow")
+        try:
+            yield
+        except Error as error:
+            self._failure = monotonic(), str(error)
+            raise
 
-    def under_way(self, kind: int, target: str) -> set[str]:
+    def under_way(self, kind: int, target: str) -> list[str]:
         """Return the ids of the messages to a target that may not be in the table yet."""
-        with self._mutex:
-            return {values[2] for _, values in self._pending.values() if values[:2] == (kind, target)}
+        rows = (batch.statements[-1][1] for batch in self._relay.unsettled())
+        return [values[2] for values in rows if values[:2] == (kind, target)]
 
-    async def drain(self, most: int) -> bool:
+    def drain(self, most: int, stalled: float) -> bool:
         """Wait until at most so many writes are under way, unless they have stalled. Return whether it waited."""
-        with self._mutex:
-            if len(self._pending) <= most:
-                return False
-            oldest, _ = next(iter(self._pending.values()))
-            settled = next(islice(reversed(self._pending), most, None))
-        left = oldest + STALLED - monotonic()
-        if left > 0:
-            with suppress(TimeoutError):
-                await asyncio.wait_for(asyncio.wrap_future(settled), left)
-        return left > 0
+        unsettled = self._relay.unsettled()
+        return len(unsettled) > most and self.wait(unsettled[-most - 1], stalled)
 
-    def _settle(self, settled: Future[None], answers: Future[list[Answer]]) -> None:
-        with self._mutex:
-            del self._pending[settled]
-        settled.set_result(None)
-        error = answers.exception() or answers.result()[-1]
-        if isinstance(error, OUTAGES):
-            count_dropped(self._node, error)
-        elif isinstance(error, Exception):
-            logger.error("a write of the channel layer failed: %s", error)
+    def wait(self, batch: Relayed, stalled: float) -> bool:
+        """Return True when a write is settled, or False once the oldest write has waited ``stalled`` seconds.
+
+        The wait also ends if this process is in a transaction, which may be the caller's and holds all writes up.
+        """
+        oldest = next(iter(self._relay.unsettled()), batch).since
+        if futures.wait([batch.settled], max(oldest + USUAL_COMMIT - monotonic(), 0)).done:
+            return True
+        with suppress(Error):
+            if monotonic() < oldest + stalled and not self._node.is_in_transaction():
+                futures.wait([batch.settled], max(oldest + stalled - monotonic(), 0))
+        return batch.settled.done()

@@ -45,6 +45,10 @@ TABLE = OwnTable(
 INSERT = f"INSERT INTO {NAME} (kind, target, detail, expires, body) VALUES (?, ?, ?, raftsqlite_time() + ?, ?)"
 ADD_MEMBER = f"{INSERT} ON CONFLICT DO UPDATE SET expires = excluded.expires"
 DISCARD_MEMBER = f"DELETE FROM {NAME} WHERE kind = {Kind.MEMBER} AND target = ? AND detail = ?"
+# A sender counts its writes in `taken`, as a member of no group. NULL fails a write that arrives a second time.
+ONCE = f"""INSERT INTO {NAME} (kind, target, detail, expires, taken, body)
+    VALUES ({Kind.MEMBER}, '', ?, raftsqlite_time() + ?, ?, x'')
+    ON CONFLICT DO UPDATE SET taken = iif(taken < excluded.taken, excluded.taken, NULL), expires = excluded.expires"""
 PRUNE = f"DELETE FROM {NAME} WHERE expires < raftsqlite_time()"
 CLEAR = f"DELETE FROM {NAME}"
 TAKE_DIRECT = f"DELETE FROM {NAME} WHERE id = ?"
@@ -52,7 +56,8 @@ TAKE_AS_MEMBER = f"UPDATE {NAME} SET taken = ?1 WHERE id = ?2 AND taken < ?1"
 
 NEWEST = f"SELECT coalesce(max(id), 0) FROM {NAME}"
 AFTER = f"SELECT id, kind, target, detail, expires, body FROM {NAME} WHERE id > ? ORDER BY id"
-UNREAD = f"SELECT detail FROM {NAME} WHERE target = ? AND kind = {Kind.DIRECT} AND expires > ?"
+UNREAD = f"""SELECT count(*) FROM {NAME} WHERE target = ? AND kind = {Kind.DIRECT} AND expires > ?
+    AND detail NOT IN (SELECT value FROM json_each(?))"""
 NEXT = f"""
 SELECT id, NULL, expires, body FROM {NAME} WHERE target = ?1 AND kind = {Kind.DIRECT} AND expires > ?2
 UNION ALL

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
@@ -30,6 +31,7 @@ from ..sqlite.tables import load_state, read_base, read_protocol
 from . import batches, locks
 from .connections import require_node
 from .files import DatabaseFile
+from .relay import Relay
 
 Availability = Literal["leader", "election", "down"]
 """Whether a node can write: it has a leader, it reaches enough voters to get one, or neither."""
@@ -180,6 +182,20 @@ class Gateway:
     def batches(self) -> batches.Sender:
         """This process's queue of writes, which take effect in the order in which they are handed over."""
         return batches.sender(self._node, self.config.timeout)
+
+    def relay(self) -> Relay:
+        """Return a new queue of writes that survive the end of this process."""
+        return Relay(self._node)
+
+    @property
+    def hosting(self) -> bool:
+        """Whether this process hosts the node. A process that does so keeps the node until it is closed."""
+        return self._node.hosting
+
+    def is_in_transaction(self) -> bool:
+        """Return whether any thread of this process has a transaction that writes. Raises as :meth:`status`."""
+        here = (self.config.address, os.getpid())
+        return any((each["node"], each["process"]) == here for each in self.status()["transactions"])
 
     def has_log_time(self) -> bool:
         """Return whether the group's protocol lets writes call `raftsqlite_time()`. Raises as :meth:`reading`."""

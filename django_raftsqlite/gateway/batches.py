@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import multiprocessing
 import os
 import threading
@@ -10,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, wait
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from multiprocessing.util import Finalize
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from ..common.clock import monotonic
 from ..dbapi import reading
@@ -33,6 +34,8 @@ from ..sqlite.entry import Column, Fence, Result, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.text import CONTROL, traits
 
+logger = logging.getLogger("django_raftsqlite.batches")
+
 Asked = tuple[str, Any]
 """A statement's text, and its parameters."""
 Answer = Result | Exception
@@ -48,9 +51,14 @@ TOGETHER_BYTES = 256 * 1024
 
 GRACE = 0.5
 SHORTEST = 0.1
+STALLED = 0.5
+"""Seconds after which a request counts as stalled: there is no leader, or a transaction is in its way."""
+TOLD_EVERY = 10.0
+"""Seconds from one line in the log about writes that were dropped to the next."""
 
 _REFUSED = CONTROL | {"SAVEPOINT", "RELEASE"}
-_OUTAGES = (Unavailable, LeaseTimeout, CommitOutcomeUnknown, HostLost)
+OUTAGES = (Unavailable, LeaseTimeout, CommitOutcomeUnknown, HostLost)
+"""The errors that are not a statement's own."""
 
 
 class Limit(NamedTuple):
@@ -109,7 +117,8 @@ class Sender:
         self._waiting: deque[Batch] = deque()
         self._bytes = 0
         self._at_work: list[Batch] = []
-        self._closed = False
+        self._moved = 0.0
+        self.closed = False
         self._thread: threading.Thread | None = None
 
     def send(
@@ -119,30 +128,36 @@ class Sender:
         atomic: bool = True,
         timeout: float | None = None,
         patient: bool = True,
+        paced: bool = False,
         limit: Limit | None = None,
         fences: tuple[Fence, ...] = (),
     ) -> Future[list[Answer]]:
         """Hand statements over, and return at once. The future gets an answer for each, up to what undid them all.
 
         What is not sent within ``timeout`` seconds (default: the node's) is not executed. If too much waits already,
-        this waits for room, or raises Unavailable at once if it is not ``patient``. The future raises what ended the
-        whole request; a callback of it is not to wait for another batch.
+        this waits for room, or raises Unavailable at once if it is not ``patient``. A ``paced`` call waits for room
+        only until the queue stalls. The future raises what ended the whole request; a callback of it is not to wait
+        for another batch.
         """
         check(statements)
         seconds = self._timeout if timeout is None else timeout
         deadline = monotonic() + seconds
         batch = Batch(tuple(statements), atomic, deadline, _size(statements), Future(), limit, fences)
         with self._changed:
+            while paced and not self._has_room(batch) and (left := self._moved + STALLED - monotonic()) > 0:
+                self._changed.wait(left)
             if not self._has_room(batch) and not (
                 patient and self._changed.wait_for(lambda: self._has_room(batch), seconds)
             ):
                 raise Unavailable(
                     f"the write was not sent: {len(self._waiting)} batches are already waiting", "too slow"
                 )
-            if self._closed:
+            if self.closed:
                 raise Unavailable("the write was not sent: this process is about to end", "failed")
             if self._thread is None:
                 self._start()
+            if not self._waiting and not self._at_work:
+                self._moved = monotonic()
             self._waiting.append(batch)
             self._bytes += batch.size
             self._changed.notify_all()
@@ -176,6 +191,12 @@ class Sender:
                 lambda: not self._waiting and not self._at_work, self._timeout if timeout is None else timeout
             )
 
+    def flush_earlier(self, timeout: float) -> bool:
+        """Wait as :meth:`flush` does, but not for what is handed over meanwhile."""
+        with self._changed:
+            earlier = [batch.answers for batch in (*self._at_work, *self._waiting)]
+        return not wait(earlier, timeout).not_done
+
     def flush_fenced(self, fence: Fence) -> None:
         """Return when the batches under a lock are settled, or their time is up."""
         with self._changed:
@@ -192,7 +213,7 @@ class Sender:
     def close(self) -> None:
         """Settle what was handed over, as far as the timeout allows, and end the thread. Idempotent."""
         with self._changed:
-            self._closed = True
+            self.closed = True
         self.flush()
         with self._changed:
             left, self._waiting = self._waiting, deque()
@@ -206,7 +227,7 @@ class Sender:
     def _has_room(self, batch: Batch) -> bool:
         """Whether it may wait with the others; one that is larger than the limit waits alone."""
         full = len(self._waiting) >= MOST_WAITING or self._bytes + batch.size > MOST_BYTES
-        return self._closed or not full or not self._waiting
+        return self.closed or not full or not self._waiting
 
     def _start(self) -> None:
         self._thread = threading.Thread(target=self._work, name="raftsqlite-batches", daemon=True)
@@ -235,7 +256,7 @@ class Sender:
             self._at_work = []
             self._changed.notify_all()
             while not taken:
-                self._changed.wait_for(lambda: self._waiting or self._closed)
+                self._changed.wait_for(lambda: self._waiting or self.closed)
                 if not self._waiting:
                     return []
                 while self._waiting:
@@ -248,7 +269,7 @@ class Sender:
                     self._bytes -= batch.size
                     if batch.answers.set_running_or_notify_cancel():
                         taken.append(batch)
-            self._at_work = taken
+            self._at_work, self._moved = taken, monotonic()
             self._changed.notify_all()
         return taken
 
@@ -340,7 +361,7 @@ def _too_late() -> Unavailable:
 def _run_each(connection: Connection, batch: Batch) -> list[Answer]:
     answers: list[Answer] = []
     for asked in batch.statements:
-        if answers and (isinstance(answers[-1], _OUTAGES) or monotonic() >= batch.deadline):
+        if answers and (isinstance(answers[-1], OUTAGES) or monotonic() >= batch.deadline):
             answers.append(_too_late())
             continue
         try:
@@ -349,7 +370,7 @@ def _run_each(connection: Connection, batch: Batch) -> list[Answer]:
                 answers += _run_all(connection, batch._replace(statements=[asked]))
             else:
                 answers.append(run(connection, asked))
-        except _OUTAGES as error:
+        except OUTAGES as error:
             if not answers:
                 raise
             answers.append(error)
@@ -370,7 +391,7 @@ def _run_all(connection: Connection, batch: Batch) -> list[Answer]:
 
     try:
         run_together(connection, work, batch.deadline)
-    except (TransactionConflict, WriteAborted, LockLost, *_OUTAGES):  # of the whole batch, not of a statement
+    except (TransactionConflict, WriteAborted, LockLost, *OUTAGES):  # of the whole batch, not of a statement
         raise
     except Exception as error:
         # An open foreign key is found by COMMIT, when all have answered.
@@ -447,6 +468,36 @@ def _size(statements: Sequence[Asked]) -> int:
         size += len(sql) + sum(len(value) if isinstance(value, str | bytes) else 8 for value in values)
     return size
 
+
+class _Counting(Protocol):
+    """A node or its gateway."""
+
+    def note(self, what: str, count: int = 1) -> None: ...
+
+
+def count_dropped(node: _Counting, why: Exception) -> None:
+    """Record in the metrics and the log that the cluster did not take a write which nobody waited for."""
+    node.note("dropped")
+    _dropped.add(why)
+
+
+class _Dropped:
+    """Says in the log how many writes were dropped, every few seconds. Any thread; a race costs a number."""
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._told = -TOLD_EVERY
+
+    def add(self, why: Exception) -> None:
+        """One more."""
+        self._count += 1
+        now = monotonic()
+        if now - self._told >= TOLD_EVERY:
+            count, self._count, self._told = self._count, 0, now
+            logger.warning("writes that nobody waited for were dropped (%d): %s", count, why)
+
+
+_dropped = _Dropped()
 
 _mutex = threading.Lock()
 _senders: dict[Node, Sender] = {}

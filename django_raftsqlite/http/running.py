@@ -9,12 +9,11 @@ from copy import copy
 from functools import partial
 from itertools import groupby
 
-from ..batches import count_dropped
 from ..common.clock import monotonic
 from ..exceptions import CommitOutcomeUnknown, WriteAborted
 from ..gateway import Connection, Gateway, Result
 from ..gateway import Ended as EndedByNode
-from ..gateway.batches import Answer, Limit, ended_after, run, run_together
+from ..gateway.batches import Answer, Limit, count_dropped, ended_after, run, run_together
 from ..sqlite.text import traits
 from .answers import OUTAGES, StatementOutcome, Table, Written, encode_rows, logged, types_of
 from .credentials import Hidden, masked, needs_permission

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import os
 import threading
 import time
 from collections.abc import Coroutine
+from contextlib import nullcontext
 from typing import Any
 
-from django.db import connection
+from asgiref.sync import async_to_sync
+from django.db import connection, transaction
 
 from .worker import main
 
@@ -63,6 +66,16 @@ def send(group: str, values: list[Any], pause: float = 0, port: int | None = Non
     _run(each())
 
 
+def job(group: str, values: list[Any], *, atomic: bool) -> None:
+    """Send, with ``atomic`` behind a write of the same transaction, and end as a job of RQ does."""
+    with transaction.atomic() if atomic else nullcontext():
+        if atomic:
+            connection.cursor().execute("CREATE TABLE IF NOT EXISTS job (id)")
+        for value in values:
+            async_to_sync(_layer(None, 100).group_send)(group, {"type": "chat.message", "value": value})
+    os._exit(0)
+
+
 def heard(group: str) -> dict[str, Any]:
     """Wait for the end: what each consumer has got, and the monotonic time."""
 
@@ -70,12 +83,6 @@ def heard(group: str) -> dict[str, Any]:
         return await asyncio.gather(*_heard.pop(group))
 
     return {"values": _run(gather()), "at": time.monotonic()}
-
-
-def flush() -> bool:
-    from django_raftsqlite import batches
-
-    return batches.flush()
 
 
 def open_node() -> None:
@@ -86,7 +93,7 @@ def finish() -> None:
     """Nothing is left to end."""
 
 
-VERBS = {"open": open_node, "listen": listen, "send": send, "heard": heard, "flush": flush}
+VERBS = {"open": open_node, "listen": listen, "send": send, "heard": heard, "job": job}
 threading.Thread(target=_loop.run_forever, daemon=True).start()
 
 if __name__ == "__main__":

@@ -13,7 +13,7 @@ from django.db.transaction import TransactionManagementError
 from django.test import SimpleTestCase, TestCase
 from ledger.models import Account, Event
 
-from django_raftsqlite import CommitOutcomeUnknown, Unavailable, batches, retry
+from django_raftsqlite import CommitOutcomeUnknown, Unavailable, batches, later, retry
 from django_raftsqlite import exceptions as driver
 from django_raftsqlite.consistency import UserSession
 from django_raftsqlite.node.process import ProcessNode
@@ -162,7 +162,7 @@ def test_what_the_group_does_not_take_is_dropped_and_counted(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     before = node_figures()["counters"]["dropped"]
-    monkeypatch.setattr(batches._dropped, "_told", -batches.TOLD_EVERY)
+    monkeypatch.setattr(batches.batches._dropped, "_told", -batches.TOLD_EVERY)
     fail_with(monkeypatch, driver.Unavailable("nobody leads", "no leader"))
     for _ in range(5):
         batches.send([(INSERT, ["a", 1])])
@@ -171,7 +171,24 @@ def test_what_the_group_does_not_take_is_dropped_and_counted(
     assert [record.levelno for record in caplog.records] == [logging.WARNING]
 
 
-def test_a_queue_that_is_full_keeps_nobody_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_sender_that_is_too_fast_waits_until_the_queue_stalls_and_later_never_waits(monkeypatch) -> None:
+    told: list[Exception] = []
+    monkeypatch.setattr(batches.batches, "MOST_WAITING", 2)
+    monkeypatch.setattr(batches.batches, "STALLED", 10**6)
+    for number in range(50):
+        batches.send([(INSERT, [f"n{number}", 1])], failed=told.append)
+    assert batches.flush()
+    assert (told, Account.objects.count()) == ([], 50)
+
+    monkeypatch.setattr(batches.batches.Sender, "_has_room", lambda *_: False)
+    before = node_figures()["counters"]["dropped"]
+    later.insert(Account(name="later"))
+    monkeypatch.setattr(batches.batches, "STALLED", 0.01)
+    batches.send([(INSERT, ["stalled", 1])])
+    assert node_figures()["counters"]["dropped"] == before + 2
+
+
+def test_what_finds_no_room_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     told: list[Exception] = []
 
     def send(*_args: Any, patient: bool, **_options: Any) -> Any:

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import functools
 import re
+import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +22,9 @@ from ledger.models import Account
 
 from django_raftsqlite import batches
 from django_raftsqlite.channels import GroupLayer, outbox
-from django_raftsqlite.gateway import gateway
+from django_raftsqlite.exceptions import Unavailable
+from django_raftsqlite.gateway import Gateway, gateway
+from django_raftsqlite.gateway.relay import Relay
 from tests.support.deadlines import scaled
 
 ROOT = Path(__file__).parents[3]
@@ -103,6 +107,53 @@ async def test_a_burst_reaches_a_consumer_that_reads_whole_and_in_order() -> Non
 
 
 @in_a_loop
+async def test_gathered_sends_wait_for_room_keep_their_order_and_need_no_default_executor(monkeypatch) -> None:
+    monkeypatch.setattr("django_raftsqlite.gateway.batches.MOST_WAITING", 5)
+    loop, release = asyncio.get_running_loop(), threading.Event()
+    loop.set_default_executor(ThreadPoolExecutor(1))
+    busy = loop.run_in_executor(None, release.wait, scaled(30))
+    try:
+        here, there = GroupLayer(capacity=300), GroupLayer(capacity=300)
+        channel = await member(there)
+        await asyncio.gather(*(here.group_send("room", {"n": number}) for number in range(300)))
+    finally:
+        release.set()
+    assert await busy
+    assert await received(there, channel) == list(range(300))
+
+
+@in_a_loop
+async def test_a_write_that_is_handed_over_twice_takes_effect_once(monkeypatch, caplog) -> None:
+    """An attached process does so when its host has ended."""
+    send = Relay.send
+    monkeypatch.setattr(Gateway, "hosting", False)
+    monkeypatch.setattr(Relay, "send", lambda relay, statements: [send(relay, statements) for _ in "ab"][-1])
+    layer = GroupLayer()
+    for number in range(3):
+        await layer.send("thumbnails", {"n": number})
+    assert await received(layer, "thumbnails") == [0, 1, 2]
+    assert caplog.records == []
+
+
+@in_a_loop
+async def test_without_a_host_one_timeout_fails_all_waiting_sends_and_they_are_counted(monkeypatch) -> None:
+    attempts, dropped, called = [], [], threading.Event()
+
+    def fail(*_: Any) -> None:
+        attempts.append(called.wait(scaled(10)))
+        raise Unavailable("nobody hosts it", "too slow")
+
+    monkeypatch.setattr(Relay, "send", fail)
+    monkeypatch.setattr(Gateway, "note", lambda _, what: dropped.append(what))
+    layer = GroupLayer()
+    sends = [*(layer.group_send("room", {}) for _ in range(3)), layer.send("thumbnails", {})]
+    gathered = asyncio.gather(*sends, return_exceptions=True)
+    asyncio.get_running_loop().call_soon(called.set)
+    assert [type(outcome) for outcome in await gathered] == [type(None)] * 3 + [ChannelFull]
+    assert (attempts, dropped) == ([True], ["dropped"] * 3)
+
+
+@in_a_loop
 async def test_a_member_gets_what_its_process_sent_between_joining_and_leaving() -> None:
     layer = GroupLayer()
     channel = await layer.new_channel()
@@ -151,7 +202,7 @@ async def test_each_message_of_a_named_channel_goes_to_one_worker() -> None:
 
 @in_a_loop
 async def test_a_full_channel_refuses_a_send_and_misses_a_group_send(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(outbox, "STALLED", scaled(10))
+    monkeypatch.setattr("django_raftsqlite.channels.layer.STALLED", scaled(10))
     layer = GroupLayer(capacity=2, channel_capacity={"tiny*": 1})
     await layer.send("tiny-one", {"n": 0})
     with pytest.raises(ChannelFull):
@@ -195,9 +246,10 @@ async def test_a_cancelled_receive_loses_nothing(named: bool) -> None:
     assert got == list(range(20))
 
 
-def test_a_send_within_a_transaction_returns_and_arrives_after_it() -> None:
-    """Each async_to_sync has an event loop of its own."""
-    layer = GroupLayer()
+def test_a_send_within_a_transaction_returns_and_arrives_after_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each async_to_sync has an event loop of its own. The sender would wait for ever if it waited for the commit."""
+    monkeypatch.setattr("django_raftsqlite.channels.layer.STALLED", 10**6)
+    layer = GroupLayer(capacity=3)
     channel = async_to_sync(member)(layer)
     with transaction.atomic():
         Account.objects.create(name="Ada", balance=1)

@@ -1,0 +1,156 @@
+"""Writes that nobody waits for, and that survive the end of their author or of the hosting process.
+
+The hosting process queues such a batch, and the author keeps a copy until the batch is settled. If the host ends
+first, the author gives the copy to the next host. So a batch must raise IntegrityError when it runs a second time.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections import deque
+from collections.abc import Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
+from typing import NamedTuple
+
+from ..common.clock import monotonic
+from ..exceptions import Error, HostLost, IntegrityError, Unavailable
+from ..node.api import Backend, NodeConfig
+from ..node.attach.client import AttachedNode
+from ..node.attach.server import SERVICE_VERBS
+from ..node.backends import RETRY
+from ..node.process import ProcessNode
+from ..node.registry import find_node
+from .batches import OUTAGES, Answer, Asked, count_dropped, sender
+
+logger = logging.getLogger("django_raftsqlite.batches")
+
+
+class Relayed(NamedTuple):
+    """A batch that the host has had ``since`` a monotonic time. It is ``settled`` when it is applied or dropped."""
+
+    statements: Sequence[Asked]
+    since: float
+    settled: Future[None]
+
+
+class Relay:
+    """Hands batches to the hosting process, which applies them in that order.
+
+    :meth:`send` runs in the one thread of ``sending``, and a second thread waits for the host. Both end when the
+    relay is garbage. ``_mutex`` guards ``_unsettled`` and ``_host``, which has all of those batches.
+    """
+
+    def __init__(self, node: ProcessNode) -> None:
+        self.sending = ThreadPoolExecutor(1, "raftsqlite-relay")
+        self._watching = ThreadPoolExecutor(1, "raftsqlite-relay-watch")
+        self._node = node
+        self._timeout = node.config.timeout
+        self._mutex = threading.Lock()
+        self._unsettled: deque[Relayed] = deque()
+        self._host: Backend | None = None
+        self._refused_by: Backend | None = None
+
+    @property
+    def is_local(self) -> bool:
+        """Whether the batches wait in this process: it hosts the node, or its host has no such queue."""
+        return not isinstance(self._host, AttachedNode) or self._host is self._refused_by
+
+    def unsettled(self) -> list[Relayed]:
+        """Return the batches that may not be applied yet, the oldest first."""
+        with self._mutex:
+            return list(self._unsettled)
+
+    def send(self, statements: Sequence[Asked]) -> Relayed:
+        """Return when the host has queued an atomic batch. Raises Unavailable if there is no room or no host."""
+        self._hand_over([statements])
+        batch = Relayed(statements, monotonic(), Future())
+        with self._mutex:
+            self._unsettled.append(batch)
+            if len(self._unsettled) == 1:
+                self._watching.submit(self._watch)
+        return batch
+
+    def _hand_over(self, new: list[Sequence[Asked]]) -> None:
+        """Give batches to the present host, behind the unsettled ones if it is a new host."""
+        deadline = monotonic() + self._timeout
+        while True:
+            try:
+                host = self._node.backend(deadline)
+                again = [] if host is self._host else [batch.statements for batch in self.unsettled()]
+                self._call(host, [*again, *new], wait=False)
+            except HostLost as error:
+                if monotonic() >= deadline:
+                    raise Unavailable(f"the write was not sent: {error}", "too slow") from error
+                time.sleep(RETRY)
+            else:
+                with self._mutex:
+                    self._host = host
+                return
+
+    def _call(self, host: Backend, batches: list[Sequence[Asked]], *, wait: bool) -> bool:
+        if isinstance(host, AttachedNode) and host is not self._refused_by:
+            try:
+                return bool(host.call_service("relay", batches, wait, timeout=self._timeout))
+            except (HostLost, Unavailable):
+                raise
+            except Error:  # the host is older, or has not imported this module
+                self._refused_by = host
+        return _receive(self._node.config, batches, wait, timeout=self._timeout)
+
+    def _watch(self) -> None:
+        """Settle batches until none is left."""
+        while True:
+            with self._mutex:
+                host, count = self._host, len(self._unsettled)
+            assert host is not None
+            lost = None
+            try:
+                if not self._call(host, [], wait=True):
+                    continue
+            except Error:
+                try:
+                    time.sleep(RETRY)
+                    self.sending.submit(self._hand_over, []).result()
+                    continue
+                except (Error, RuntimeError) as error:  # the latter while the interpreter exits
+                    lost = error
+            with self._mutex:
+                settled = [self._unsettled.popleft() for _ in range(count)]
+                finished = not self._unsettled
+            for batch in settled:
+                if lost is not None:
+                    count_dropped(self._node, lost)
+                batch.settled.set_result(None)
+            if finished:
+                return
+
+
+def _receive(config: NodeConfig, batches: list[Sequence[Asked]], wait: bool, *, timeout: float) -> bool:
+    """Queue batches in this process. With ``wait``, return whether all earlier batches were settled in time."""
+    node = find_node(config)
+    if node is None:
+        raise HostLost("the process that hosts the node is about to end")
+    queue = sender(node, config.timeout)
+    for statements in batches:
+        try:
+            answers = queue.send([(sql, tuple(values)) for sql, values in statements], timeout=timeout)
+        except Unavailable as error:
+            if queue.closed:
+                raise HostLost("the process that hosts the node is about to end") from error
+            raise
+        answers.add_done_callback(partial(_report, node))
+    return wait and queue.flush_earlier(timeout)
+
+
+def _report(node: ProcessNode, answers: Future[list[Answer]]) -> None:
+    error = answers.exception() or answers.result()[-1]
+    if isinstance(error, OUTAGES):
+        count_dropped(node, error)
+    elif isinstance(error, Exception) and not isinstance(error, IntegrityError):
+        logger.error("a message of the channel layer was not written: %s", error)
+
+
+SERVICE_VERBS["relay"] = _receive
