@@ -28,9 +28,9 @@ def _layer(port: int | None, capacity: int) -> Any:
         return GroupLayer(capacity=capacity)
     from channels_redis.core import RedisChannelLayer
 
-    return RedisChannelLayer(
-        hosts=[{"address": f"redis://127.0.0.1:{port}", "max_connections": 10_000}], capacity=capacity
-    )
+    # The client's default timeout is no longer than the layer's blocking read.
+    host = {"address": f"redis://127.0.0.1:{port}", "max_connections": 10_000, "socket_timeout": 600}
+    return RedisChannelLayer(hosts=[host], capacity=capacity)
 
 
 def _run(work: Coroutine[Any, Any, Any]) -> Any:
