@@ -57,7 +57,7 @@ def wrapper_of(alias: str) -> Any:
     if found is None or not has_node(found):
         raise ImproperlyConfigured(
             f"CACHES: this GroupCache needs the django_raftsqlite database {alias!r}. Add "
-            f'DATABASES["{alias}"] = {{"ENGINE": "django_raftsqlite", "NAME": BASE_DIR / "cache.sqlite3"}}, or set '
+            f'DATABASES["{alias}"] = {{"ENGINE": "django_raftsqlite", "OPTIONS": {{"follows": "default"}}}}, or set '
             f'"LOCATION" to another alias; DATABASES has {listed(connections.settings)}.'
         )
     return found
