@@ -57,9 +57,10 @@ class Round:
 class Deployment:
     """The processes of one contender. Whoever makes one calls :meth:`close`, also when :meth:`start` has failed."""
 
-    def __init__(self, name: str, parent: Path) -> None:
+    def __init__(self, name: str, parent: Path, *, threads: int = 1) -> None:
         self.name = name
-        self.folder = parent / name.replace(", ", "-")
+        self.threads = threads
+        self.folder = parent / f"{name.replace(', ', '-')}-{threads}"
         self.folder.mkdir()
         self.port = free_range(10)  # the web server, and three machines with up to three nodes
         self.machines: tuple[list[int], list[int]] = ([], [])
@@ -81,8 +82,7 @@ class Deployment:
 
     def start(self, followers: Sequence[str] = ()) -> None:
         """Start everything, fill the database and log the visitors in. ``followers`` are aliases of more clusters."""
-        gunicorn = ["-m", "gunicorn", "django.core.wsgi:get_wsgi_application()", f"--workers={WORKERS}"]
-        gunicorn.append(f"--bind=127.0.0.1:{self.port}")
+        gunicorn = self._gunicorn(self.port)
         if self.replicated:
             databases = self._start_nodes(gunicorn, followers)
         else:
@@ -113,6 +113,16 @@ class Deployment:
         """End all processes."""
         self._stack.close()
 
+    def _gunicorn(self, port: int, workers: int = WORKERS) -> list[str]:
+        options = [f"--workers={workers}", f"--threads={self.threads}", f"--bind=127.0.0.1:{port}"]
+        return ["-m", "gunicorn", "django.core.wsgi:get_wsgi_application()", *options]
+
+    def _machine(self, number: int, **options: Any) -> dict[str, Any]:
+        """Return the settings of a machine's first database."""
+        options |= {"node": self._peers[number], "peers": self._peers, "secret": "s" * 32, "timeout": 30}
+        name = str(self.folder / f"machine{number}.sqlite3")
+        return {"ENGINE": "django_raftsqlite", "NAME": name, "OPTIONS": options}
+
     def _sqlite3(self) -> Databases:
         pragmas = "PRAGMA journal_mode=WAL; PRAGMA synchronous=FULL"
         options = {"transaction_mode": "IMMEDIATE", "timeout": 20, "init_command": pragmas}
@@ -131,16 +141,13 @@ class Deployment:
 
     def _start_nodes(self, gunicorn: list[str], followers: Sequence[str]) -> Databases:
         """Start three machines. Returns the settings of a process that attaches to the second."""
-        engine = {"ENGINE": "django_raftsqlite"}
         more = {
-            alias: {**engine, "OPTIONS": {"follows": "default", "port_offset": offset}}
+            alias: {"ENGINE": "django_raftsqlite", "OPTIONS": {"follows": "default", "port_offset": offset}}
             for offset, alias in enumerate(followers, 1)
         }
 
         def machine(number: int, **options: Any) -> Databases:
-            options |= {"node": self._peers[number], "peers": self._peers, "secret": "s" * 32, "timeout": 30}
-            name = str(self.folder / f"machine{number}.sqlite3")
-            return {"default": {**engine, "NAME": name, "OPTIONS": options}, **more}
+            return {"default": self._machine(number, **options), **more}
 
         for number in (1, 2):
             self._spawn(1, machine(number), "-m", "django", "raft", "node")

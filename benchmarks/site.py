@@ -28,10 +28,11 @@ from .deployments import LARGE, LAYOUTS, POSTGRESQL, SQLITE3, Deployment
 from .machine import describe
 from .results import Verdict
 from .site_results import Results
-from .visitors import MIXES
+from .visitors import MIXES, THREADED
 
 CONTENDERS = (SQLITE3, POSTGRESQL, *LAYOUTS)
 IDLE_LIMIT = 2.0
+THREADS = 4
 LEGEND = """\
 "worker": one of gunicorn's workers hosts the node. "serve": `raft serve` hosts it. "leader" and "follower": the role
 of that node. Processor time is that of the machine that gets the requests, then that of the two others. An order
@@ -48,7 +49,8 @@ def main() -> int:
     try:
         folder.chmod(0o755)  # PostgreSQL runs as another user
         console.print(describe(folder))
-        results = race(console, folder, options)
+        results = race(console, folder, options, [mix for mix in options.mixes if mix not in THREADED], threads=1)
+        results |= race(console, folder, options, [mix for mix in options.mixes if mix in THREADED], THREADS)
         verdicts = site_results.judge(results)
         if options.idle:
             verdicts.append(idle(folder, options.idle))
@@ -86,18 +88,18 @@ def arguments() -> argparse.Namespace:
     return options
 
 
-def race(console: Console, folder: Path, options: argparse.Namespace) -> Results:
+def race(console: Console, folder: Path, options: argparse.Namespace, mixes: list[str], threads: int) -> Results:
     """Measure every contender in every round of every mix, in turn."""
-    results: Results = {mix: {name: [] for name in options.contenders} for mix in options.mixes}
+    results: Results = {mix: {name: [] for name in options.contenders} for mix in mixes}
     with ExitStack() as stack:
         deployments = []
-        for name in options.contenders if options.mixes else ():
+        for name in options.contenders if mixes else ():
             with console.status(f"starting {name}"):
-                deployments.append(stack.enter_context(closing(Deployment(name, folder))))
+                deployments.append(stack.enter_context(closing(Deployment(name, folder, threads=threads))))
                 deployments[-1].start()
                 deployments[-1].measure("shop", options.seconds / 2)  # connections and caches
         for number in range(options.rounds):
-            for mix in options.mixes:
+            for mix in mixes:
                 with console.status(f"round {number + 1} of {options.rounds}: {mix}"):
                     for deployment in deployments:
                         results[mix][deployment.name].append(deployment.measure(mix, options.seconds))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import statistics
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from rich.table import Table
@@ -20,6 +20,8 @@ TITLES = {
     "rush": "orders only, 12 visitors",
     "alone": "one visitor",
     "report": "one visitor beside a heavy page",
+    "waiting": "8 transactions that wait for 200 ms",
+    "waiting-briefly": "8 transactions that wait for 40 ms",
 }
 
 
@@ -39,10 +41,6 @@ def rate_ratio(ours: Sequence[Round], theirs: Sequence[Round]) -> float:
     return statistics.median(rate([one]) / rate([other]) for one, other in zip(ours, theirs, strict=True))
 
 
-def _latency_ratio(share: float) -> Callable[[Sequence[Round], Sequence[Round]], float]:
-    return lambda ours, theirs: latency(ours, "order", share) / latency(theirs, "order", share)
-
-
 class Target(NamedTuple):
     """A share of a rival's figure: a rate must reach it, and a latency must stay within it."""
 
@@ -50,12 +48,16 @@ class Target(NamedTuple):
     rival: str
     share: float
     figure: str = "rate"
+    view: str = "order"
 
     def check(self, results: Results, name: str) -> Verdict:
         """Compare a contender with the rival."""
-        ratio = {"rate": rate_ratio, "p50": _latency_ratio(0.5), "p99": _latency_ratio(0.99)}[self.figure]
-        found = ratio(results[self.mix][name], results[self.mix][self.rival])
-        what = "rate at least" if self.figure == "rate" else f"{self.figure} of an order at most"
+        ours, theirs = results[self.mix][name], results[self.mix][self.rival]
+        if self.figure == "rate":
+            what, found = "rate at least", rate_ratio(ours, theirs)
+        else:
+            what, share = f"{self.figure} of /{self.view} at most", {"p50": 0.5, "p99": 0.99}[self.figure]
+            found = latency(ours, self.view, share) / latency(theirs, self.view, share)
         text = f"{TITLES[self.mix]} ({name}): {what} {self.share:g} of {self.rival}"
         return Verdict(text, found, found >= self.share if self.figure == "rate" else found <= self.share)
 
@@ -66,6 +68,9 @@ TARGETS = (
     Target("rush", POSTGRESQL, 0.9),
     Target("alone", POSTGRESQL, 1.05, "p50"),
     Target("report", POSTGRESQL, 1.5, "p99"),
+    Target("waiting", POSTGRESQL, 1.25, "p50", "checkout"),
+    Target("waiting", POSTGRESQL, 5, "p50", "count"),
+    Target("waiting-briefly", POSTGRESQL, 0.35),
 )
 WHEN_LARGE = 0.9
 

@@ -18,7 +18,11 @@ MIXES: dict[str, Sequence[Weights]] = {
     "rush": [{"order": 1}] * 12,
     "alone": [{"order": 1, "count": 1}],
     "report": [{"report": 1}, {"order": 1, "count": 1}],
+    "waiting": [{"checkout": 1}] * 8 + [{"count": 1}],
+    "waiting-briefly": [{"quick_checkout": 1}] * 8 + [{"count": 1}],
 }
+THREADED = ("waiting", "waiting-briefly")
+"""The mixes whose requests wait for another service, so that gunicorn needs threads."""
 PATIENCE = 60.0
 
 

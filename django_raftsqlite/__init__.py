@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from .retrying import retry
     from .status import node_status
     from .tokens import session_token
+    from .transactions import concurrent
 
 __version__ = "0.2.0"
 
@@ -27,6 +28,7 @@ __all__ = [
     "Unavailable",
     "WriteAborted",
     "__version__",
+    "concurrent",
     "node_status",
     "reads",
     "retry",
@@ -40,6 +42,7 @@ _HOME = {
     "TransactionConflict": "errors",
     "Unavailable": "errors",
     "WriteAborted": "errors",
+    "concurrent": "transactions",
     "node_status": "status",
     "reads": "consistency",
     "retry": "retrying",

@@ -30,6 +30,7 @@ from .creation import DatabaseCreation
 from .dbapi.types import text_converter
 from .errors import ErrorWrapper, HostLost, Unavailable
 from .features import DatabaseFeatures
+from .gateway.connections import begun_by_test_case
 from .introspection import DatabaseIntrospection
 from .node.api import NodeConfig
 from .node.registry import open_node
@@ -114,6 +115,8 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
             committed=usage.committed,
             slow_statement=configuration.slow_statement,
         )
+        # What passed a TestCase's transaction would outlast the test's rollback.
+        connection.keep_turn_while(partial(begun_by_test_case, self.atomic_blocks))
         try:
             connection.execute("PRAGMA foreign_keys = ON")
             for command in configuration.init_commands:

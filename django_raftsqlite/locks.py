@@ -18,7 +18,16 @@ from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.transaction import TransactionManagementError
 
 from .gateway import LONGEST_LEASE, LONGEST_NAME, gateway, locks
-from .gateway.connections import check_at_commit, fenced, has_read, in_test_transaction, lease_claim
+from .gateway.connections import (
+    check_at_commit,
+    fenced,
+    has_read,
+    in_test_transaction,
+    keep_until_end,
+    lease_claim,
+    take_kept,
+)
+from .transactions import concurrent as concurrent_atomic
 
 F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")
@@ -48,14 +57,16 @@ class Held:
             self._held.check()
 
     @contextmanager
-    def atomic(self) -> Iterator[None]:
+    def atomic(self, *, concurrent: bool = False) -> Iterator[None]:
         """Return a ``transaction.atomic(durable=True)`` that commits only if the lock is still held.
 
         Otherwise the block rolls back and raises LockLost, and no ``on_commit()`` hook runs. The writes of those
-        hooks and the writes that the block queues need the lock, too.
+        hooks and the writes that the block queues need the lock, too. With ``concurrent``, the transaction
+        lets other writers pass while it waits, as in :func:`~django_raftsqlite.concurrent`.
         """
         connection = connections[self._using]
-        with fenced(connection, self._held), transaction.atomic(using=self._using, durable=True):
+        atomic = concurrent_atomic if concurrent else transaction.atomic
+        with fenced(connection, self._held), atomic(using=self._using, durable=True):
             check_at_commit(connection, self._held)
             yield
 
@@ -76,8 +87,10 @@ class lock:
         How long to wait for the lock before LockTimeout is raised; 0 does not wait.
 
     ``async with`` and decorated functions, also asynchronous ones, do the same. A lock is not reentrant: its holder
-    would wait for itself. Raises ValueError for bad arguments, TransactionManagementError within a transaction that
-    has written, LockTimeout, Unavailable, and NotSupportedError until all members run a release that has locks.
+    would wait for itself. If the block ends within a transaction, the lock is held until that transaction ends.
+
+    Raises ValueError for bad arguments, TransactionManagementError within a transaction that has written,
+    LockTimeout, Unavailable, and NotSupportedError until all members run a release that has locks.
     """
 
     def __init__(self, name: str, *, lease: float = 30.0, wait: float = 10.0, using: str | None = None) -> None:
@@ -101,7 +114,7 @@ class lock:
         self._connection: Any = None  # whose transaction encloses the ``async with`` block
 
     def __enter__(self) -> Held:
-        return self._hold(self._take(self._look_around()))
+        return self._hold(take_kept(connections[self.using], self.name) or self._take(self._look_around()))
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
@@ -109,7 +122,10 @@ class lock:
         self._give_back(connections[self.using])
 
     async def __aenter__(self) -> Held:
-        claim, enclosing = await sync_to_async(lambda: (self._look_around(), self._enclosing()))()
+        kept, claim, enclosing = await sync_to_async(self._prepare)()
+        if kept is not None:
+            self._connection = enclosing
+            return self._hold(kept)
         given_up = threading.Event()
         taking = _in_own_thread(lambda: self._take(claim, given_up))
         try:
@@ -178,10 +194,11 @@ class lock:
             )
         return claim
 
-    def _enclosing(self) -> Any:
-        """Return this thread's connection if it is in a transaction, and otherwise None."""
+    def _prepare(self) -> tuple[locks.Held | None, bytes | None, Any]:
+        """Return the lock if this thread's transaction has kept it, the claim, and the transaction's connection."""
         connection = connections[self.using]
-        return connection if connection.in_atomic_block else None
+        kept = take_kept(connection, self.name)
+        return kept, None if kept else self._look_around(), connection if connection.in_atomic_block else None
 
     def _take(self, claim: bytes | None, given_up: threading.Event | None = None) -> locks.Held:
         with self._mutex:
@@ -197,12 +214,10 @@ class lock:
         return Held(held, self.using)
 
     def _give_back(self, connection: Any) -> None:
-        claim = None if connection is None else lease_claim(connection)
         with self._mutex:
             held, self._held = self._held, None
-        if held is not None:
-            # Uncommitted writes: others may have the lock when they are committed, and no sooner.
-            held.release(claim=claim, wait=claim is None or in_test_transaction(connection))
+        if held is not None and (connection is None or not keep_until_end(connection, held)):
+            held.release(claim=None if connection is None else lease_claim(connection))
 
 
 def _is_async(function: Callable[..., Any]) -> bool:

@@ -1,6 +1,8 @@
 """What the visitors ask for."""
 
 import random
+import sys
+import time
 
 from django.conf import settings
 from django.contrib.auth import login
@@ -10,6 +12,8 @@ from django.db.models import F
 from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.template import engines
 from django.urls import path
+
+from django_raftsqlite import concurrent
 
 from .models import Line, Order, Product
 
@@ -37,6 +41,31 @@ def order(request: HttpRequest) -> HttpResponse:
     return HttpResponse("ok")
 
 
+def checkout(request: HttpRequest, seconds: float = 0.2) -> HttpResponse:
+    """Run a transaction that waits for a payment service after its first write."""
+    customer, product = request.user.pk, random.randint(1, settings.PRODUCTS)
+    with concurrent():
+        placed = Order.objects.create(customer_id=customer)
+        time.sleep(seconds)
+        Product.objects.filter(pk=product).update(stock=F("stock") - 1)
+        Line.objects.create(order=placed, product_id=product, price="9.95")
+    return HttpResponse("ok")
+
+
+def quick_checkout(request: HttpRequest) -> HttpResponse:
+    """Run the same transaction with a faster service."""
+    return checkout(request, 0.04)
+
+
+def edit(request: HttpRequest) -> HttpResponse:
+    """Read one of 20 popular products, change and save it, and remember it in the session."""
+    product = Product.objects.get(pk=random.randint(1, 20))
+    product.views += 1
+    product.save()
+    request.session["product"] = product.pk
+    return HttpResponse("ok")
+
+
 def count(_request: HttpRequest) -> HttpResponse:
     """Run one UPDATE in autocommit."""
     Product.objects.filter(pk=random.randint(1, settings.PRODUCTS)).update(views=F("views") + 1)
@@ -61,7 +90,12 @@ def lease(_request: HttpRequest) -> HttpResponse:
     return JsonResponse([held["sum"], sum(held["counts"])], safe=False)
 
 
+def handler500(_request: HttpRequest) -> HttpResponse:
+    """Name the exception."""
+    return HttpResponse(type(sys.exception()).__name__, status=500)
+
+
 urlpatterns = [
-    *(path(view.__name__, view) for view in (page, order, count, report, lease)),
+    *(path(view.__name__, view) for view in (page, order, checkout, quick_checkout, edit, count, report, lease)),
     path("enter/<name>", enter),
 ]

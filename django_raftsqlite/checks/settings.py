@@ -216,8 +216,8 @@ def _atomic_requests(alias: str, settings_dict: Mapping[str, Any], configuration
             f'DATABASES["{alias}"] has ATOMIC_REQUESTS and OPTIONS["transaction_mode"] = '
             f'"{configuration.transaction_mode}": every request, even one that only reads, waits for the cluster\'s '
             "write lease and holds it until the request ends.",
-            hint='Leave "transaction_mode" out: a transaction takes the lease at its first write. Or set '
-            "ATOMIC_REQUESTS to False and use atomic() in the views that write.",
+            hint='Leave "transaction_mode" out, or set it to "CONCURRENT": a transaction then takes the lease at its '
+            "first write. Or set ATOMIC_REQUESTS to False and use atomic() in the views that write.",
             id="raftsqlite.W008",
         )
 

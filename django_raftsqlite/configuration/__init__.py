@@ -12,7 +12,6 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
@@ -25,6 +24,7 @@ from .following import Databases, complete, follow, read_follows
 from .given import Given, Problem
 from .members import LOCALHOST, read_discovery, read_join, read_learner, read_members
 from .paths import read_mode, read_name
+from .purposes import holds_cache
 from .security import check_security, read_credentials
 from .sql import read_init_commands, read_level, read_registrars, read_transaction_mode
 from .values import (
@@ -153,7 +153,7 @@ def _read_own(given: Given) -> Configuration:
         group=read_group(given),
         priority=read_priority(given),
         zone=read_zone(given),
-        holds_cache=_holds_cache(given.alias),
+        holds_cache=holds_cache(given.alias),
         second_secret=second_secret,
         founding_delay=min(FOUNDING_DELAY, timeout / 2),  # the first write must not time out
     )
@@ -165,12 +165,4 @@ def _read_own(given: Given) -> Configuration:
         read_init_commands(given),
         tuple(secrets.files) if secrets else (),
         slow_statement=None if given.option("slow_statement") is None else read_seconds(given, "slow_statement"),
-    )
-
-
-def _holds_cache(alias: str) -> bool:
-    """Return whether a cache uses this database. A visitor's next request reads that cache on another machine."""
-    return settings.configured and any(
-        (cache.get("LOCATION") or "cache") == alias and not str(cache.get("BACKEND")).startswith("django.")
-        for cache in settings.CACHES.values()
     )

@@ -16,7 +16,7 @@ from .given import Given
 if TYPE_CHECKING:
     from ..sqlite.functions import FunctionRegistry
 
-TRANSACTION_MODES = ("DEFERRED", "IMMEDIATE", "EXCLUSIVE")
+TRANSACTION_MODES = ("DEFERRED", "IMMEDIATE", "EXCLUSIVE", "CONCURRENT")
 
 
 def read_level(given: Given) -> Level:

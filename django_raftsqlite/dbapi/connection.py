@@ -183,6 +183,10 @@ class Connection:
         if self._executor.transaction is not None:
             self._executor.transaction.keep_turn()
 
+    def keep_turn_while(self, condition: Callable[[], bool]) -> None:
+        """Have concurrent transactions keep their turn if ``condition()`` is true. Another thread calls it."""
+        self._executor.must_stay = condition
+
     @property
     def has_read(self) -> bool:
         """Whether a transaction is open that has read something."""

@@ -30,6 +30,7 @@ from ..sqlite.plain import Schema
 from ..sqlite.tables import read_protocol
 from ..sqlite.text import DEFINING, DML, has_from, statements, traits
 from .alike import refuse_unlike
+from .concurrent import ConcurrentTransaction
 from .counting import Counting, Inserted
 from .errors import from_reader, from_statement, operational
 from .freshness import LOCAL, Freshness, ensure
@@ -65,6 +66,7 @@ class Executor:
         self.trace: Callable[[str], object] | None = None
         self.write_observers: list[Callable[[str], object]] = []
         self.fences: Sequence[Fence] = ()
+        self.must_stay: Callable[[], bool] = lambda: False
         self.counting = Counting()
         self._node = node
         self._readers = readers
@@ -184,6 +186,9 @@ class Executor:
             if self._reads is not None:
                 self._reads()  # scratch is as new as any level demands, but the caller is to know of the read
             return _answer(self._execute_in(transaction, sql, parameters, classified, writes=False))
+        return self._read_snapshot(transaction, sql, parameters, classified)
+
+    def _read_snapshot(self, transaction: Transaction, sql: str, parameters: Any, classified: Classified) -> Answer:
         self._courtesy.give_way()
         reader = transaction.reader
         if reader is None:
@@ -418,10 +423,13 @@ class Executor:
         return Answer()
 
     def _begin(self, mode: str = "", *, implicit: bool = False) -> None:
-        immediate = mode.upper() in {"IMMEDIATE", "EXCLUSIVE"}
-        transaction = Transaction(
-            self._node, self._readers, self.timeout, implicit=implicit, immediate=immediate, fences=self.fences
-        )
+        common = self._node, self._readers, self.timeout
+        transaction: Transaction
+        if mode.upper() == "CONCURRENT":
+            transaction = ConcurrentTransaction(*common, fences=self.fences, must_stay=self.must_stay)
+        else:
+            immediate = mode.upper() in {"IMMEDIATE", "EXCLUSIVE"}
+            transaction = Transaction(*common, implicit=implicit, immediate=immediate, fences=self.fences)
         transaction.defer_foreign_keys = bool(self._pragmas.pop("defer_foreign_keys", 0))
         self.transaction = transaction
 

@@ -133,9 +133,16 @@ class Script:
         self._add(read)
         return read
 
-    def step(self, statement: Statement, inserted: Inserted | None) -> None:
+    def step(self, statement: Statement, inserted: Inserted | None) -> Step:
         """The next write; ``expect`` is what it gave."""
-        self._add(Step(statement, inserted))
+        step = Step(statement, inserted)
+        self._add(step)
+        return step
+
+    @property
+    def repeatable(self) -> bool:
+        """Whether all statements can be run again."""
+        return self._unrepeatable is None
 
     def unrepeatable(self, sql: str, why: str) -> None:
         """A statement that cannot be run again elsewhere."""

@@ -6,7 +6,7 @@ import os
 import secrets
 import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from math import inf
 from typing import NamedTuple
 
@@ -22,7 +22,7 @@ from ..sqlite.text import quoted
 from .counting import Inserted
 from .errors import from_statement, operational
 from .reading import Reader, Readers, moment
-from .script import Read, Script
+from .script import Read, Script, Step
 
 _STEP = 0x1E3779B97F4A7C15  # odd, so that all 2**63 seeds come before one comes again
 _LARGEST_SEED = 2**63 - 1
@@ -60,7 +60,8 @@ class Transaction:
 
     ``implicit``: SAVEPOINT outside of a transaction began it, so the RELEASE of that savepoint commits it.
     ``immediate``: its first read or write takes the lease (BEGIN IMMEDIATE and EXCLUSIVE). ``allowance`` limits how
-    long its session keeps others waiting. ``fences`` are the locks that must be held when it is committed.
+    long its session keeps others waiting. ``fences`` are the locks that must be held when it is committed. The
+    functions in ``at_end`` are called once it is committed or rolled back, and must not raise.
     """
 
     def __init__(
@@ -91,6 +92,7 @@ class Transaction:
         self.over = False
         self.committed = False
         self.inserted: Inserted | None = None
+        self.at_end: list[Callable[[], object]] = []
         self.defines = False
         self.defer_foreign_keys = False
         self._given_up: str | None = None
@@ -127,7 +129,7 @@ class Transaction:
         """Keep the write lease through pauses, because the application has asked for a lock and will not retry."""
         config = self._node.config
         idle = 0.0 if config.fixed_lease_timeout else self._timeout + config.apply_timeout
-        self._allow(self._allowance._replace(idle=max(idle, self._allowance.idle)))
+        self._allow(self._allowance._replace(idle=max(idle, self._allowance.idle), step_aside=inf))
 
     def _allow(self, allowance: Allowance) -> None:
         if allowance == self._allowance:
@@ -240,9 +242,7 @@ class Transaction:
             self.execute("PRAGMA defer_foreign_keys = 1", None, writes=True, undone=False)
 
     def _begin(self, deadline: float, *, nowait: bool = False) -> WriteSession:
-        now = monotonic()
-        timeout = max(deadline - now, 0.0)
-        author = Author(self._id, os.getpid(), threading.current_thread().name, now - self._began)
+        timeout, author = max(deadline - monotonic(), 0.0), self._author()
         while True:
             try:
                 return self._node.begin(
@@ -261,6 +261,9 @@ class Transaction:
                     raise LeaseTimeout(
                         "database is locked: the transaction repeatedly lost the write lease"
                     ) from None
+
+    def _author(self) -> Author:
+        return Author(self._id, os.getpid(), threading.current_thread().name, monotonic() - self._began)
 
     def _begin_unless_empty(self, select: Statement, deadline: float) -> WriteSession | None:
         """Begin a session, and keep it only if the SELECT gives rows there."""
@@ -357,7 +360,7 @@ class Transaction:
         rowid = None if result is None else result.lastrowid
         self.inserted = None if rowid is None else Inserted(rowid)
         if writes:
-            self._script.step(expected, self.inserted)
+            self._wrote(self._script.step(expected, self.inserted), result)
             if error is None or error.keeps:
                 self._net.append(NetWrite(expected, undone))
         elif not skip_locked or result is None or result.rows:
@@ -372,6 +375,9 @@ class Transaction:
                 self._end()
             raise failure from error
         return result
+
+    def _wrote(self, step: Step, result: Result | None) -> None:
+        """Let a subclass see each write that enters the script."""
 
     def _run(self, statement: Statement) -> Result:
         while True:
@@ -492,7 +498,11 @@ class Transaction:
 
     def _end(self, *, undo: bool = False) -> None:
         self.over = True
-        self._leave(undo=undo)
+        try:
+            self._leave(undo=undo)
+        finally:
+            while self.at_end:
+                self.at_end.pop()()
 
     def _leave(self, *, undo: bool) -> None:
         try:

@@ -36,10 +36,15 @@ def in_tests() -> bool:
     return module is not None and hasattr(getattr(module, "_TestState", None), "saved_data")
 
 
+def begun_by_test_case(blocks: list[Any]) -> bool:
+    """Return whether the outermost of a connection's ``atomic_blocks`` is a TestCase's."""
+    return any(getattr(block, "_from_testcase", False) for block in blocks[:1])
+
+
 def will_commit(connection: Any) -> bool:
     """Return whether an ``atomic()`` block is open that runs its ``on_commit`` hooks when it ends."""
     blocks = connection.atomic_blocks
-    return bool(blocks) and connection.commit_on_exit and not getattr(blocks[0], "_from_testcase", False)
+    return bool(blocks) and connection.commit_on_exit and not begun_by_test_case(blocks)
 
 
 def in_test_transaction(connection: Any) -> bool:
@@ -138,6 +143,35 @@ class OpenTransaction:
             watch = weakref.finalize(hook, discarded)
             watch.atexit = False
             self._connection.on_commit(hook)
+
+
+_kept: weakref.WeakKeyDictionary[Any, dict[str, Held]] = weakref.WeakKeyDictionary()
+"""By transaction, the locks whose blocks have ended within it."""
+
+
+def keep_until_end(connection: Any, held: Held) -> bool:
+    """Have a lock released when the caller's transaction ends. Return False if none is open."""
+    driver = connection.connection
+    if driver is None or begun_by_test_case(connection.atomic_blocks):
+        return False
+    with driver.lock:
+        transaction = driver._executor.transaction
+        if transaction is None:
+            return False
+        _kept.setdefault(transaction, {})[held.fence.name] = held
+        transaction.at_end.append(held.release)
+        return True
+
+
+def take_kept(connection: Any, name: str) -> Held | None:
+    """Take a lock back from the caller's transaction, if that has kept one of this name."""
+    driver = connection.connection if has_node(connection) else None
+    transaction = None if driver is None else driver._executor.transaction
+    held = None if transaction is None else _kept.get(transaction, {}).pop(name, None)
+    if transaction is None or held is None or held.lost is not None:
+        return None
+    transaction.at_end.remove(held.release)
+    return held
 
 
 def knows_entry_time(connection: Any) -> bool:

@@ -36,7 +36,7 @@ AGAIN = 0.1
 """Seconds after which a renewal is tried again that did not get through."""
 
 FAREWELL = 2.0
-"""Seconds for which a claim is given back that nobody wants any more. After that, it ends with its lease."""
+"""Seconds for which a caller waits until a claim that nobody wants any more is given back."""
 
 
 class Held:
@@ -113,8 +113,7 @@ class Held:
     def release(self, *, claim: bytes | None = None, wait: bool = True) -> None:
         """Give it back; never raises for that. ``claim`` is as for :meth:`Node.ask_lock`.
 
-        Writes that were queued under it go first. Without ``wait``, the thread does it: the caller's own transaction
-        may be in the way, and ends first.
+        Writes that were queued under it go first. Without ``wait``, the thread does it.
         """
         try:
             if wait and self.lost is None:
@@ -127,8 +126,10 @@ class Held:
         self._over.set()
         with contextlib.suppress(ValueError):
             self._node.before_close.remove(self.release)
-        if wait and self.lost is None:
-            _leave(self._node, self._wish, FAREWELL, claim)
+        if wait and self.lost is None and not _leave(self._node, self._wish, FAREWELL, claim):
+            # Another transaction may have the write lease for longer than the caller should wait.
+            arguments = self._node, self._wish, self.lease, None
+            threading.Thread(target=_leave, args=arguments, name=self._thread.name, daemon=True).start()
 
     def _until_due(self) -> float:
         return max(self.renewed + self.lease / RENEWALS - boottime(), 0.0)
@@ -249,6 +250,9 @@ def _ask(node: Node, wish: LockRequest, timeout: float, claim: bytes | None = No
         raise from_statement(error) from error
 
 
-def _leave(node: Node, wish: LockRequest, timeout: float, claim: bytes | None) -> None:
-    with contextlib.suppress(Error, StatementError):
+def _leave(node: Node, wish: LockRequest, timeout: float, claim: bytes | None) -> bool:
+    try:
         node.ask_lock(wish._replace(act=LockAction.RELEASE), timeout=timeout, claim=claim)
+    except (Error, StatementError):
+        return False
+    return True

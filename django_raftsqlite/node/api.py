@@ -189,11 +189,13 @@ class Allowance(NamedTuple):
     ``wanted`` limits a statement while others wait, unless it is sure to end or the schema was changed before it.
     ``at_most`` limits a statement even if nobody waits. It is finite for an autocommit write on scratch.
     ``idle`` limits a pause between statements while others wait, if it is longer than ``lease_timeout``.
+    ``step_aside`` is the pause after which a concurrent transaction is asked to give its turn up if others wait.
     """
 
     wanted: float = inf
     at_most: float = inf
     idle: float = 0.0
+    step_aside: float = inf
 
 
 UNLIMITED = Allowance()
@@ -203,12 +205,14 @@ class Author(NamedTuple):
     """The owner of a session.
 
     ``transaction`` is the same in all sessions of one transaction. ``age`` is the seconds since that began.
+    ``watcher`` names the :class:`Watcher` of a concurrent transaction.
     """
 
     transaction: str = ""
     process: int = 0
     thread: str = ""
     age: float = 0.0
+    watcher: str = ""
 
 
 NOBODY = Author()
@@ -248,10 +252,13 @@ class _Session(Protocol):
         """Run statements again, and return the result or error of each. Raises Moved, LeaseLost, HostLost."""
 
     def resume(self) -> None:
-        """After Moved: begin again on the newest state; ``base`` names it. Raises LeaseLost, HostLost."""
+        """Begin again on the newest state, as after Moved; ``base`` names it. Raises LeaseLost, HostLost."""
 
     def allow(self, allowance: Allowance) -> None:
         """Replace the allowance that the session began with. Raises LeaseLost, HostLost."""
+
+    def step_aside(self) -> None:
+        """Note that the transaction goes on after this session has ended. Raises LeaseLost, HostLost."""
 
     @property
     def in_transaction(self) -> bool:
@@ -281,6 +288,18 @@ class WriteSession(_Session, Protocol):
         """
 
 
+class Watcher(Protocol):
+    """Tells concurrent transactions when to step aside: see :class:`~.watcher.TurnWatcher`."""
+
+    id: str
+
+    def watch(self, transaction: str, step_aside: Callable[[], object]) -> None:
+        """Call ``step_aside`` in another thread whenever the transaction holds others up."""
+
+    def forget(self, transaction: str) -> None:
+        """Stop watching a transaction, if it is watched."""
+
+
 class Node(Protocol):
     """One node, shared by all connections of this process. Thread-safe."""
 
@@ -294,6 +313,10 @@ class Node(Protocol):
     @property
     def readers(self) -> ReaderPool:
         """Read-only connections to the node's file."""
+
+    @property
+    def watcher(self) -> Watcher:
+        """The watcher of this process's concurrent transactions."""
 
     def submit(
         self,
@@ -454,6 +477,12 @@ class Backend(Protocol):
         author: Author = NOBODY,
     ) -> BackendSession:
         """See Node."""
+
+    def next_to_step_aside(self, watcher: str, *, timeout: float) -> str:
+        """Wait until a transaction with this watcher is idle in its turn while others wait, and return its id.
+
+        Return "" when the time is up.
+        """
 
     def permit_reads(self, *, timeout: float) -> None:
         """Return when this node's file may be read: see :class:`~.integrity.read_gate.ReadGate`.

@@ -244,6 +244,10 @@ class Calls:
             self._transactions.over(turn, ROLLED_BACK)
             raise
 
+    def next_to_step_aside(self, watcher: str, *, timeout: float) -> str:
+        """Wait for the next of a watcher's transactions that holds others up; see Backend."""
+        return self._turns.next_to_step_aside(watcher, timeout)
+
     def left_for_scratch(self) -> Callable[[], float]:
         """Begin to count down the seconds that a session may wait for room on scratch."""
         return self._patience.until(self._patience.now() + self.config.timeout)

@@ -482,6 +482,8 @@ class HostedNode(Calls):
         turn, limit = self._turns.holder, self.config.lease_timeout
         if turn is None or limit is None or turn.busy or self._lane.turn is not turn:
             return
+        if turn.pause < inf:
+            limit += turn.pause  # it steps aside by itself, and keeps its ids
         if now - turn.used >= max(limit, turn.allowance.idle):
             self._turns.take_away(
                 turn, f"it was idle for {now - turn.used:.1f} s while others waited for the write lease"

@@ -24,6 +24,7 @@ from .group.staleness import ASK_AT
 from .status_types import NodeStatus
 from .telemetry import tracing
 from .telemetry.clocks import LogTime, uptime
+from .watcher import TurnWatcher
 
 LOST = "the write was committed, but its rows (over 64 KiB) were lost with the leader that first sent it"
 FOLLOW_EVERY = 250
@@ -42,6 +43,7 @@ class ProcessNode:
         self.config = config
         self._backends = Backends(config) if backends is None else backends
         self.settling = RequestSender(config, self._backends)
+        self.watcher = TurnWatcher(self._backends)
         self._ordered: ProcessNode | None = None
         self.before_close: list[Callable[[], object]] = []
         self._log_time: LogTime | None = None
@@ -250,6 +252,7 @@ class ProcessNode:
         if self._backends.mine:
             while self.before_close:
                 self.before_close.pop()()
+            self.watcher.close()
             self._backends.close(self._farewell)
 
     def _farewell(self, backend: Backend) -> None:
@@ -294,6 +297,10 @@ class Session:
     def allow(self, allowance: Allowance) -> None:
         """See WriteSession."""
         self._session.allow(allowance)
+
+    def step_aside(self) -> None:
+        """See WriteSession."""
+        self._session.step_aside()
 
     @property
     def in_transaction(self) -> bool:

@@ -17,7 +17,7 @@ from .connections import Connection
 from .definitions import check_definition
 from .functions import COUNTING
 from .tables import PREFIX
-from .text import DML, LONGEST_KEPT, Token, is_blank, quoted, tokens, traits
+from .text import DML, LONGEST_KEPT, Token, is_blank, quoted, renamed, tokens, traits
 
 FOR_UPDATE: Final = "/* raftsqlite: for update */"
 FOR_UPDATE_NOWAIT: Final = "/* raftsqlite: for update nowait */"
@@ -53,7 +53,8 @@ class Classified:
     lastrowid. ``returning``: a DML statement that returns rows. ``for_update``, ``nowait`` and ``skip_locked``: a
     SELECT with a marker. ``savepoint`` is the name of SAVEPOINT, RELEASE and ROLLBACK TO. ``pragma`` is (name in
     lower case, value or None). ``solo``: it cannot share a SQLite transaction. ``begin_mode`` is "DEFERRED",
-    "IMMEDIATE" or "EXCLUSIVE" of a BEGIN. ``functions`` are those a write calls, in lower case. ``private``: it
+    "IMMEDIATE", "EXCLUSIVE" or "CONCURRENT" of a BEGIN.
+    ``functions`` are those a write calls, in lower case. ``private``: it
     touches temporary or attached tables, which only this connection has. ``counting``: it may ask what earlier
     statements of its connection did.
 
@@ -170,12 +171,17 @@ def _empty(_connection: apsw.Connection, _sql: str, verb: str) -> Classified:
     return Classified(Kind.EMPTY, verb)
 
 
+def _begin(connection: apsw.Connection, sql: str, verb: str) -> Classified:
+    words = [token.text.upper() for token in tokens(sql) if token.text != ";"]
+    mode = words[1] if words[1:2] in (["IMMEDIATE"], ["EXCLUSIVE"], ["CONCURRENT"]) else "DEFERRED"
+    # Only a branch of SQLite knows CONCURRENT.
+    _prepare(connection, renamed(sql, {"concurrent": "DEFERRED"}) if mode == "CONCURRENT" else sql)
+    return Classified(Kind.BEGIN, verb, begin_mode=mode)
+
+
 def _control(connection: apsw.Connection, sql: str, verb: str) -> Classified:
     words = _whole(connection, sql)
     upper = [word.text.upper() for word in words]
-    if verb == "BEGIN":
-        mode = upper[1] if len(upper) > 1 and upper[1] in {"IMMEDIATE", "EXCLUSIVE"} else "DEFERRED"
-        return Classified(Kind.BEGIN, verb, begin_mode=mode)
     if verb in {"COMMIT", "END"}:
         return Classified(Kind.COMMIT, "COMMIT")
     if verb == "SAVEPOINT":
@@ -359,7 +365,7 @@ _HANDLERS: Final[dict[str, _Handler]] = {
     "SELECT": _read,
     "VALUES": _read,
     "EXPLAIN": _read,
-    "BEGIN": _control,
+    "BEGIN": _begin,
     "COMMIT": _control,
     "END": _control,
     "ROLLBACK": _control,

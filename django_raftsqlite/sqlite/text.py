@@ -79,6 +79,13 @@ def tokens(sql: str) -> Iterator[Token]:
             yield Token(kind, match.group())
 
 
+def located_tokens(sql: str) -> Iterator[tuple[int, Token]]:
+    """Return the same as :func:`tokens`, each with its position in the text."""
+    for match in _TOKEN.finditer(sql):
+        if match.lastgroup != "space":
+            yield match.start(), Token(str(match.lastgroup), match.group())
+
+
 def without_comments(sql: str) -> str:
     """The text with a space in the place of each comment; what is quoted stays as it is."""
     return _TOKEN.sub(lambda found: " " if found.lastgroup == "space" else found.group(), sql)

@@ -14,7 +14,15 @@ from django.db.models.functions import Concat
 from ledger.models import Account, Entry, Event, Series
 from ledger.services import InsufficientFunds, transfer
 
-from django_raftsqlite import CommitOutcomeUnknown, HostLost, LeaseTimeout, TransactionConflict, Unavailable, reads
+from django_raftsqlite import (
+    CommitOutcomeUnknown,
+    HostLost,
+    LeaseTimeout,
+    TransactionConflict,
+    Unavailable,
+    concurrent,
+    reads,
+)
 from django_raftsqlite.consistency import LEVELS, Level
 from tests.support.history import Append, Audit, Outcome, Read, Recorder, Step, Transfer
 
@@ -166,16 +174,20 @@ class Histories:
         level: Level = "leader" if rng.random() < 0.2 else "local"
         stale = level != "leader" and not any(isinstance(step, Append) for step in steps)
 
+        atomic = rng.choice([transaction.atomic, concurrent])
+
         def run(answers: dict[int, Any]) -> None:
-            with reads(level), transaction.atomic():
+            with reads(level), atomic():
                 for n, action in enumerate(actions):
                     action(answers)
+                    if atomic is concurrent and rng.random() < 0.5:
+                        self._pause(rng.uniform(0.005, 0.03))
                     if fate < SLOW and n == 0:
                         self._pause(rng.uniform(0.5, 2.0))
                 if fate > 1 - ABORTED:
                     raise Undone
 
-        return self._run(text, steps, run, stale=stale, how=f"atomic: {', '.join(hows)}")
+        return self._run(text, steps, run, stale=stale, how=f"{atomic.__name__}: {', '.join(hows)}")
 
     def _look(self, text: str, rng: random.Random) -> bool:
         """Read one list, or several of one snapshot, now or as they were a moment ago."""
@@ -196,15 +208,18 @@ class Histories:
         amount = rng.randint(1, 30)
         fate = rng.random()
         locked = rng.random() < 0.5
+        atomic = rng.choice([transaction.atomic, concurrent])
 
         def run(answers: dict[int, Any]) -> None:
-            with transaction.atomic():
+            with atomic():
                 if locked:
                     pks = dict(_accounts().values_list("name", "pk"))
                     transfer(pks[source], pks[target], amount)
                 else:
                     _transfer_without_locks(source, target, amount)
                 Event.objects.create(text=NOTE + text)
+                if atomic is concurrent:
+                    self._pause(rng.uniform(0.0, 0.02))
                 if fate > 1 - ABORTED:
                     raise Undone
 

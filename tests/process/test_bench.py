@@ -17,5 +17,6 @@ def test_the_shop_is_measured_and_drawn_and_leaves_no_files(tmp_path):
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     assert "pages only (serve, follower): rate at least 0.97 of sqlite3" in done.stdout
+    assert "8 transactions that wait for 200 ms" in done.stdout
     assert "Raft: serve, follower" in ElementTree.parse(chart).getroot().itertext()
     assert list(tmp_path.iterdir()) == [chart]

@@ -42,7 +42,7 @@ SCHEMA = (
     "CREATE TABLE done (op INTEGER NOT NULL, k INTEGER NOT NULL, n INTEGER NOT NULL, at TEXT, r, filler TEXT)",
     "CREATE TABLE account (id INTEGER PRIMARY KEY, balance INTEGER NOT NULL CHECK (balance >= 0))",
     "CREATE TABLE only (name TEXT UNIQUE)",
-    "CREATE TABLE created (id INTEGER PRIMARY KEY, name TEXT)",
+    "CREATE TABLE created (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT)",
     # Which only another program, and a damaged disk, ever change.
     "CREATE TABLE spare (id INTEGER PRIMARY KEY, text TEXT)",
 )
@@ -91,6 +91,7 @@ class Client:
             (15, self._create),
             (15, self._autocommit),
             (30, self._transaction),
+            (15, self._concurrent),
             (10, self._transfer),
             (20, self._read),
             (20, self._leader_read),
@@ -215,7 +216,7 @@ class Client:
 
         def act() -> int:
             cursor = connection.cursor()
-            cursor.execute(chance.choice(["BEGIN", "BEGIN IMMEDIATE"]))
+            cursor.execute(chance.choice(["BEGIN", "BEGIN IMMEDIATE", "BEGIN CONCURRENT"]))
             try:
                 ((value,),) = cursor.execute("SELECT n FROM counter WHERE k = ?", (key,)).fetchall()
                 if chance.random() < 0.3:
@@ -243,6 +244,40 @@ class Client:
         if value is not None:
             self.learn(operation, key, value + 1)
 
+    def _concurrent(self, connection: Connection) -> None:
+        """Create rows, wait for another service, and count. The rows keep the ids that they were given."""
+        key, chance, world = self.key(), self.random, self.simulation.world
+        operation = self.simulation.history.begin(key)
+        given: dict[str, int] = {}
+
+        def act() -> int:
+            connection.execute("BEGIN CONCURRENT")
+            try:
+                for _ in range(chance.choice([1, 1, 2])):
+                    names = [chance.randbytes(8).hex() for _ in range(chance.choice([1, 1, 3]))]
+                    sql = f"INSERT INTO created (name) VALUES {', '.join(['(?)'] * len(names))} RETURNING id"
+                    given.update(zip(names, (id_ for (id_,) in connection.execute(sql, names)), strict=True))
+                    world.sleep(chance.expovariate(1 / 0.05))
+                ((value,),) = connection.execute("SELECT n FROM counter WHERE k = ?", (key,)).fetchall()
+                connection.execute("INSERT INTO done VALUES (?, ?, ?, '', 0, '')", (operation, key, value))
+                world.sleep(chance.expovariate(1 / 0.005))
+                connection.commit()
+            except Error:
+                connection.rollback()
+                raise
+            return int(value)
+
+        def check() -> None:
+            sql = f"SELECT name, id FROM created WHERE name IN ({', '.join('?' * len(given))})"
+            found = dict(connection.execute(sql, list(given)).fetchall())
+            if found != given and (found or not self.simulation.scenario.restores):
+                raise Violation(f"{self.name} created the rows {given}, and finds {found}")
+
+        value = self._attempt(operation, f"concurrent on {key}", act)
+        if value is not None:
+            self.learn(operation, key, value + 1)
+            self.unless_unavailable("look at its rows", check)
+
     def _transfer(self, connection: Connection) -> None:
         chance = self.random
         source, target = chance.sample(range(ACCOUNTS), 2)
@@ -250,11 +285,12 @@ class Client:
 
         def act() -> None:
             cursor = connection.cursor()
-            cursor.execute("BEGIN")
+            cursor.execute(chance.choice(["BEGIN", "BEGIN CONCURRENT"]))
             try:
                 balances = dict(cursor.execute("SELECT id, balance FROM account").fetchall())
                 self._check_money(balances)
                 cursor.execute("UPDATE account SET balance = balance - ? WHERE id = ?", (amount, source))
+                self.simulation.world.sleep(chance.choice([0.0, 0.0, 0.01]))
                 cursor.execute("UPDATE account SET balance = balance + ? WHERE id = ?", (amount, target))
                 connection.commit()
             except Error as error:

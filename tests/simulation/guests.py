@@ -80,6 +80,9 @@ class GuestBackend:
                 self._machine.world.spawn(self._machine.process, begun[0].rollback, "drop")
             raise
 
+    def next_to_step_aside(self, watcher: str, *, timeout: float) -> str:
+        return self._call(lambda: self._host.next_to_step_aside(watcher, timeout=timeout))
+
     def permit_reads(self, *, timeout: float) -> None:
         self._call(lambda: self._host.permit_reads(timeout=timeout))
 
@@ -158,6 +161,9 @@ class GuestSession:
         self._call(self._session.resume)
         self.base = self._session.base
         self._in_transaction = True
+
+    def step_aside(self) -> None:
+        self._call(self._session.step_aside)
 
     def allow(self, allowance: Any) -> None:
         self._call(lambda: self._session.allow(allowance))

@@ -41,6 +41,25 @@ from tests.support.entries import encode_transaction
 SQLITE_CONSTRAINT_FOREIGNKEY = 787
 
 
+class DirectWatcher:
+    """Has no thread: a test says when others wait."""
+
+    id = "direct"
+
+    def __init__(self) -> None:
+        self.watched: dict[str, Callable[[], object]] = {}
+
+    def watch(self, transaction: str, step_aside: Callable[[], object]) -> None:
+        self.watched[transaction] = step_aside
+
+    def forget(self, transaction: str) -> None:
+        self.watched.pop(transaction, None)
+
+    def others_wait(self) -> None:
+        for step_aside in list(self.watched.values()):
+            step_aside()
+
+
 class DirectNode:
     """A state machine, a scratch, and a lock as the write lease: a :class:`~django_raftsqlite.node.api.Node`.
 
@@ -56,6 +75,7 @@ class DirectNode:
         self.config = config
         self.submitted: list[Transaction] = []
         self.before_close: list[Callable[[], object]] = []
+        self.watcher = DirectWatcher()
         self.barriers = 0
         self.notes: Counter[str] = Counter()
         self.limits: list[float] = []
@@ -276,6 +296,10 @@ class DirectSession:
         self._lost = None
         self.base = self._scratch.begin(self._pragmas)
         self._scratch.record()
+
+    def step_aside(self) -> None:
+        self._lost = self._lost or Moved()
+        self._scratch.rollback()
 
     def allow(self, allowance: Allowance) -> None:
         pass  # nobody takes this lease away

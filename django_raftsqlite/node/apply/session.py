@@ -68,7 +68,7 @@ class LocalSession:
         if self._over:
             raise LeaseLost("the transaction is over")
         if statements:
-            self._turn.last = statements[-1].sql
+            self._turn.last, self._turn.ran = statements[-1].sql, True
         results, self._in_transaction = self._lane.execute(self._turn, statements)
         return results
 
@@ -80,6 +80,10 @@ class LocalSession:
     def allow(self, allowance: Allowance) -> None:
         """Replace the turn's allowance."""
         self._turn.allowance = allowance
+
+    def step_aside(self) -> None:
+        """Note that neither COMMIT nor ROLLBACK of this session ends its transaction."""
+        self._turn.steps_aside = True
 
     @property
     def in_transaction(self) -> bool:

@@ -89,7 +89,7 @@ class ScratchLane:
                 if self._turn is not turn:
                     self._turn.lost = self._turn.lost or "another transaction of this node got the write lease"
                 self._scratch_back()
-            self._turn = turn
+            self._turn, turn.replay = turn, 0.0
             with _Busy(turn):
                 while True:
                     turn.moved = False
@@ -392,6 +392,7 @@ class _Working(_Busy):
 
     def __exit__(self, *exc_info: object) -> None:
         super().__exit__(*exc_info)
+        self._turn.replay += self._turn.used - self._began
         if isinstance(exc_info[1], apsw.InterruptError):
             # Also one that was meant for the statement before: the transaction is run again.
             self._lane._scratch_back()

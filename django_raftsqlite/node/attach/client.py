@@ -65,6 +65,7 @@ class AttachedNode:
         self._idle.append(first)
 
     open_origin = _remote("open_origin", Backend.open_origin)
+    next_to_step_aside = _remote("next_to_step_aside", Backend.next_to_step_aside)
     permit_reads = _remote("permit_reads", Backend.permit_reads)
     read_barrier = _remote("barrier", Backend.read_barrier)
     staleness = _remote("staleness", Backend.staleness)
@@ -289,6 +290,10 @@ class AttachedSession:
     def allow(self, allowance: Allowance) -> None:
         """See BackendSession."""
         self._converse(["allow", allowance], self._node.config.timeout)
+
+    def step_aside(self) -> None:
+        """See BackendSession."""
+        self._converse(["step_aside"], self._node.config.timeout)
 
     @property
     def in_transaction(self) -> bool:

@@ -136,6 +136,8 @@ class _Connection:
             "seal": (self._seal, None),
             "resume": (self._resume, None),
             "allow": (self._allow, None),
+            "step_aside": (lambda: self._need_session().step_aside(), None),
+            "next_to_step_aside": (host.next_to_step_aside, _LAST),
             "commit": (self._commit, _LAST),
             "rollback": (self._rollback, None),
             "permit_reads": (host.permit_reads, _LAST),

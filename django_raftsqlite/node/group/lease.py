@@ -35,17 +35,19 @@ class Behind(Exception):
 class Turn(Latch[int | TurnDenied]):
     """One transaction's wish to work on scratch, and its time there.
 
-    The latch gives the log index that must be applied first, or a Lost. ``who`` describes it ("node
-    127.0.0.1:7101, process 4711"), ``what`` is its first statement, ``allowance`` the time for each of them; ``gone``
-    says whether its process has ended, from any thread. ``author`` says whose it is, ``last`` what it ran last,
-    ``since`` (monotonic seconds) when its transaction began, ``ended`` who has ended that, and ``committing`` that
-    nobody can any more. The lane keeps the rest: ``lost`` says
-    why its place was taken away, ``moved`` that apply has rolled scratch back below it, ``busy`` that a statement
-    is running, ``used`` (monotonic seconds) when it last worked, ``worked`` for how many seconds in all.
+    The latch gives the log index that must be applied first, or a Lost. ``who`` describes it ("node 127.0.0.1:7101,
+    process 4711"), ``what`` is its first statement, ``allowance`` the time for each of them; ``gone`` says whether
+    its process has ended, from any thread. ``author`` says whose it is, ``last`` what it ran last (if it ``ran``
+    anything), ``since`` (monotonic seconds) when its transaction began, ``ended`` who has ended that, and
+    ``committing`` that nobody can any more. The lane keeps the rest: ``lost`` says why its place was taken away,
+    ``moved`` that apply has rolled scratch back below it, ``busy`` that a statement is running, ``used`` (monotonic
+    seconds) when it last worked, ``worked`` for how many seconds in all, and ``replay`` how many of them its present
+    statements took. ``asked`` is when it was last asked to step aside, and ``steps_aside`` says that it does.
     """
 
     __slots__ = (
         "allowance",
+        "asked",
         "author",
         "began",
         "busy",
@@ -57,7 +59,10 @@ class Turn(Latch[int | TurnDenied]):
         "lost",
         "moved",
         "nowait",
+        "ran",
+        "replay",
         "since",
+        "steps_aside",
         "used",
         "what",
         "who",
@@ -88,9 +93,16 @@ class Turn(Latch[int | TurnDenied]):
         self.lost: str | None = None
         self.moved = False
         self.busy = False
-        self.worked = 0.0
+        self.worked = self.replay = 0.0
+        self.asked = -inf
+        self.ran = self.steps_aside = False
         self.began = self.used = monotonic()
         self.since = self.began - author.age
+
+    @property
+    def pause(self) -> float:
+        """The idle seconds after which it is to step aside. Its replays so take at most half as long as it idles."""
+        return max(self.allowance.step_aside, 2 * self.replay)
 
     @property
     def state(self) -> str:
@@ -122,9 +134,9 @@ class LeaseQueue:
     Invariants: one holder at a time; a claim is out exactly while the lease is held or waited for; the lease never
     leaves before a COMMIT that was sent under it.
 
-    :meth:`take`, :meth:`begin`, :meth:`finish`, :meth:`defer`, :meth:`committing` and :meth:`leave` are for callers'
-    threads, :meth:`end` for any; the other methods are the core's :class:`~.leader_client.LeasePort`, for the loop
-    thread.
+    :meth:`take`, :meth:`begin`, :meth:`finish`, :meth:`defer`, :meth:`committing`, :meth:`leave` and
+    :meth:`next_to_step_aside` are for callers' threads, :meth:`end` for any; the other methods are the core's
+    :class:`~.leader_client.LeasePort`, for the loop thread.
     """
 
     def __init__(self, host: Host, held: Callable[[float], object] = lambda _seconds: None) -> None:
@@ -140,6 +152,7 @@ class LeaseQueue:
         # Others wait: the run ends then (monotonic seconds). Never, but with its last transaction, for locks.
         self._ends: float | None = None
         self._elsewhere: str | None = None
+        self._watchers: dict[str, threading.Condition] = {}
         self.finished = -inf
 
     def __len__(self) -> int:
@@ -268,8 +281,38 @@ class LeaseQueue:
             turn.committing = False
             raise
 
+    def next_to_step_aside(self, watcher: str, seconds: float) -> str:
+        """Wait until the holder belongs to this watcher, and is idle while others wait, if only for a lock.
+
+        Return the id of its transaction, or "" after ``seconds``. A holder that stays is named again after a pause.
+        """
+        end = monotonic() + seconds
+        with self._mutex:
+            changed = self._watchers[watcher] = threading.Condition(self._mutex)
+            try:
+                while (now := monotonic()) < end:
+                    turn, due = self._in_the_way(), inf
+                    if turn is not None and turn.author.watcher == watcher and not turn.steps_aside:
+                        due = (now if turn.busy or not turn.ran else max(turn.used, turn.asked)) + turn.pause
+                        if due <= now:
+                            turn.asked = now
+                            return turn.author.transaction
+                    changed.wait(min(due, end) - now)
+                return ""
+            finally:
+                self._watchers.pop(watcher, None)
+
+    def _in_the_way(self) -> Turn | None:
+        return self._holder if self._waiting or self._ends is not None else None
+
+    def _wake_watcher(self) -> None:
+        turn = self._in_the_way()
+        if turn is not None and turn.author.watcher in self._watchers:
+            self._watchers[turn.author.watcher].notify()
+
     def _next(self) -> None:
         if self._holder is not None:
+            self._wake_watcher()
             return
         if self._index is not None and self._ends is not None and (not self._waiting or monotonic() >= self._ends):
             self._return()
@@ -279,6 +322,7 @@ class LeaseQueue:
             turn.began = turn.used = monotonic()
             self._holder = turn
             if turn.set(self._index):
+                self._wake_watcher()
                 return
             self._holder = None  # it gave up
         if self._index is None and self._claim is None and self._waiting:
@@ -333,6 +377,7 @@ class LeaseQueue:
                 return True
             self._ends = monotonic() + run
             if self._holder is not None or self._waiting:
+                self._wake_watcher()
                 return True
             self._return()
             return False

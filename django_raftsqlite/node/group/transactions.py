@@ -57,7 +57,7 @@ class Transactions:
         with self._mutex:
             if self._open.get(name) is turn:
                 del self._open[name]
-                self._over.append((name, how))
+                self._over.append((name, STEPPED_ASIDE if turn.steps_aside else how))
 
     def plain(self) -> list[tuple[Any, ...]]:
         """What the others are told, the oldest first: see FIELDS."""
@@ -88,18 +88,20 @@ class Transactions:
                 return EndResult(False, f"the transaction {name} is being committed, and can no longer be ended")
             if turn is None and name in self._ended:
                 return EndResult(False, f"the transaction {name} has already been ended")
-            if turn is None and how != ROLLED_BACK:
+            if turn is None and how not in {ROLLED_BACK, STEPPED_ASIDE}:
                 return EndResult(False, f"the transaction {name} {how}: it cannot be ended")
             while len(self._ended) >= REMEMBERED:
                 del self._ended[next(iter(self._ended))]
             self._ended[name] = why
-        if turn is None:
+        if turn is None and how == ROLLED_BACK:
             return EndResult(False, f"the transaction {name} has already been rolled back")
-        return EndResult(True, f"the transaction {name} was ended: {turn.who}: {turn.latest}")
+        what = f"it {how}" if turn is None else f"{turn.who}: {turn.latest}"
+        return EndResult(True, f"the transaction {name} was ended: {what}")
 
 
 COMMITTED = "is committed"
 ROLLED_BACK = "was rolled back"
+STEPPED_ASIDE = "has stepped aside"
 UNKNOWN = "was sent to be committed, and its outcome is not known here"
 
 

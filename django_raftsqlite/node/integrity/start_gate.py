@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from math import inf
+from typing import TYPE_CHECKING
 
 from ...common.clock import monotonic
 from ...raft.config import RaftView
-from ..group.leader_client import LeaderClient
 from ..messages import RaftPort
 from ..threads import Applied
+
+if TYPE_CHECKING:
+    from ..group.leader_client import LeaderClient
 
 ELECTIONS = 5
 """Election timeouts without a leader, after which a member serves its file as it is."""

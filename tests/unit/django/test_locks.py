@@ -32,7 +32,7 @@ from django.utils.decorators import method_decorator
 from django.views import View
 from ledger.models import Event
 
-from django_raftsqlite import batches, later
+from django_raftsqlite import batches, concurrent, later
 from django_raftsqlite import locks as module
 from django_raftsqlite.errors import LockLost, LockTimeout
 from django_raftsqlite.gateway import gateway
@@ -252,6 +252,60 @@ def test_a_lock_lasts_as_long_as_what_was_written_under_it_is_not_committed(else
         assert len(claims("a")) == 1
     with lock("a"):
         assert texts() == ["not committed yet"]
+
+
+@pytest.mark.parametrize("atomic", [transaction.atomic, concurrent])
+@pytest.mark.parametrize("writes", [False, True])
+@pytest.mark.parametrize("commits", [False, True])
+def test_a_lock_that_is_left_inside_a_transaction_is_held_until_that_ends(atomic, writes, commits, elsewhere) -> None:
+    with atomic():
+        with lock("a"):
+            if writes:
+                Event.objects.create(text="not committed yet")
+        if atomic is concurrent or not writes:  # then the question passes this transaction
+            with pytest.raises(LockTimeout):
+                elsewhere(lambda: lock("a", wait=0).__enter__())
+        assert len(claims("a")) == 1
+        transaction.set_rollback(not commits)
+    assert claims("a") == []
+
+
+def test_a_transaction_can_enter_a_lock_again_that_it_has_left() -> None:
+    with transaction.atomic():
+        with lock("a") as first:
+            Event.objects.create(text="first")
+        with lock("a", wait=0) as second:
+            assert second.token == first.token
+    assert claims("a") == []
+
+
+def test_a_lock_is_released_after_a_long_transaction_of_another_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(driver, "FAREWELL", 0.05)
+    written, left = threading.Event(), threading.Event()
+
+    def keep_the_lease() -> None:
+        with transaction.atomic():
+            Event.objects.create(text="in the way")
+            written.set()
+            left.wait(30)
+        connections.close_all()
+
+    with ThreadPoolExecutor(1) as pool:
+        with lock("a", lease=600):
+            pool.submit(keep_the_lease)
+            written.wait(30)
+        left.set()
+    eventually(lambda: not claims("a"), "the lock is released")
+
+
+def test_locks_of_different_rows_do_not_wait_for_each_others_transactions(elsewhere: Any) -> None:
+    def order(number: int, meanwhile=lambda: None) -> None:
+        with lock(f"order:{number}") as held, held.atomic(concurrent=True):
+            Event.objects.create(text=f"order {number}")
+            meanwhile()
+
+    order(1, lambda: elsewhere(lambda: order(2)))
+    assert texts() == ["order 1", "order 2"]
 
 
 def test_check_does_not_wait_for_its_own_transaction() -> None:

@@ -1,0 +1,70 @@
+"""The thread that tells a process's concurrent transactions when others wait for them."""
+
+from __future__ import annotations
+
+import secrets
+import threading
+import time
+from collections.abc import Callable
+
+from ..common.clock import monotonic
+from ..exceptions import OperationalError
+from .backends import RETRY, Backends
+
+POLL_SECONDS = 0.5
+"""How long one question to the host stays open."""
+
+
+class TurnWatcher:
+    """Asks the host which of this process's transactions should step aside, and lets each do so in a new thread.
+
+    A transaction names ``id`` as its author's watcher. The watcher's thread runs only while transactions are watched,
+    and is woken only when others wait. All methods are thread-safe.
+    """
+
+    def __init__(self, backends: Backends) -> None:
+        self.id = ""
+        self._backends = backends
+        self._mutex = threading.Lock()
+        self._watched: dict[str, Callable[[], object]] = {}
+        self._thread: threading.Thread | None = None
+        self._closed = False
+
+    def watch(self, transaction: str, step_aside: Callable[[], object]) -> None:
+        """Call ``step_aside`` whenever the transaction holds others up. It must end in time, and not raise."""
+        with self._mutex:
+            self.id = self.id or secrets.token_bytes(8).hex()
+            self._watched[transaction] = step_aside
+            if self._thread is None and not self._closed:
+                self._thread = threading.Thread(target=self._run, name="raftsqlite-turns", daemon=True)
+                self._thread.start()
+
+    def forget(self, transaction: str) -> None:
+        """Stop watching a transaction, if it is watched."""
+        self._watched.pop(transaction, None)  # without the mutex: the garbage collector may end a transaction
+
+    def close(self) -> None:
+        """End the thread."""
+        with self._mutex:
+            self._closed, thread = True, self._thread
+        if thread is not None:
+            thread.join(2 * POLL_SECONDS)
+
+    def _run(self) -> None:
+        while self._is_needed():
+            try:
+                transaction = self._backends.ask(
+                    lambda backend, left: backend.next_to_step_aside(self.id, timeout=left),
+                    monotonic() + POLL_SECONDS,
+                )
+            except OperationalError:  # there is no host, so nobody has a turn
+                time.sleep(RETRY)
+                continue
+            if (step_aside := self._watched.get(transaction)) is not None:
+                threading.Thread(target=step_aside, name="raftsqlite-step-aside", daemon=True).start()
+
+    def _is_needed(self) -> bool:
+        with self._mutex:
+            if self._closed or not self._watched:
+                self._thread = None
+            return self._thread is not None

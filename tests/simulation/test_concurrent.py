@@ -1,0 +1,149 @@
+"""Concurrent transactions on several machines, in virtual time."""
+
+from __future__ import annotations
+
+from unittest import mock
+
+import pytest
+
+from django_raftsqlite.dbapi.concurrent import ConcurrentTransaction
+from django_raftsqlite.dbapi.script import Script
+from django_raftsqlite.exceptions import TransactionConflict
+from django_raftsqlite.node.api import Ended
+from django_raftsqlite.sqlite.locks import LockAction, LockRequest
+from django_raftsqlite.sqlite.scratch import Scratch
+
+from .scripted import scripted
+
+CREATE = "INSERT INTO created (name) VALUES (?) RETURNING id"
+
+
+def checkout(cluster, name, pause=2.0):
+    def act(connection):
+        connection.execute("BEGIN CONCURRENT")
+        ((given,),) = connection.execute(CREATE, (name,)).fetchall()
+        cluster.world.sleep(pause)
+        connection.execute("UPDATE counter SET n = n + 1")
+        connection.commit()
+        return given, name
+
+    return act
+
+
+def create(connection):
+    return connection.execute(CREATE, ("single",)).fetchone()[0]
+
+
+def checkouts_everywhere():
+    with scripted() as cluster:
+        places = [(machine, guest) for machine in cluster.machines for guest in (None, None, cluster.guest(machine))]
+        visits = [
+            cluster.begin(machine, checkout(cluster, f"order {number}"), guest)
+            for number, (machine, guest) in enumerate(places)
+        ]
+        cluster.let_pass(1.0)
+        single = cluster.do(cluster.second, create)
+        for visit in visits:
+            cluster.end(visit)
+        cluster.wait(cluster.settled, 5.0, "all have applied everything")
+        stored = cluster.do(cluster.first, lambda on: on.execute("SELECT id, name FROM created").fetchall()).result
+        return visits, single, stored
+
+
+def test_transactions_wait_side_by_side_on_all_machines_and_keep_their_ids():
+    visits, single, stored = checkouts_everywhere()
+    assert sorted([*(visit.result for visit in visits), (single.result, "single")]) == stored
+    assert max(visit.seconds for visit in visits) < 2.6 and single.seconds < 0.1
+
+
+def test_without_the_reservation_they_conflict():
+    with mock.patch.object(ConcurrentTransaction, "_reserve", lambda *_: True):
+        visits, _, _ = checkouts_everywhere()
+    assert any(isinstance(visit.result, TransactionConflict) for visit in visits)
+
+
+def test_without_waiters_nothing_is_reserved_or_run_again():
+    with scripted() as cluster, mock.patch.object(Script, "check") as check:
+        before = cluster.first.host._applier.state.base.version
+        assert cluster.do(cluster.first, checkout(cluster, "alone")).result == (1, "alone")
+        assert cluster.first.host._applier.state.base.version == before + 1 and not check.called
+
+
+def test_waiting_for_a_lock_counts_as_waiting():
+    with scripted() as cluster:
+        wish = LockRequest(LockAction.TRY, "order:2", b"o" * 16, 5000, "test")
+
+        def take_later(connection):
+            create(connection)  # the process is known to the cluster from now on
+            cluster.world.sleep(0.5)
+            began = cluster.world.now
+            assert connection.node.ask_lock(wish, timeout=5.0)[0]
+            return cluster.world.now - began
+
+        locker = cluster.begin(cluster.third, take_later)
+        cluster.let_pass(0.2)
+        holder = cluster.begin(cluster.second, checkout(cluster, "holder"))
+        assert cluster.end(locker).result < 0.1
+        assert cluster.end(holder).result == (2, "holder")
+
+
+@pytest.mark.parametrize("victim", ["first", "second"])
+def test_a_transaction_that_has_stepped_aside_keeps_its_ids_when_the_leader_or_its_host_dies(victim):
+    with scripted() as cluster:
+        holder = cluster.begin(cluster.second, checkout(cluster, "holder", 3.0), cluster.guest(cluster.second))
+        cluster.let_pass(0.2)
+        cluster.do(cluster.third, create)
+        getattr(cluster, victim).kill()
+        getattr(cluster, victim).boot()
+        assert cluster.do(cluster.third, create).result == 3
+        assert cluster.end(holder).result == (1, "holder")
+
+
+def test_an_operator_can_end_a_transaction_that_has_stepped_aside():
+    with scripted() as cluster:
+        holder = cluster.begin(cluster.first, checkout(cluster, "holder"))
+        cluster.let_pass(0.2)
+        host = cluster.first.host
+        ((name, *_),) = host._transactions.plain()
+        cluster.do(cluster.third, create)
+        assert (
+            "was ended" in cluster.do(cluster.first, lambda _: host.end_transaction(name, "test", timeout=1)).result
+        )
+        assert isinstance(cluster.end(holder).result, Ended)
+
+
+def statements_run(count):
+    """Return how many statements scratch runs for a transaction that pauses after each, while others always wait."""
+    with scripted(timeout=600.0) as cluster:
+        execute, ran = Scratch.execute, [0]
+
+        def slow(scratch, statement):
+            if "account" in statement.sql:
+                ran[0] += 1
+                cluster.world.sleep(0.001)
+            return execute(scratch, statement)
+
+        def long(connection):
+            connection.execute("BEGIN CONCURRENT")
+            for _ in range(count):
+                connection.execute("UPDATE account SET balance = balance + 1 WHERE id = 0")
+                cluster.world.sleep(0.06)
+            connection.commit()
+            return "done"
+
+        def keep_writing(connection):
+            while not holder.over:
+                create(connection)
+                cluster.world.sleep(0.03)
+
+        with mock.patch.object(Scratch, "execute", slow):
+            holder = cluster.begin(cluster.first, long)
+            cluster.end(cluster.begin(cluster.second, keep_writing))
+        assert holder.result == "done"
+        return ran[0]
+
+
+def test_replays_stop_when_they_take_longer_than_the_pauses():
+    few, many = statements_run(60), statements_run(240)
+    assert few > 2 * 60, "it has stepped aside"
+    assert many - few < 2 * (240 - 60)
