@@ -24,7 +24,7 @@ The way of an INSERT in autocommit, through the files of this folder unless anot
 
 In ``atomic()``, the first write waits for its turn (group/lease), and then all statements run on a connection that
 never commits (apply/session). COMMIT sends the writes as one request, in company if others follow
-(group/groupcommit).
+(group/groupcommit). ``watcher`` tells a concurrent transaction when to give its turn up.
 
 A new operation of the node is declared in ``api`` (Backend), written in ``calls``, and sent by ``attach/client`` to a
 verb in the table of ``attach/server``.

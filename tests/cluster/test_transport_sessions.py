@@ -65,6 +65,29 @@ def test_messages_arrive_in_order_and_whole(configs: list[RaftConfig]) -> None:
     run(main)
 
 
+def test_a_member_that_starts_is_dialled_without_the_pause(configs, monkeypatch) -> None:
+    async def main() -> None:
+        async with Endpoint(configs[1]) as dialler:
+            pause, pauses = dialler.transport._pause, []
+            monkeypatch.setattr(dialler.transport, "_pause", lambda peer, _: pauses.append(peer) or pause(peer, 600))
+            await until(lambda: configs[0].address in pauses, "an attempt has failed")
+            async with Endpoint(configs[0]) as started:
+                await joined(started, dialler)
+
+    run(main)
+
+
+def test_the_bytes_of_an_incomplete_message_are_noticed(configs: list[RaftConfig]) -> None:
+    async def main() -> None:
+        async with Endpoint(configs[0]) as one, Endpoint(configs[1]) as two:
+            await joined(one, two)
+            assert one.transport.receiving(two.address) == float("inf")
+            two.transport._open[one.address]._transport.write(two.transport.encoder.encode({"n": b"x" * 900})[:500])
+            await until(lambda: one.transport.receiving(two.address) < 30, "the first half has arrived")
+
+    run(main)
+
+
 def test_members_are_found_by_name(configs: list[RaftConfig], tmp_path: Path) -> None:
     """A host name may have several addresses, some of which this machine does not have (::1, often)."""
     peers = tuple(sorted(config.address.replace("127.0.0.1", "localhost") for config in configs))

@@ -96,6 +96,7 @@ def test_every_option_reaches_the_node(settings: Any) -> None:
     node = configuration.node
     assert (node.address, node.peers, node.secret) == (PEERS[0], tuple(PEERS), SECRET)
     assert (node.timeout, node.lease_timeout, node.election_timeout) == (2.0, 3.0, 0.8)
+    assert node.fixed_lease_timeout
     assert node.fixed_election_timeout
     assert (node.mode, node.host) == (0o660, False)
     assert (node.log_entries, node.log_bytes, node.snapshot_rate) == (500, 2**22, 2**16)

@@ -12,6 +12,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from django.db.utils import ConnectionHandler
+
+from django_raftsqlite.configuration import configure
+from tests.support.pages import blocks
 
 pytestmark = pytest.mark.slow
 
@@ -167,3 +171,17 @@ def test_a_site_with_foreign_keys_full_text_search_and_generated_columns_moves_o
             assert connection.execute("SELECT count(*) FROM books_book").fetchall() == [(49,)]
             tables = connection.execute("SELECT name FROM sqlite_schema WHERE name LIKE '%raftsqlite%'").fetchall()
             assert tables == []
+
+
+def test_the_settings_for_somebody_elses_application_are_valid_whatever_it_had(tmp_path: Path) -> None:
+    (block,) = (each for each in blocks("moving.md", "python") if "IMMEDIATE" in each)
+    database = {"ENGINE": "django.db.backends.sqlite3", "NAME": tmp_path / "db.sqlite3"}
+    names = {"DATABASES": {"default": database}, "INSTALLED_APPS": ("theirs",)}
+    exec(block, names)
+    found = configure("default", ConnectionHandler(names["DATABASES"]).settings["default"])
+    assert (found.transaction_mode, found.reads.level, found.node.fixed_lease_timeout) == (
+        "IMMEDIATE",
+        "leader",
+        False,
+    )
+    assert names["INSTALLED_APPS"] == ["django_raftsqlite", "theirs"]
