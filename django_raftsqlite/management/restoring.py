@@ -55,6 +55,11 @@ def restore(context: Context, target: Target | None) -> None:
     done = {each.cluster.alias for each in found}
     for step in steps:
         done |= _mend_uploads(context, step, reached[step.states.cluster.alias])
+    if any(step.states.owner.empty and step.states.cluster.config.archive is not None for step in steps):
+        context.inform(
+            "New writes can be restored only after this site's first backup. raft serve takes it within an hour, "
+            "and manage.py raft backup takes it now."
+        )
     tell_left_out(context, "restore", done)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import cached_property
@@ -17,8 +18,9 @@ from ..backups.moments import NEWEST, Kept, Target, replay, time_of, written
 from ..backups.ownership import Owner, OwnerDescription
 from ..backups.places import Place
 from ..backups.restoring import TIMEOUT, fetch_backup
-from ..checks.node import status_of
 from ..common.wording import seconds
+from ..node.registry import attach_node, open_node
+from ..node.status_types import NodeStatus
 from .backups import owner_for, progress_for
 from .context import Context
 from .sources import archive_beside, source
@@ -49,12 +51,13 @@ class States:
     name: str | None
     found: Sequence[Found]
     owner: Owner
+    for_file: bool
 
     @classmethod
     def of(cls, cluster: Context, *, for_file: bool = False) -> States:
         """List the backups. For a file, a developer's own database must not hide those of production."""
         place, name = source(cluster)
-        states = cls(cluster, place, name, find_backups(place), owner_for(cluster))
+        states = cls(cluster, place, name, find_backups(place), owner_for(cluster), for_file)
         if for_file and not states.owner.restorable(states.manifests):
             return replace(states, owner=Owner(cluster.alias))
         return states
@@ -168,9 +171,9 @@ class States:
         Return whether a running node has confirmed that the archive lacks none.
         """
         config = self.cluster.config
-        if kept.current is None or (status := status_of(config)) is None:
+        if kept.current is None or (status := self._status()) is None:
             return False
-        log, wanted = kept.log_of(kept.current), status["applied_index"]
+        log, wanted = kept.log_of(kept.current), status["commit_index"]
 
         def enough(end: End) -> bool:
             return end.last >= wanted or target.is_within(end)
@@ -187,6 +190,15 @@ class States:
             f"{end.last}, but the cluster has entries up to {wanted}, which may belong to {target} "
             f"({problem or 'see raft status'}). Try again, or accept the archive's last state: --to-index {end.last}"
         )
+
+    def _status(self) -> NodeStatus | None:
+        """Return the node's status. No node is started for a file, so this may be None. Raises the node's errors."""
+        if not self.for_file:
+            return open_node(self.cluster.config).status()
+        if (node := attach_node(self.cluster.config)) is None:
+            return None
+        with closing(node):
+            return node.status()
 
     def _fetch_backup(self, manifest: Manifest, path: Path) -> State:
         fetch_backup(self.place, manifest, progress_for(self.cluster), path)
