@@ -42,11 +42,19 @@ class Verdict:
     findings: Mapping[str, list[Finding]]
 
 
-def judge(groups: Mapping[str, NodeStatus | str], now: float | None = None) -> Verdict:
-    """Judge the groups by their status, or by the error of a node that does not answer. ``now`` is Unix time."""
+def judge(
+    groups: Mapping[str, NodeStatus | str], now: float | None = None, known: Mapping[str, list[Finding]] | None = None
+) -> Verdict:
+    """Judge the groups by their status, or by the error of a node that does not answer.
+
+    ``now`` is Unix time, and ``known`` has the caller's own findings for each alias.
+    """
     now = time.time() if now is None else now
     findings = {
-        alias: sorted(_of_group(alias, groups, now), key=lambda finding: not finding.grave) for alias in groups
+        alias: sorted(
+            [*_of_group(alias, groups, now), *(known or {}).get(alias, ())], key=lambda each: not each.grave
+        )
+        for alias in groups
     }
     for gap in uncovered():
         if not (gap.excused_by_backups and _has_recent_backup(groups.get(gap.alias), now)):

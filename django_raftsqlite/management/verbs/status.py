@@ -19,6 +19,7 @@ from ...verdict import judge
 from ..arguments import Verbs, add_database, add_format
 from ..context import Context
 from ..text import render, render_overview, render_verdict
+from ..unattended import unattended
 
 WATCH_POLL = 1.0
 WAIT_POLL = 0.2
@@ -84,9 +85,9 @@ def _show(context: Context) -> bool:
 
 def _text(context: Context, groups: Mapping[str, NodeStatus | str], machine: Sequence[str]) -> str:
     """Return the verdict, a line for each healthy cluster, and the details of the others among ``machine``."""
-    verdict = judge(groups)
     asked = context.options.get("details") or context.options.get("database") is not None
     running = {alias: each for alias, each in groups.items() if not isinstance(each, str)}
+    verdict = judge(groups, known={alias: list(unattended(alias, each)) for alias, each in running.items()})
     detailed = [alias for alias in machine if alias in running and (asked or verdict.findings[alias])]
     brief = {} if asked else {alias: each for alias, each in running.items() if alias not in detailed}
     overview = [render_overview(brief, time.time())] if brief else []

@@ -226,9 +226,10 @@ def test_the_page_of_transactions(database: Any) -> None:
         pk = Item.objects.create(left=10, state="new").pk
         run(
             "transactions.md",
-            {"Item": Item, "Job": Item, "pk": pk, "F": F, "transaction": transaction},
+            {"Item": Item, "Job": Item, "pk": pk, "F": F, "transaction": transaction}
+            | {"Order": Order, "lock": lock, "charge": Mock()},
         )
-        assert Item.objects.values_list("left", "state").get() == (7, "taken")
+        assert Item.objects.values_list("left", "state").get() == (5, "taken")
     finally:
         with database.schema_editor() as editor:
             editor.delete_model(Item)
