@@ -143,7 +143,7 @@ def main(words: list[str]) -> None:
         case ["--quiet", "--pipe", "--wait", "--collect", file, *command]:  # called as systemd-run
             text = Path(file.removeprefix("--property=EnvironmentFile=")).read_text()
             os.execve(command[0], command, variables_in(text))
-        case ["restart" | "reload", "haproxy"]:
+        case ["reload-or-restart", "haproxy"]:
             restart_haproxy()
         case ["start", name] | ["enable", "--now", name]:
             Unit(name).start()

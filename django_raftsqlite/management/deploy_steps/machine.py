@@ -76,7 +76,8 @@ class Machine:
         self._adopt_first_installation()
         venv = self._build_venv()
         new = self._versions(venv)
-        old = self._versions(self._venv) if (self._venv / "bin/python").exists() and self._unit.exists() else new
+        has_other = self._unit.exists() and (self._venv / "bin/python").exists() and self._venv.resolve() != venv
+        old = self._versions(self._venv) if has_other else new
         self._files.save(venv=str(venv), upgrade=old["package"] != new["package"], old_protocol=old["protocol"])
         self._refuse_edits(self._files.changes(self._wanted()))
         running = self._service.is_active() and wait(10, self._service.why_no_leader) is None
@@ -85,7 +86,8 @@ class Machine:
                 f"the new requirements bring SQLite {new['sqlite']}, and members with {old['sqlite']} would refuse "
                 'it. Pin apsw in requirements.txt, or follow "A new version of SQLite" in the manual.'
             )
-        if running and (used := self._service.protocol_in_use()) > new["protocol"]:
+        downgrade = running and new["protocol"] < old["protocol"]
+        if downgrade and (used := self._service.protocol_in_use()) > new["protocol"]:
             raise Failure(f"the cluster uses protocol {used}, which that django-raftsqlite lacks")
         # A founder whose first deploy is unfinished has a directory, but perhaps no cluster yet.
         has_data = Path("/var/lib", self._name, "db.sqlite3.raft").exists() and not self._state.get("founder")
