@@ -10,6 +10,7 @@ import secrets
 import threading
 from collections.abc import Callable, Mapping
 from concurrent.futures import Executor, ThreadPoolExecutor
+from contextlib import suppress
 from typing import Any, NamedTuple, TypeVar
 
 import msgpack
@@ -19,7 +20,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, OperationalError, connections
 
 from ..common.clock import monotonic
-from ..exceptions import Unavailable
+from ..exceptions import Error, Unavailable
 from ..gateway import Gateway, gateway
 from ..gateway.batches import STALLED, count_dropped
 from ..gateway.connections import has_node
@@ -204,7 +205,8 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
                 batch = outbox.write(sql, values)
             # Senders keep to the pace of the log, so that they cannot overrun the queues on the way.
             if outbox.drain(int(min(self.capacity, 1000)) // 4, STALLED):
-                process.inbox.catch_up()
+                with suppress(Error):  # the write must not look as if it had failed
+                    process.inbox.catch_up()
             return batch
 
         batch = await self._run(outbox.thread, write)

@@ -18,7 +18,7 @@ from ..gateway.relay import Relayed
 from .table import ONCE, PRUNE, TABLE
 
 PRUNE_EVERY = 1.0
-USUAL_COMMIT = 0.02
+USUAL_COMMIT = 0.005
 """Seconds after which a wait checks that it is not held up by its own process."""
 REMEMBERED = 60
 """Seconds beyond the timeout for which the table recognizes a write that arrives again."""

@@ -1,8 +1,9 @@
 """The one way from the services (cache, keys, locks, notices, batches, jobs, HTTP) to the core.
 
 A service asks :func:`gateway` for a :class:`Gateway`, and keeps its data in an :class:`OwnTable`. What it needs to
-know about the caller's Django connection is in :mod:`.connections`; :mod:`.batches` and :mod:`.locks` have the
-objects that a gateway hands out. Of the core itself, a service sees only the types and constants that are named here.
+know about the caller's Django connection is in :mod:`.connections`; :mod:`.batches`, :mod:`.relay` and
+:mod:`.locks` have the objects that a gateway hands out. Of the core itself, a service sees only the types and
+constants that are named here.
 
 This package is internal, and may change in any release.
 """
