@@ -60,6 +60,10 @@ class ConcurrentTransaction(Transaction):
         if result is not None and result.rows and self._script.repeatable and traits(step.statement.sql).insert:
             self._unpinned.append((step, list(result.rows)))
 
+    def _saw_the_newest(self) -> bool:
+        # The base of a session that was given up is its reservation's, not the script's.
+        return (self.session is None or self.session is not self._given_up_session) and super()._saw_the_newest()
+
     def _leave(self, *, undo: bool) -> None:
         self._node.watcher.forget(self._id)
         super()._leave(undo=undo)

@@ -189,6 +189,17 @@ def test_a_reservation_that_is_lost_is_a_conflict_and_overwrites_nothing(node, f
     assert rows(second, "SELECT id, name FROM Item") == [(1, "other")]
 
 
+def test_a_transaction_that_ends_without_a_write_checks_its_reads_after_a_failed_reservation(node, first):
+    first.execute("SAVEPOINT s")
+    rows(first, CREATE, "undone")
+    first.execute("ROLLBACK TO s")
+    assert rows(first, "SELECT * FROM named") == []
+    node.foreign("INSERT INTO named VALUES ('a', 0)", moved=True)
+    assert steps_aside(node)
+    with pytest.raises(TransactionConflict, match="FROM named"):
+        first.commit()
+
+
 def test_a_reservation_is_not_the_applications_commit_and_its_errors_are_not_raised(node, connect, second):
     commits = []
     second.executescript(SCHEMA)
