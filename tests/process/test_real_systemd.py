@@ -119,7 +119,7 @@ def a_new_commit_of_the_same_version(site: DebianSite) -> None:
     site.hosts.run(f"cd package; echo '# next' >>django_raftsqlite/views.py; {COMMIT}")
     site.hosts.run("git clone --quiet --bare package /mnt/backups/package.git")
     commit = site.hosts.run("git -C package rev-parse HEAD").strip()
-    line = f"django-raftsqlite @ git+file:///mnt/backups/package.git@{commit}"
+    line = f"django-raftsqlite @ git+file://localhost/mnt/backups/package.git@{commit}"
     said = site.type(f"sed -i 's|^django-raftsqlite.*|{line}|' requirements.txt; {DEPLOY}")
     assert re.findall("stopping|migrating", said) == ["stopping"] * 3 + ["migrating"]
     for address in site.machines:

@@ -15,7 +15,7 @@ from django_raftsqlite.management.deploy_steps.machine import PINNED
 @pytest.fixture
 def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr("django_raftsqlite.management.deploy_steps.files.STAGE", tmp_path)
-    monkeypatch.setattr(os, "sync", lambda: None)
+    monkeypatch.setattr("django_raftsqlite.management.deploy_steps.files.sync", lambda _: None)
     monkeypatch.setattr(os, "chown", lambda *_: None)
     return tmp_path / "project"
 

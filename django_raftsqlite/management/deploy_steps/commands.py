@@ -38,6 +38,11 @@ def run(*words: str | Path, timeout: float = COMMAND_TIMEOUT, cwd: Path = STAGE,
     return output
 
 
+def sync(path: Path) -> None:
+    """Flush the file systems of the path, of /etc and of the stage. Others may be network mounts that hang."""
+    execute("sync", "--file-system", path, "/etc", STAGE)
+
+
 def wait(seconds: float, problem: Callable[[], str | None]) -> str | None:
     """Wait until ``problem()`` is None. Return the last problem if that takes more than ``seconds``."""
     deadline = monotonic() + seconds

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from .commands import STAGE
+from .commands import STAGE, sync
 
 
 @dataclass(frozen=True)
@@ -109,7 +109,7 @@ class Files:
                     self._copy(path, copy)
                 undo[str(path)] = copy and str(copy)
             written.setdefault(str(path), []).append(file and file.digest())
-        os.sync()
+        sync(self._project)
         self.save()
         for path, file in changes.items():
             if file is None:
@@ -121,7 +121,7 @@ class Files:
         """Record the files as installed, and close the journal."""
         files = {str(path): file.digest() for path, file in wanted.items()}
         texts = {str(path): text_of(path) for path, file in wanted.items() if isinstance(file.content, bytes)}
-        os.sync()
+        sync(self._project)
         self.save(files=files, texts=texts, undo={}, written={}, **changes)
 
     def restore(self) -> None:
@@ -132,7 +132,7 @@ class Files:
         for name in [name for name in undo if undo[name] is not None]:
             with self._replacing(Path(name)) as draft:
                 self._copy(Path(undo[name]), draft)
-        os.sync()
+        sync(self._project)
         self.save(undo={}, written={})
 
     @staticmethod

@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from .commands import ERRORS, STAGE, Failure, execute, parse_json, run, wait
+from .commands import ERRORS, STAGE, Failure, execute, parse_json, run, sync, wait
 from .files import File, Files, lines_of, text_of
 from .service import Service
 
@@ -254,7 +254,7 @@ class Machine:
             except Failure:
                 shutil.rmtree(venv, ignore_errors=True)
                 raise
-            os.sync()
+            sync(venv)
             (venv / "complete").touch()
         return venv
 
