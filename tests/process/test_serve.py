@@ -15,12 +15,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
-from types import SimpleNamespace
 
 import psutil
 import pytest
 
-from django_raftsqlite.management.control import failing_children
 from tests.support.ports import free_ports
 from tests.support.printing import Printing
 from tests.support.processes import alive
@@ -162,9 +160,45 @@ def test_a_reload_fails_with_the_last_lines_of_a_new_child_that_dies_and_the_sta
     assert "the old children were stopped, but web ended with exit status 7" in reload.lines[0]
     assert reload.lines[1:] == ["    first line", "    the reason"]
     serve.wait_for("restarted in 4 s")
-    assert failing_children(SimpleNamespace(folder=site.folder / "db.sqlite3.raft")) == {
-        "web": "ended with exit status 7: the reason"
-    }
+    status = site.raft("status")
+    status.wait_for('the child "web" of raft serve keeps dying. It ended with exit status 7: the reason')
+
+
+TASKS = """
+INSTALLED_APPS += ["django_tasks_db"]
+USE_TZ = True
+"""
+OLD_TASKS = """
+import datetime
+from django.core.management import call_command
+from django.utils import timezone
+from django_tasks_db.models import DBTaskResult as Task, get_date_max
+
+call_command("migrate", verbosity=0)
+now, hour = timezone.now(), datetime.timedelta(hours=1)
+for queue, more in [
+    ("forgotten", {}),
+    ("forgotten", {"status": "RUNNING", "worker_ids": ["worker that is dead"]}),
+    ("later", {"run_after": now + hour}),
+    ("busy", {}),
+    ("busy", {"status": "SUCCESSFUL", "finished_at": now + hour}),
+]:
+    Task.objects.create(**{"queue_name": queue, "args_kwargs": {}, "run_after": get_date_max(), **more})
+Task.objects.update(enqueued_at=now - hour)
+print("enqueued")
+"""
+
+
+def test_the_status_names_tasks_that_no_worker_runs(site: Site) -> None:
+    pytest.importorskip("django_tasks_db")
+    (site.folder / "conf.py").write_text(SETTINGS + TASKS)
+    script = f"import django, time; django.setup(){OLD_TASKS}time.sleep(600)"
+    serve = site.raft("serve", "--", "python", "-c", script)
+    serve.wait_for("^this machine runs no tasks")
+    serve.wait_for("^enqueued")
+    status = site.raft("status")
+    assert status.wait() == 0
+    assert re.findall(r'No worker runs the tasks of the queue "(\w+)"', "\n".join(status.lines)) == ["forgotten"]
 
 
 @pytest.mark.parametrize(("setting", "word"), [("ASGI_APPLICATION = 'app.run'", ""), ("", "app:run")])

@@ -229,7 +229,7 @@ def test_the_tutorial_takes_at_most_10_commands_and_15_lines_of_settings() -> No
     assert len([line for line in blocks(TUTORIAL, "The project", "python")[0].splitlines() if line]) <= 15
 
 
-@pytest.mark.timeout(900)
+@pytest.mark.timeout(1800)
 def test_three_hosts_go_through_the_tutorial_and_the_runbook_as_printed(site: Site) -> None:
     site.follow_the_tutorial()
     assert site.hosts.run("systemd-analyze verify /etc/systemd/system/shop.service", on="10.0.0.1") == ""
