@@ -392,7 +392,7 @@ PROTECTIONS = (
         "nobody reads a file that is older than what was read from it",
         "a `local` read goes back",
         switches.read_at_once,
-        seeds=10,
+        directed=("simulation.test_starts::test_the_wait_after_a_power_failure_does_not_end_for_want_of_a_leader",),
     ),
     Protection(
         "content",
