@@ -97,9 +97,10 @@ def adopt_copy(config: NodeConfig, machine: StateMachine) -> bool:
     """Begin a new log after the content of a node's file that came without its log; return whether there was one.
 
     The node that the file came from may still run, and this one forks its history. So the copy gets a new lineage,
-    and no claim on that node's backups. Only for a node that is alone. Raises OperationalError.
+    and no claim on that node's backups. A node with a port adopts nothing, since others may have joined it, and the
+    log that said so is gone. Raises OperationalError.
     """
-    if machine.applied_index == 0:
+    if machine.applied_index == 0 or not config.closed:
         return False
     if _path(config).exists():
         with _log(config) as log:  # a start that failed leaves an empty one

@@ -217,7 +217,7 @@ def _decide(config: NodeConfig, log: RaftLog, fails: StuckRequest) -> None:
     """Apply the entry without the request. Raises OperationalError; then the file is as it was."""
     note = FileNote(config)
     try:
-        machine, suspect = open_machine(config, note, None)
+        machine, suspect = open_machine(config, note, None, has_log=True)
         try:
             if suspect is not None:
                 raise OperationalError(f"the content of this node is suspect ({suspect}): recover on another node")

@@ -25,11 +25,14 @@ NOT_BY_COPY = (
 logger = logging.getLogger("django_raftsqlite.node")
 
 
-def open_machine(config: NodeConfig, note: FileNote, suspect: str | None) -> tuple[StateMachine, str | None]:
+def open_machine(
+    config: NodeConfig, note: FileNote, suspect: str | None, *, has_log: bool = False
+) -> tuple[StateMachine, str | None]:
     """The file's state machine, and why the file is not to be relied on, if so.
 
     ``suspect`` is what is known of that already; else the ``note`` of the last process tells. Raises OperationalError
     for tables that the group does not know of, and for a group that uses a newer protocol than this program speaks.
+    ``has_log`` says that the caller has the file's log open.
     """
     changed = suspect is None and not adoption.begins_from_log(config) and note.changed is not None
     adopts = changed and adoption.is_alone(config)
@@ -53,7 +56,7 @@ def open_machine(config: NodeConfig, note: FileNote, suspect: str | None) -> tup
             "not have them. Move the file aside, start the cluster without it, and then run: manage.py raft load "
             "FILE"
         )
-    if suspect is None and adoption.adopt_copy(config, machine):
+    if suspect is None and not has_log and adoption.adopt_copy(config, machine):
         note.compared()
     elif adopts:
         adoption.adopt(config, note, machine)

@@ -326,7 +326,7 @@ def test_a_copy_without_its_log_begins_a_history_of_its_own(config: NodeConfig, 
         lineages = copy.execute(lineage).fetchall()
         assert len(copy.execute(inherited).fetchall()) == 3
     for row in ("first start", "second start"):
-        with closing(ProcessNode(new)) as node:
+        with closing(ProcessNode(replace(new, secret=None))) as node:
             write(node, "INSERT INTO t VALUES (?)", row)
             lineages += read(node, lineage)
             assert read(node, inherited) == []
@@ -344,7 +344,7 @@ def test_a_copy_is_adopted_after_an_earlier_release_has_refused_it(
     config: NodeConfig, start: Open, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """That start has left an empty log."""
-    new = copied_to_a_new_folder(config, start)
+    new = replace(copied_to_a_new_folder(config, start), secret=None)
     with monkeypatch.context() as earlier, closing(ProcessNode(new)) as node:
         earlier.setattr(adoption, "adopt_copy", lambda *_: False)
         with pytest.raises(OperationalError, match="do not belong together"):
@@ -352,6 +352,13 @@ def test_a_copy_is_adopted_after_an_earlier_release_has_refused_it(
     with closing(ProcessNode(new)) as node:
         write(node, "INSERT INTO t VALUES ('new')")
         assert read(node, ALL) == [("copied",), ("new",)]
+
+
+def test_a_node_that_others_may_have_joined_does_not_adopt_a_copy(config: NodeConfig, start: Open) -> None:
+    """It would begin a second history beside theirs."""
+    new = copied_to_a_new_folder(config, start)
+    with closing(ProcessNode(new)) as node, pytest.raises(OperationalError, match=r"belong together.*raft load"):
+        node.backend()
 
 
 def test_a_node_with_peers_does_not_adopt_a_copy(config: NodeConfig, start: Open) -> None:
