@@ -54,11 +54,22 @@ def find_backups(place: Place) -> list[Found]:
             if manifest.file not in names:
                 unfinished.append(Found(manifest.file, None, "its data is gone"))
             else:
-                found.append(Found(manifest.file, manifest))
+                found.append(manifest)
         elif f"{name}{SUFFIX}" not in names and ".sqlite3" in name:
             unfinished.append(Found(name, None, "it has no manifest: it was not finished, or is being written"))
-    found.sort(key=lambda each: (each.manifest.moment, each.manifest.index) if each.manifest else (datetime.max, 0))
-    return [*found, *sorted(unfinished, key=lambda each: each.name)]
+    complete = [Found(each.file, each) for each in _oldest_first(found)]
+    return [*complete, *sorted(unfinished, key=lambda each: each.name)]
+
+
+def _oldest_first(manifests: list[Manifest]) -> list[Manifest]:
+    """Older releases round a backup's time down to the second. Within such a second, the log index decides."""
+    moments = {each.moment for each in manifests}
+
+    def order(manifest: Manifest) -> tuple[datetime, int]:
+        second = manifest.moment.replace(microsecond=0)
+        return second if second in moments else manifest.moment, manifest.index
+
+    return sorted(manifests, key=order)
 
 
 def read_manifest(place: Place, name: str) -> Manifest:

@@ -91,7 +91,7 @@ def _take_if_due(context: Context, since: datetime, until: datetime, keep: int) 
         owner = owner_for(context)
         manifests = [each.manifest for each in find_backups(place) if each.manifest is not None]
         own = [each for each in manifests if owner.whose(each) is OwnerDescription.OWN]
-        done = [each for each in own if each.schedule == SCHEDULE and since <= each.moment < until]
+        done = [each for each in own if each.schedule == SCHEDULE and _is_between(each, since, until)]
         if done:
             return done[-1]
         if not own and not owner.restored:
@@ -104,6 +104,11 @@ def _take_if_due(context: Context, since: datetime, until: datetime, keep: int) 
         remove_old(context, place, keep, schedule=SCHEDULE)
     _update_statistics(context)
     return manifest
+
+
+def _is_between(manifest: Manifest, since: datetime, until: datetime) -> bool:
+    """Return whether a backup was taken in that period. Older releases round its time down to the second."""
+    return since <= manifest.moment < until or manifest.moment == since.replace(microsecond=0)
 
 
 def has_content(context: Context, place: Place) -> bool:

@@ -12,6 +12,8 @@ from typing import Any
 
 import pytest
 
+from django_raftsqlite.backups.keeping import find_backups
+from django_raftsqlite.backups.places import Folder
 from tests.support.deadlines import scaled
 
 from .cluster import ROOT
@@ -84,6 +86,26 @@ def test_one_backup_is_taken_each_night_and_only_nightly_ones_displace_it(tmp_pa
     assert second["nightly"] != first["nightly"]
     (follower,) = manifests(tmp_path, "files").values()
     assert follower["time"] >= manifests(tmp_path)[second["nightly"]]["time"]
+
+
+@pytest.mark.timeout(240)
+def test_a_backup_that_an_older_release_took_in_the_same_second_is_not_taken_again(tmp_path: Path) -> None:
+    run(tmp_path / "machine", "migrate()", NIGHTLY)
+    ((site, newer),), ((files, older),) = manifests(tmp_path).items(), manifests(tmp_path, "files").items()
+    second = datetime.fromisoformat(newer["time"]).replace(microsecond=0)
+    site.write_text(json.dumps({**newer, "time": second.replace(microsecond=1000).isoformat()}))
+    files.write_text(json.dumps({**older, "time": second.isoformat()}))
+    assert "took" not in run(tmp_path / "machine", NIGHTLY)
+
+
+@pytest.mark.timeout(240)
+def test_backups_of_one_second_keep_their_order_if_an_older_release_took_the_later_one(tmp_path: Path) -> None:
+    run(tmp_path / "machine", "migrate()", *["raft('backup --database default --compress')"] * 2)
+    by_index = sorted(manifests(tmp_path).items(), key=lambda each: each[1]["index"])
+    for (path, manifest), time in zip(by_index, ["03:00:00.100", "03:00:00"], strict=True):
+        path.write_text(json.dumps({**manifest, "time": f"2026-11-20T{time}+00:00"}))
+    found = find_backups(Folder(tmp_path / "kept/raftsqlite/default", 0o600))
+    assert [each.name for each in found] == [manifest["file"] for _, manifest in by_index]
 
 
 @pytest.mark.timeout(240)
