@@ -24,9 +24,11 @@ from tests.fixtures.make import PEERS, SECRET, TABLES
 from tests.support.nodes import eventually
 from tests.support.ports import free_ports
 
+from .backed_up_site import Site, directory
+
 FIXTURES = Path(__file__).parents[1] / "fixtures"
 EXPECTED = {path.parent.name: json.loads(path.read_text()) for path in sorted(FIXTURES.glob("*/expected.json"))}
-FORMATS = list(EXPECTED)
+FORMATS = [release for release, sets in EXPECTED.items() if "one" in sets]
 PRESENT = Path(__file__).parents[2]
 (FIRST,) = FIXTURES.glob("format1/*.whl")
 
@@ -186,6 +188,27 @@ def test_the_folders_of_a_group_of_three_open_whole(
     for node in nodes:
         eventually(lambda node=node: len(node.run(TABLES["book"])) == len(expected["book"]) + 3, "all have all of it")
         assert node.run(TABLES["book"])[:-3] == expected["book"]
+
+
+def test_a_rebuilt_site_keeps_its_source_its_drills_and_the_history_of_its_uploads(
+    unpack: Callable[[str, str], Path],
+) -> None:
+    folder, expected = unpack("format5", "rebuilt"), EXPECTED["format5"]["rebuilt"]
+    with Site(folder / "site", directory(folder / "storage")) as site:
+        assert site("photos()") == expected["photos"]
+        source, own = (line for line in site.raft("backups").splitlines() if line.startswith("default-"))
+        assert expected["backups"][0] in source and source.endswith("the restored database")
+        assert expected["backups"][1] in own and own.endswith("this database")
+
+        in_gap = f"History(files.store, datetime.fromisoformat({expected['in_gap']!r}).timestamp())"
+        assert site("from django_raftsqlite.storage.history import History", f"{in_gap}.holder('a.jpg')") is None
+
+        # However old the fixture gets, its drill counts as this week's.
+        site("from django_raftsqlite.management.drills import PAUSES", "PAUSES['passed'] *= 5000", "None")
+        assert "drill" not in site.raft("backup --nightly 03:00 --keep 1 --drill")
+
+        site.raft(f"restore --to {expected['before_bert']} --yes")
+        assert site("photos()") == {"Anna": "of Anna"}
 
 
 def test_a_group_of_three_is_upgraded_node_by_node_while_it_writes(
