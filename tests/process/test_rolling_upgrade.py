@@ -20,20 +20,40 @@ from tests.support.ports import free_ports
 from .upgraded_site import DEADLINE, Machine, pip
 
 ROOT = Path(__file__).parents[2]
-WHEEL = "django_raftsqlite-0.1.0-py3-none-any.whl"
-RELEASES = {"341efd3": ROOT / "tests/fixtures/format1" / WHEEL, "d77e0b4": ROOT / "tests/fixtures/format3" / WHEEL}
+RELEASES = {
+    "341efd3": ROOT / "tests/fixtures/format1/django_raftsqlite-0.1.0-py3-none-any.whl",
+    "d77e0b4": ROOT / "tests/fixtures/format3/django_raftsqlite-0.1.0-py3-none-any.whl",
+    "f75aaad": ROOT / "tests/fixtures/format4/django_raftsqlite-0.2.0-py3-none-any.whl",
+}
+FIRST_TWO = ["341efd3", "d77e0b4"]
+REGISTRAR = "shop.sql.register"
 
 NewMachines = Callable[[str, list[str | None]], list[Machine]]
 
 pytestmark = pytest.mark.timeout(600)
 
 
+def has_this_version(release: str) -> bool:
+    return RELEASES[release].name.split("-")[1] == __version__
+
+
+def code_in(folder: Path) -> dict[Path, bytes]:
+    return {path.relative_to(folder): path.read_bytes() for path in (folder / "django_raftsqlite").rglob("*.py")}
+
+
 @pytest.fixture(scope="module")
-def upgrade(tmp_path_factory: pytest.TempPathFactory) -> list[str | Path]:
-    """The words after ``pip install`` that upgrade to the code of this checkout."""
+def dist(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A folder with the wheel of this checkout."""
     folder = tmp_path_factory.mktemp("dist")
     pip("wheel", "--no-deps", "--wheel-dir", folder, ROOT)
-    return ["--upgrade", "--find-links", folder, "django-raftsqlite"]
+    return folder
+
+
+@pytest.fixture
+def upgrade(release: str, dist: Path) -> list[str | Path]:
+    """The words after ``pip install`` that upgrade from the release to the code of this checkout."""
+    flags = ["--force-reinstall", "--no-deps"] if has_this_version(release) else ["--upgrade"]
+    return [*flags, "--find-links", dist, "django-raftsqlite"]
 
 
 @pytest.fixture
@@ -85,8 +105,9 @@ def see_writes(acknowledged: dict[Machine, list[str]], machines: list[Machine]) 
     eventually(lambda: all(len(acknowledged[each]) >= wanted[each] for each in machines), "they write", DEADLINE)
 
 
-@pytest.mark.parametrize("registrar", [None, "shop.sql.register"])
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize(
+    ("release", "registrar"), [*itertools.product(FIRST_TWO, [None, REGISTRAR]), ("f75aaad", REGISTRAR)]
+)
 def test_a_project_is_upgraded_node_by_node_and_keeps_every_acknowledged_write_once(
     release: str, registrar: str | None, new_machines: NewMachines, upgrade: list[str | Path]
 ) -> None:
@@ -104,6 +125,7 @@ def test_a_project_is_upgraded_node_by_node_and_keeps_every_acknowledged_write_o
             old.remove(machine)
             machine.stop()
             machine.install(*upgrade)
+            assert code_in(machine.packages) == code_in(ROOT)
             see_writes(acknowledged, [other for other in machines if other is not machine])
             machine.start()
             machine.run("raft", "status", "--wait", str(scaled(60)))
@@ -127,15 +149,15 @@ def test_a_project_is_upgraded_node_by_node_and_keeps_every_acknowledged_write_o
     assert set(names) >= set(itertools.chain(*acknowledged.values()))
     assert all(label == name[::-1].upper() for _, name, label in orders)
     differences = [line for machine in machines for line in machine.log().splitlines() if " differs: " in line]
-    assert differences
+    assert bool(differences) != has_this_version(release)
     assert [line for line in differences if "django-raftsqlite differs: " not in line] == []
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", FIRST_TWO)
 def test_an_upgraded_node_with_another_registrar_is_refused_whichever_side_dials(
     release: str, new_machines: NewMachines, upgrade: list[str | Path]
 ) -> None:
-    registrars: list[str | None] = ["shop.sql.register", "shop.sql.register_others", "shop.sql.register"]
+    registrars: list[str | None] = [REGISTRAR, "shop.sql.register_others", REGISTRAR]
     machines = low, middle, high = new_machines(release, registrars)
     middle.install(*upgrade)
     for machine in machines:

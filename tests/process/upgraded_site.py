@@ -118,7 +118,8 @@ class Machine:
             (folder / name).parent.mkdir(parents=True, exist_ok=True)
             (folder / name).write_text(text)
         venv.create(folder / "venv", symlinks=True)
-        link_dependencies(Path(sysconfig.get_path("purelib", "venv", {"base": str(folder / "venv")})))
+        self.packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(folder / "venv")}))
+        link_dependencies(self.packages)
         self.install(wheel)
 
     def install(self, *words: str | Path) -> None:
