@@ -42,7 +42,7 @@ for word; do
   esac
 done
 named=$hosts hosts=${hosts:-$all}
-[ -f manage.py ] && [ -f requirements.txt ] || die "run this in the directory with manage.py and requirements.txt"
+for file in manage.py requirements.txt; do [ -f $file ] || die "there is no $file here: run this in the project"; done
 [ -f "$here/exclude" ] || die "$here/exclude is missing: run raft init again"
 trap report EXIT
 trap 'exit 1' HUP INT TERM
