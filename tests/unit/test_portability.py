@@ -72,7 +72,8 @@ def test_sqlite_is_asked_for_full_syncs_of_the_database_and_of_the_log(tmp_path:
 def test_no_module_syncs_on_its_own_or_sends_a_file_to_a_file() -> None:
     calls = re.compile(r"\bos\.(fsync|fdatasync|sendfile)\b")
     found = [str(path.relative_to(PACKAGE)) for path in PACKAGE.rglob("*.py") if calls.search(path.read_text())]
-    assert found == ["common/files.py"]
+    # The steps of deploy.sh run on Linux only, and without this package.
+    assert sorted(found) == ["common/files.py", "management/deploy_steps/files.py"]
 
 
 @pytest.mark.parametrize("proc", [True, False], ids=["with /proc", "without /proc"])
