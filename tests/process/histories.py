@@ -37,6 +37,8 @@ and of the operations before which the connection is closed."""
 SURELY_NOT = (TransactionConflict, Unavailable, LeaseTimeout, HostLost)
 """Errors after which the documentation says that nothing was executed."""
 
+Add = Callable[[str, str], None]
+
 
 class Undone(Exception):
     """The application changed its mind."""
@@ -147,6 +149,8 @@ class Histories:
         steps: list[Step] = []
         actions: list[Callable[[dict[int, Any]], None]] = []
         hows = []
+        atomic = rng.choice([transaction.atomic, concurrent])
+        add = _add_in_commit_order if atomic is concurrent else _add
         for n in range(rng.choice([1, 1, 2, 2, 3, 4])):
             (key,) = self._keys(rng, 1)
             value = f"{text}.{n}"
@@ -161,29 +165,31 @@ class Histories:
                     steps += [Read(key), Append(key, value)]
                     actions.append(
                         lambda answers, p=place, k=key, v=value, locked=how == "locked": answers.update(
-                            {p: _read_and_append(k, v, locked=locked)}
+                            {p: _read_and_append(k, v, add, locked=locked)}
                         )
                     )
                 case "blind":
                     steps.append(Append(key, value))
-                    actions.append(lambda answers, k=key, v=value: _append(k, v))
+                    actions.append(lambda answers, k=key, v=value: _append(k, v, add))
                 case "undone":
                     steps.append(Append(key, value, undone=True))
-                    actions.append(lambda answers, k=key, v=value: _append_and_undo(k, v))
+                    actions.append(lambda answers, k=key, v=value: _append_and_undo(k, v, add))
         fate = rng.random()
         level: Level = "leader" if rng.random() < 0.2 else "local"
         stale = level != "leader" and not any(isinstance(step, Append) for step in steps)
 
-        atomic = rng.choice([transaction.atomic, concurrent])
+        creates = atomic is concurrent and rng.random() < 0.5
 
         def run(answers: dict[int, Any]) -> None:
             with reads(level), atomic():
+                created = Entry.objects.create(series="in no list", value=text) if creates else None
                 for n, action in enumerate(actions):
                     action(answers)
                     if atomic is concurrent and rng.random() < 0.5:
                         self._pause(rng.uniform(0.005, 0.03))
                     if fate < SLOW and n == 0:
                         self._pause(rng.uniform(0.5, 2.0))
+                assert created is None or Entry.objects.get(pk=created.pk).value == text, "a row has lost its id"
                 if fate > 1 - ABORTED:
                     raise Undone
 
@@ -238,22 +244,31 @@ class Histories:
         return self._run(text, [Audit()], run, stale=level != "leader", how=f"audit {level}")
 
 
-def _append(key: str, value: str) -> None:
+def _add(key: str, value: str) -> None:
+    Entry.objects.create(series=key, value=value)
+
+
+def _add_in_commit_order(key: str, value: str) -> None:
+    """A list is in the order of its ids. A concurrent transaction keeps that order for inserts that return no id."""
+    Entry.objects.bulk_create([Entry(series=key, value=value)], ignore_conflicts=True)
+
+
+def _append(key: str, value: str, add: Add = _add) -> None:
     """One statement that reads nothing."""
     if key[0] == "t":
         changed = Series.objects.filter(name=key).update(items=Concat(F("items"), Value(f"{value},")))
         assert changed == 1, f"{changed} rows of {key} were changed"
     else:
-        Entry.objects.create(series=key, value=value)
+        add(key, value)
 
 
-def _read_and_append(key: str, value: str, *, locked: bool) -> list[str]:
+def _read_and_append(key: str, value: str, add: Add, *, locked: bool) -> list[str]:
     """What every tutorial does: get, change, save."""
     rows = Series.objects.select_for_update() if locked else Series.objects
     series = rows.get(name=key)
     if key[0] == "r":
         found = read_list(key)
-        Entry.objects.create(series=key, value=value)
+        add(key, value)
         return found
     found = series.items.split(",")[:-1]
     series.items += f"{value},"
@@ -261,10 +276,10 @@ def _read_and_append(key: str, value: str, *, locked: bool) -> list[str]:
     return found
 
 
-def _append_and_undo(key: str, value: str) -> None:
+def _append_and_undo(key: str, value: str, add: Add) -> None:
     try:
         with transaction.atomic():
-            _append(key, value)
+            _append(key, value, add)
             raise Undone
     except Undone:
         pass

@@ -17,7 +17,7 @@ import yaml
 from django_raftsqlite.management.certificates import init_authority, issue_certificate
 from tests.support.ports import free_ports
 from tests.support.printing import Printing
-from tests.unit.test_deploy import commands
+from tests.unit.test_deploy import command_of_image
 
 from .cluster import ROOT, TESTPROJECT
 from .running import until
@@ -58,7 +58,7 @@ class Service:
 
     def run(self, command: list[str] | None = None) -> Printing:
         """The image's command, or another one in its place, as ``docker compose exec`` has it."""
-        program, *words = command or commands()["image"]
+        program, *words = command or command_of_image()
         return Printing(
             [*PROGRAMS[program], *map(self._here, words)],
             folder=TESTPROJECT,

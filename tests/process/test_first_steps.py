@@ -97,7 +97,7 @@ def test_one_node_serves_and_a_cron_job_attaches(site: Path) -> None:
     (job,) = (words for words in commands("processes.md") if words[0].startswith("*"))
     with running(site, *QUICKSTART["runserver"], "--noreload", str(port)):
         wait_for_the_user(port)
-        run(site, *job[job.index("manage.py") :])
+        run(site, "manage.py", *job[job.index("/usr/local/bin/shop-manage") + 1 :])
 
 
 def test_three_nodes_have_the_user(site: Path) -> None:

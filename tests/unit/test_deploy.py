@@ -54,10 +54,15 @@ def environments() -> Iterator[tuple[str, str]]:
             yield f"{pod} {container['name']}", text
 
 
-def options_of_image() -> Any:
-    """The arguments of ``raft serve`` in the image of deploy/docker."""
+def command_of_image() -> list[str]:
+    """What the image of deploy/docker runs."""
     (image,) = re.findall(r"^CMD (.*)$", (DEPLOY / "docker" / "Dockerfile").read_text(), re.MULTILINE)
-    words = json.loads(image)
+    return json.loads(image)
+
+
+def options_of_image() -> Any:
+    """The arguments of ``raft serve`` in that image."""
+    words = command_of_image()
     assert words[:4] == ["python", "manage.py", "raft", "serve"]
     return raft.Command().create_parser("manage.py", "raft").parse_args(words[3:])
 
