@@ -310,8 +310,9 @@ class Leader:
         """A claim on the write lease."""
         if self.view.role != "leader":
             return
-        claim = Lease(message["lease"], peer, message["who"], message["nowait"], held=message.get("held"))
-        claim.claimed = monotonic()
+        claim = Lease(
+            message["lease"], peer, message["who"], message["nowait"], held=message.get("held"), claimed=monotonic()
+        )
         refusal = self.sequencer.request_lease(claim)
         if refusal is not None:
             self._refuse(refusal)

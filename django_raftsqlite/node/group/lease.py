@@ -303,7 +303,7 @@ class LeaseQueue:
                 self._watchers.pop(watcher, None)
 
     def _in_the_way(self) -> Turn | None:
-        return self._holder if self._waiting or self._ends is not None else None
+        return self._holder if self._waiting or self.contested else None
 
     def _wake_watcher(self) -> None:
         turn = self._in_the_way()
