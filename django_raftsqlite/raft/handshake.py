@@ -13,6 +13,9 @@ side's fresh nonce, so a recorded handshake proves nothing later. The labels dif
 author proves nothing either. The dialer proves first, so somebody who merely connects learns no proof. Without a
 secret the key is public and the TLS certificate is the proof; with neither, nobody is let in.
 
+Without a secret, only the members that a node knows get a session. A former member of the cluster reads in the
+refusal that it was removed (``not_member``). Nothing that it says is believed.
+
 While one secret is being replaced by another, a member has two. The dialer proves both (``also`` is the second), the
 acceptor takes either and answers with the same one: two members can connect if they have one in common.
 
@@ -31,7 +34,6 @@ import hmac
 import ipaddress
 import secrets
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
@@ -87,7 +89,23 @@ class Unfit(HandshakeError):
 
 
 class NotYetKnown(Unfit):
-    """The other side has a certificate for its address, but is not among the members that this node knows."""
+    """The other side has a certificate for its address, but is not among the members that this node knows.
+
+    ``index`` is the log index of a committed configuration that lacks the other side, or 0 if it is not to be named.
+    """
+
+    def __init__(self, text: str, index: int) -> None:
+        super().__init__(text, tell=True)
+        if index and self.answer is not None:
+            self.answer["not_member"] = index
+
+
+class NotMember(HandshakeError):
+    """The dialled member refused this node, because the committed configuration at ``index`` lacks this node."""
+
+    def __init__(self, text: str, index: int) -> None:
+        super().__init__(text)
+        self.index = index
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,6 +178,8 @@ class Identity:
     ``facts``, ``compare``
         What it runs on, as plain text, at each handshake. ``compare`` gets this member's hello and the other's, once
         that is proven, and returns the differences.
+    ``excluded_at``
+        Returns the log index of the configuration if it is committed and lacks the given address, or else 0.
     ``tls``
         Each peer needs a certificate too.
     ``secret``, ``second_secret``
@@ -180,6 +200,7 @@ class Identity:
     fresh: bool = False
     second_secret: str | None = field(default=None, repr=False)
     compare: Callable[[Hello, Hello], Iterable[Difference]] = lambda _here, _there: ()
+    excluded_at: Callable[[str], int] = lambda _address: 0
 
     def __post_init__(self) -> None:
         if not self.secret and not self.tls:
@@ -345,7 +366,7 @@ class Handshake:
     def receive(self, message: dict[str, Any]) -> dict[str, Any] | None:
         """Take one message; return the answer to send, if any. Raises HandshakeError."""
         if isinstance(message.get("refused"), str):
-            raise HandshakeError(f"it refused this node: {message['refused'][:_REFUSAL]!r}")
+            raise self._refusal(message)
         if self._theirs is None:
             self._theirs = Hello.parse(message, self._identity)
             self._check(self._theirs)
@@ -363,6 +384,19 @@ class Handshake:
         self._compare_facts(self._theirs)
         self.peer = self._theirs.source
         return None if self._dial is not None else {"proof": self._proof("acceptor", key)}
+
+    def _refusal(self, message: dict[str, Any]) -> HandshakeError:
+        """Return the error for a refusal. Its ``not_member`` counts only if TLS alone proves who sent it."""
+        text, index = f"it refused this node: {message['refused'][:_REFUSAL]!r}", message.get("not_member")
+        proven = self._dial is not None and not self._identity.secret and self._certifies(self._dial)
+        return NotMember(text, index) if proven and type(index) is int and index > 0 else HandshakeError(text)
+
+    def _certifies(self, address: str) -> bool:
+        """Return whether the other side's certificate names the host of ``address``."""
+        try:
+            return self._certificate is not None and self._certificate.covers(split_address(address)[0])
+        except ValueError:
+            return False
 
     def _key_of(self, message: dict[str, Any]) -> bytes | None:
         """The key that the other side has proven to have; None where it has proven none of this group's."""
@@ -401,23 +435,24 @@ class Handshake:
             raise OutOfTurn(f"{hello.source} does not dial this node, this node dials it", tell=True)
         if hello.target != identity.address:
             raise HandshakeError(f"it looks for {_short(hello.target)}, this is {identity.address}", tell=True)
-        if identity.tls:
-            host, _ = split_address(hello.source)
-            if self._certificate is None or not self._certificate.covers(host):
-                raise HandshakeError(f"its certificate does not name {host}", tell=True)
+        if identity.tls and not self._certifies(hello.source):
+            raise HandshakeError(f"its certificate does not name {split_address(hello.source)[0]}", tell=True)
 
     def _unknown(self, hello: Hello) -> HandshakeError:
-        """Tell a node that is joining, or a member that this node has yet to read of, from a stranger."""
-        with suppress(ValueError):
-            host, _ = split_address(hello.source)
-            if self._certificate is not None and self._certificate.covers(host):
-                return NotYetKnown(
-                    f"{_short(hello.source)} has a valid certificate, but is not a member as far as "
-                    f"{self._identity.address} knows. That is temporary if one of them is joining; a new node needs "
-                    "`manage.py raft add HOST:PORT`",
-                    tell=True,
-                )
-        return HandshakeError(f"{_short(hello.source)} is not a member of this cluster", tell=True)
+        """Return the refusal for a node that is not among the known members, where there is no secret.
+
+        A node with a certificate is joining, was removed, or is a member that this node has yet to read of. Only
+        its own log can tell which, by the index. A fresh node gets no index, so that it waits for `raft add`.
+        """
+        identity = self._identity
+        if not self._certifies(hello.source):
+            return HandshakeError(f"{_short(hello.source)} is not a member of this cluster", tell=True)
+        was_member = hello.cluster == identity.cluster and not hello.fresh
+        return NotYetKnown(
+            f"{_short(hello.source)} has a valid certificate, but is not a member as far as {identity.address} "
+            "knows. That is temporary if one of them is joining; a new node needs `manage.py raft add HOST:PORT`",
+            identity.excluded_at(hello.source) if was_member else 0,
+        )
 
     def _compare_facts(self, theirs: Hello) -> None:
         # Only after the proof: a stranger's claims are neither believed nor answered in detail.

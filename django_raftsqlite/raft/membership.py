@@ -151,6 +151,7 @@ class Membership:
         self._asked = float("-inf")
         self.sessions_stale = False
         self.closed_in: int | None = None
+        self._promotable: frozenset[str] | None = None
 
     def change(self, make: Callable[[Members], Members], *, request: bytes | None = None) -> int:
         """Leader only: write what ``make`` makes of the members; the index of the entry, in force at once.
@@ -234,6 +235,8 @@ class Membership:
         if self._log.get_meta(RENAMED):
             ids = {"": b""}
         newcomers = {m.address for m in members if m.role is Role.NEWCOMER} & self._peers.recognised
+        if self._promotable is not None:
+            newcomers &= self._promotable
         self._catch_up.keep(newcomers)
         try:
             if ids:
@@ -248,10 +251,28 @@ class Membership:
         except ChangeRefused:
             pass  # Soon again.
 
+    def allow_promotion(self, peers: frozenset[str]) -> None:
+        """Promote only these peers from now on. Before the first call, every newcomer may be promoted."""
+        self._promotable = peers
+
+    @property
+    def _settled(self) -> bool:
+        """Whether this node is admitted and its newest configuration is committed."""
+        return not self._admission.waiting and 0 < self._log.members.index <= self._raft.commit_index
+
+    def excluded_at(self, address: str) -> int:
+        """Return the log index of the configuration if it is committed and lacks ``address``, or else 0."""
+        members = self._log.members
+        return members.index if self._settled and address not in members else 0
+
+    def on_not_member(self, peer: str, index: int) -> None:
+        """Handle a member's refusal of a session, which names a committed configuration that lacks this node."""
+        self.receive(peer, "not_member", {"index": index, "id": b""})
+
     def _tell_strangers(self) -> None:
         """Those that are no members any more, or have another disk, are told once in a session and configuration."""
         members, peers = self._log.members, self._peers
-        if self._admission.waiting or not members.index or members.index > self._raft.commit_index:
+        if not self._settled:
             return
         for peer in peers.sessions.keys() - peers.recognised:
             member = members.get(peer)

@@ -12,12 +12,29 @@ from typing import Any, Protocol, cast
 
 from ..common.addresses import split_address
 from .frames import KEEPALIVE, MAX_FRAME, FrameDecoder, FrameEncoder, FrameError
-from .handshake import Certificate, Handshake, HandshakeError, Identity, NotYetKnown, OutOfTurn, Redial, Unfit
+from .handshake import (
+    Certificate,
+    Handshake,
+    HandshakeError,
+    Identity,
+    NotMember,
+    NotYetKnown,
+    OutOfTurn,
+    Redial,
+    Unfit,
+)
 
 logger = logging.getLogger("django_raftsqlite.raft")
 
-HANDSHAKE_SECONDS = 2.0
-"""How long a connection may take to prove itself, TLS included."""
+HANDSHAKE_SECONDS = 10.0
+"""How long a connection may take to prove itself, TLS included. See :func:`handshake_timeout`."""
+_LINGER_SECONDS = 2.0
+"""How long a refused connection stays open, so that the refusal leaves this machine."""
+
+
+def handshake_timeout(election_timeout: float) -> float:
+    """Return the longest time for a handshake. It grows with an election timeout above one second."""
+    return HANDSHAKE_SECONDS * max(1.0, election_timeout)
 
 
 class PeerFault(Exception):
@@ -73,10 +90,13 @@ class Session(asyncio.Protocol):
     knows whether it is news; ``refused``, whether one side did not want the other). Belongs to the loop's thread.
 
     ``first_release`` says whether the member dialled is thought to run the first release. Its answer corrects that.
+    ``timeout`` is the seconds that the handshake may take, and ``timed_out`` says that they did not suffice.
+    ``excluded_at`` is the index of :class:`~.handshake.NotMember` if the dialled member answered so, or else 0.
     """
 
-    def __init__(self, hub: Hub, *, dial: str | None = None, first_release: bool = False) -> None:
+    def __init__(self, hub: Hub, timeout: float, *, dial: str | None = None, first_release: bool = False) -> None:
         self._hub = hub
+        self._timeout = timeout
         self._dial = dial
         self._loop = asyncio.get_running_loop()
         self._decoder = FrameDecoder()
@@ -90,7 +110,8 @@ class Session(asyncio.Protocol):
         self.remote = dial or "?"
         self.peer: str | None = None
         self.failure: str | None = None
-        self.refused = False
+        self.refused = self.timed_out = False
+        self.excluded_at = 0
         self.first_release = first_release
         self.done: asyncio.Future[None] = self._loop.create_future()
         self.heard = self.sent = self._loop.time()
@@ -110,7 +131,7 @@ class Session(asyncio.Protocol):
         if refusal is not None:
             self.close(refusal)
             return
-        self._deadline = self._loop.call_later(HANDSHAKE_SECONDS, self._too_slow)
+        self._deadline = self._loop.call_later(self._timeout, self._too_slow)
         context = self._hub.tls_server if self._dial is None else self._hub.tls_client
         if context is None:
             self._greet(None)
@@ -163,6 +184,11 @@ class Session(asyncio.Protocol):
             self._transport.write(KEEPALIVE)
 
     @property
+    def used(self) -> bool:
+        """Whether this session has had its connection, so that it cannot take another."""
+        return self._transport is not None
+
+    @property
     def backlog(self) -> int:
         """Bytes that the peer has not taken yet."""
         written = 0 if self._transport is None else self._transport.get_write_buffer_size()
@@ -190,7 +216,7 @@ class Session(asyncio.Protocol):
         elif answer is not None:
             self._transport.write(self._hub.encoder.encode(answer))
             self._transport.close()
-            self._deadline = self._loop.call_later(HANDSHAKE_SECONDS, self._transport.abort)
+            self._deadline = self._loop.call_later(_LINGER_SECONDS, self._transport.abort)
         else:
             self._transport.abort()
         if self.peer is not None:
@@ -223,7 +249,7 @@ class Session(asyncio.Protocol):
                 context,
                 server_side=server,
                 server_hostname=None if self._dial is None else split_address(self._dial)[0],
-                ssl_handshake_timeout=HANDSHAKE_SECONDS,
+                ssl_handshake_timeout=self._timeout,
             )
             if transport is None:
                 raise ConnectionResetError("the connection was closed during the TLS handshake")
@@ -265,6 +291,8 @@ class Session(asyncio.Protocol):
             self.close(str(error), answer=error.answer)
         except HandshakeError as error:
             self.refused = True
+            if isinstance(error, NotMember):
+                self.excluded_at = error.index
             known = isinstance(error, Unfit) and not self._hub.unfit(handshake.claimed or "", str(error))
             if isinstance(error, OutOfTurn):
                 self._hub.dial_soon(handshake.claimed or "")
@@ -316,7 +344,8 @@ class Session(asyncio.Protocol):
         return "" if self._dial or handshake.claimed is None else f"as {handshake.claimed!r:.80}: "
 
     def _too_slow(self) -> None:
-        self.close(f"it did not authenticate within {HANDSHAKE_SECONDS:g} seconds")
+        self.timed_out = True
+        self.close(f"it did not authenticate within {self._timeout:g} seconds")
 
     def _report(self, reason: str, level: int | None, error: BaseException | None) -> None:
         if self.peer is not None:

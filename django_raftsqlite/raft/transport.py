@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import ipaddress
 import logging
 import random
 import socket
@@ -19,7 +20,7 @@ from .clock import until_multiple
 from .config import RaftConfig
 from .frames import FrameEncoder, FrameError
 from .handshake import Identity, dials
-from .session import HANDSHAKE_SECONDS, Session, logger
+from .session import Session, handshake_timeout, logger
 
 WRITE_LIMIT = 64 * 1024 * 1024
 """Bytes that may wait for one peer before its session is ended."""
@@ -35,6 +36,8 @@ Together with ``_LONGEST_DELAY`` this must be less than the time that a founder 
 """
 _OVERDUE = 10.0
 """Seconds after which a peer that should dial is no longer expected to. Until then, failing to reach it is normal."""
+_FIRST_SHARE = 0.2
+"""The share of the handshake timeout after which a dialler first gives up, since a new attempt cures lost packets."""
 _GRACE = 0.3
 _BACKLOG = 100
 
@@ -95,6 +98,8 @@ class Transport:
         self._unfit: dict[str, tuple[str, float]] = {}  # members that were refused: why, and when they last tried
         self._first_release: dict[str, bool] = {}  # whether a member ran that when it was last dialled
         self._interval = max(0.1, config.election_timeout)
+        self._handshake_timeout = handshake_timeout(config.election_timeout)
+        self._dial_timeouts: dict[str, float] = {}  # of the members whose last handshake timed out
         self._silence = max(1.0, 6 * config.election_timeout)
 
     @property
@@ -125,7 +130,7 @@ class Transport:
         """Listen and begin to dial. Raises OSError that names the address when the port cannot be had."""
         loop = asyncio.get_running_loop()
         for sock in await _listen(self._config.address):
-            self._servers.append(await loop.create_server(lambda: Session(self), sock=sock))
+            self._servers.append(await loop.create_server(lambda: Session(self, self._handshake_timeout), sock=sock))
         self._listening = True
         self.follow(self.identity)
         self._keep_later()
@@ -324,18 +329,22 @@ class Transport:
         called.clear()
 
     async def _connect(self, peer: str, *, report: bool) -> tuple[int, str | None]:
-        """Dial once and wait for the session to end. Returns a log level, and why no session began (None: it did)."""
+        """Dial once and wait for the session to end. Returns a log level, and why no session began (None: it did).
+
+        After a handshake that timed out, the next one gets twice the time, up to the handshake timeout.
+        """
         first_release = self._first_release.get(peer, False)
-        session = Session(self, dial=peer, first_release=first_release)
+        timeout = self._dial_timeouts.pop(peer, _FIRST_SHARE * self._handshake_timeout)
+        session = Session(self, timeout, dial=peer, first_release=first_release)
         try:
-            # Names are resolved in asyncio's executor, never on the loop (audit T3).
-            async with asyncio.timeout(HANDSHAKE_SECONDS):
-                await asyncio.get_running_loop().create_connection(lambda: session, *split_address(peer))
+            await self._open_connection(session, peer, timeout)
         except (OSError, TimeoutError) as error:
             if report:
                 self._receiver.on_refused(peer, None)
             return logging.INFO, str(error) or "no answer"
         await session.done
+        if session.timed_out:
+            self._dial_timeouts[peer] = min(2 * timeout, self._handshake_timeout)
         if session.first_release != first_release:
             self._first_release[peer] = session.first_release
             return logging.INFO, session.failure
@@ -343,6 +352,23 @@ class Transport:
         if session.refused and report and peer not in self._open:
             self._receiver.on_refused(peer, session.failure)
         return logging.WARNING, session.failure
+
+    async def _open_connection(self, session: Session, peer: str, timeout: float) -> None:
+        """Connect to the first IP address of a peer that answers in ``timeout``. Raises OSError or TimeoutError.
+
+        The name server has its own, longer timeout: a resolver waits five seconds before it asks the second server.
+        """
+        host, port = split_address(peer)
+        async with asyncio.timeout(self._handshake_timeout):
+            addresses = await _resolve(host, port)
+        for address in addresses:
+            try:
+                async with asyncio.timeout(timeout):
+                    await asyncio.get_running_loop().create_connection(lambda: session, address, port)
+                return
+            except OSError:  # TimeoutError is one
+                if address == addresses[-1] or session.used:
+                    raise
 
     def _keep(self, due: float) -> None:
         now = asyncio.get_running_loop().time()
@@ -373,6 +399,17 @@ class Transport:
 
     def _stalled(self, session: Session) -> None:
         session.close(f"it does not read: {session.backlog} bytes are waiting", level=logging.WARNING)
+
+
+async def _resolve(host: str, port: int) -> list[str]:
+    """Return the IP addresses of a host. Names are resolved in asyncio's executor, never on the loop (audit T3)."""
+    with contextlib.suppress(ValueError):
+        ipaddress.ip_address(host)
+        return [host]
+    infos = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    if not infos:
+        raise OSError(f"{host} has no IP address")
+    return list(dict.fromkeys(str(info[4][0]) for info in infos))
 
 
 async def _listen(address: str) -> list[socket.socket]:
