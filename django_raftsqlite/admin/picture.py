@@ -215,7 +215,7 @@ def _row(member: MemberStatus, status: NodeStatus) -> Row:
     trip = member["round_trip"]
     return Row(
         address=member["address"],
-        role=member["role"] + (", reluctant" if member["reluctant"] else ""),
+        role=member["role"] + _remark(member),
         state="this node" if own and state == "reachable" else state,
         well=state in {"reachable", "catching up", "applying"},
         copied=_copied(member["catching_up"]),
@@ -229,6 +229,13 @@ def _row(member: MemberStatus, status: NodeStatus) -> Row:
         priority=known(member.get("priority")),
         zone=member.get("zone") or UNKNOWN,
     )
+
+
+def _remark(member: MemberStatus) -> str:
+    """Return what the page appends to a member's role."""
+    if member.get("promotion_waits"):
+        return ", not promoted while a command hosts it"
+    return ", reluctant" if member["reluctant"] else ""
 
 
 def _copied(told: CatchingUpStatus | None) -> int | None:

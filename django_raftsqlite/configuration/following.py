@@ -187,12 +187,23 @@ class FirstGroup:
 
     def look(self) -> Named:
         """Return whom to ask for admission, and whether they may found the group. Raises OperationalError."""
-        return founders_of(self._status(), self.offset)
+        return founders_of(self._hosted_status() or open_node(self.config).status(), self.offset)
 
-    def _status(self) -> NodeStatus:
+    def leader(self) -> str | None:
+        """Return the follower's address on the machine that leads the first cluster, if this machine reaches it.
+
+        Raises OperationalError.
+        """
+        status = self._hosted_status()
+        if status is None or status["leader"] is None or not status["leader_reachable"]:
+            return None
+        return shifted(status["leader"], self.offset)
+
+    def _hosted_status(self) -> NodeStatus | None:
+        """Return the status of the first cluster's node, or None if no process hosts that node."""
         node = attach_node(self.config)
         if node is None:
-            return open_node(self.config).status()
+            return None
         try:
             return node.status()
         finally:

@@ -61,6 +61,7 @@ def render_overview(clusters: Mapping[str, NodeStatus], now: float) -> str:
         )
     first = next(iter(clusters.values()))
     placement = [f"{label}: {text}" for label, text in _placement(first)] if _is_ranked(first) else []
+    placement += [f"The {label} {text}" for label, text in _promotions(first)]
     return "\n".join(
         [*table(rows), "", *_members(first), *placement, "", "For more: manage.py raft status --details"]
     )
@@ -125,6 +126,7 @@ def render(alias: str, status: NodeStatus) -> str:
     pairs += [("UNDECIDED", undecided["text"])] if (undecided := status.get("undecided")) else []
     pairs += [("DIFFERS", reason) for reason in (status.get("differs") or {}).values()]
     pairs += _placement(status) if _is_ranked(status) else ()
+    pairs += _promotions(status)
     applying = status.get("applying")
     if applying:
         pairs.append(("applying", f"{applying['statement'] or 'a transaction'} (for {applying['seconds']:.0f} s)"))
@@ -221,6 +223,14 @@ def _distance(status: NodeStatus) -> Iterable[tuple[str, str]]:
     if status.get("election_timeout") is not None:
         far = ", ".join(f"{address} {1000 * trip:.0f} ms" for address, trip in trips.items() if trip >= FAR)
         yield "elections", f"after {status['election_timeout']:g} s" + (f"; round trips: {far}" if far else "")
+
+
+def _promotions(status: NodeStatus) -> Iterable[tuple[str, str]]:
+    """Yield the newcomers that do not become voters, because a management command hosts their nodes."""
+    for member in status["members"]:
+        if member.get("promotion_waits"):
+            cure = "start `manage.py raft serve` or `raft node` there, then end or restart the command"
+            yield "promotion", f"of {member['address']} waits, because a management command hosts that node: {cure}"
 
 
 def _placement(status: NodeStatus) -> Iterable[tuple[str, str]]:

@@ -1,6 +1,12 @@
-"""A node whose settings name no members: it looks them up until it belongs to a group."""
+"""A node whose settings name no members: it looks them up until it belongs to a group.
+
+A following cluster also looks up who leads the cluster that it follows.
+"""
 
 from __future__ import annotations
+
+from math import inf
+from typing import Protocol, runtime_checkable
 
 from ...common.clock import monotonic
 from ...raft.config import RaftView
@@ -12,6 +18,16 @@ INTERVAL = 1.0
 """Seconds from the end of one look-up to the beginning of the next."""
 CLOSE_TIMEOUT = 1.0
 SHOWN = 8
+LEADER_VALID_SECONDS = 5.0
+"""How long an answer about the followed cluster's leader is used."""
+
+
+@runtime_checkable
+class FollowedCluster(Protocol):
+    """A :class:`~..api.Discovery` that is another cluster on the same machines."""
+
+    def leader(self) -> str | None:
+        """Return the address, in the following cluster, of the machine that leads. May wait, and raise anything."""
 
 
 class MemberLookup:
@@ -29,9 +45,11 @@ class MemberLookup:
         self._discovery = discovery
         self._driver = driver
         self._worker = Worker(f"raftsqlite look-ups {address}", driver)
-        self._looking = False
         self._due = monotonic()
         self._named: frozenset[str] = frozenset()
+        self._followed = discovery if isinstance(discovery, FollowedCluster) else None
+        self._leader: str | None = None
+        self._leader_found = -inf
 
     def start(self) -> None:
         """Start the thread."""
@@ -43,12 +61,32 @@ class MemberLookup:
 
     def tick(self, view: RaftView) -> None:
         """Begin a look-up where one is due."""
-        if view.waiting and not self._looking and monotonic() >= self._due:
-            self._looking = True
+        if view.waiting and monotonic() >= self._due:
+            self._due = inf
             self._worker.run(self._discovery.look, self._on_answer)
 
+    @property
+    def follows(self) -> bool:
+        """Whether this node's cluster follows another one."""
+        return self._followed is not None
+
+    def followed_leader(self) -> str | None:
+        """Return the member on the machine that leads the followed cluster, or None if that is not known.
+
+        The answer is that of the latest look-up. Look-ups run only while this method keeps being called.
+        """
+        now = monotonic()
+        if self._followed is not None and now >= self._due:
+            self._due = inf
+            self._worker.run(self._followed.leader, self._on_leader)
+        return self._leader if now - self._leader_found < LEADER_VALID_SECONDS else None
+
+    def _on_leader(self, answer: str | Exception | None) -> None:
+        self._due = monotonic() + INTERVAL
+        if not isinstance(answer, Exception):
+            self._leader, self._leader_found = answer, monotonic()
+
     def _on_answer(self, answer: frozenset[str] | Named | Exception) -> None:
-        self._looking = False
         self._due = monotonic() + INTERVAL
         if isinstance(answer, Exception):
             # Whoever was named before may still be there.

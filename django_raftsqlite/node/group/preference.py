@@ -1,7 +1,10 @@
 """Priorities and zones: which voter should lead, and which zones the group cannot do without.
 
 Votes know nothing of priorities. Whoever wins an election hands over later, so a priority cannot cost the group its
-leader or its data.
+leader or its data. A following cluster has no priorities of its own: it prefers the machine that leads the cluster
+that it follows, so that one broken link cuts at most one machine off from its leaders.
+
+A sound leader that keeps running hands over only to a voter that reaches every voter that the leader reaches.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ..api import NodeConfig
 from ..messages import Message
+from .member_lookup import MemberLookup
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -25,6 +29,8 @@ STEADY = 30.0
 """Seconds for which a voter must have been healthy before it gets the leadership."""
 LONGEST_WAIT = 3600.0
 """That time doubles after each short reign and each failed handover, up to this."""
+FOLLOWING_STEADY_SECONDS, FOLLOWING_LONGEST_WAIT_SECONDS = 3.0, 60.0
+"""The same two times in a following cluster, whose preferred machine has already proven itself as a leader."""
 SHORT_REIGN = 600.0
 LAG = 2.0
 """Seconds within which a healthy voter applies what is committed."""
@@ -38,9 +44,13 @@ _IN_TRANSIT = 5.0
 
 @dataclass(slots=True)
 class _Healthy:
-    """A voter that has been healthy ``since`` then, and has to apply ``index`` before ``deadline``."""
+    """A voter that has been healthy ``since`` then, and has to apply ``index`` before ``deadline``.
+
+    Since ``wider_since``, it has also reached a voter that this node does not reach.
+    """
 
     since: float
+    wider_since: float = inf
     index: int = 0
     deadline: float = inf
 
@@ -58,11 +68,22 @@ class Preference:
     """Hands the leadership to the healthy voter with the highest priority. It is owned by the loop thread.
 
     Every member watches the others, so that a new leader knows as much as the former one. ``transfer(address)``
-    begins a handover, and ``announce()`` sends this node's report at once. Times are monotonic seconds.
+    begins a handover, and ``announce()`` sends this node's report at once. ``lookup`` knows the leader of a followed
+    cluster. Times are monotonic seconds.
     """
 
-    def __init__(self, config: NodeConfig, transfer: Callable[[str], object], announce: Callable[[], object]) -> None:
+    def __init__(
+        self,
+        config: NodeConfig,
+        transfer: Callable[[str], object],
+        announce: Callable[[], object],
+        lookup: MemberLookup | None = None,
+    ) -> None:
         self._config = config
+        self._following = lookup if lookup is not None and lookup.follows else None
+        self._followed_leader: str | None = None
+        self._reaches: frozenset[str] = frozenset()
+        self._narrower: frozenset[str] = frozenset()
         self._transfer = transfer
         self._announce = announce
         self._healthy: dict[str, _Healthy] = {}
@@ -92,20 +113,39 @@ class Preference:
     def progress(self) -> Message:
         """Return this part of the node's report. Priority 0 counts as reluctant, which older releases understand."""
         config = self._config
-        reluctant = config.reluctant or config.priority == 0
-        return {"reluctant": reluctant, "priority": config.priority, "zone": config.zone, "paused": self.paused}
+        return {
+            "reluctant": config.reluctant or config.priority == 0,
+            "short_lived": config.reluctant,
+            "priority": config.priority,
+            "zone": config.zone,
+            "paused": self.paused,
+            "reaches": sorted(self._reaches),
+        }
 
     def heirs(self, willing: frozenset[str], *, sound: bool) -> frozenset[str]:
-        """Return to whom this node gives way if it is reluctant. During a pause, priority 0 is no reason to."""
-        stays = self._config.priority == 0 and not self._config.reluctant and sound and self.paused is not None
-        return frozenset() if stays else willing
+        """Return to whom this node gives way if it is reluctant. A node that stops tries these first.
+
+        Priority 0 is no reason to give way during a pause, or on the machine that leads the followed cluster.
+        """
+        if not sound:
+            return willing
+        config = self._config
+        chosen = self.paused is not None or self._followed_leader == config.address
+        return frozenset() if chosen and config.priority == 0 and not config.reluctant else willing - self._narrower
 
     def tick(self, view: RaftView, heard: Mapping[str, Message], *, protocol: int, at_work: bool) -> None:
         """Read the latest reports, and hand over if it is time. ``at_work``: a transaction has the write lease."""
         now = monotonic()
-        self._watch_health(now, {peer: told for peer, told in heard.items() if peer in view.members.voters})
+        voters = {peer: report for peer, report in heard.items() if peer in view.members.voters}
+        self._reaches = frozenset(voters)
+        self._narrower = frozenset(peer for peer, report in voters.items() if self._reaches_less(peer, report))
+        self._watch_health(now, voters)
         self._watch_reign(now, view, heard)
-        may_hand_over = view.role == "leader" and view.established and protocol >= SINCE and self.paused is None
+        if self._following is not None:
+            # A node with priority 0 must know beforehand, since it gives way as soon as it leads.
+            needed = bool(voters) and (view.role == "leader" or self._config.priority == 0)
+            self._followed_leader = self._following.followed_leader() if needed else None
+        may_hand_over = view.role == "leader" and view.established and protocol >= SINCE
         heir = self._heir(now, heard) if may_hand_over else None
         if heir is None:
             self._due = None
@@ -114,11 +154,27 @@ class Preference:
         if not at_work or now - self._due >= PATIENCE:
             self._hand_over(heir, view.term)
 
+    def _reaches_less(self, peer: str, report: Message) -> bool:
+        """Return whether a voter lacks a voter that this node reaches. An older release is trusted not to."""
+        theirs = _reached_by(report)
+        return theirs is not None and not self._reaches - {peer} <= theirs
+
+    def _is_fit(self, peer: str, report: Message) -> bool:
+        """Return whether a voter could take over now."""
+        if peer in self._narrower or any(report.get(key) is not None for key in ("failed", "suspect", "stuck")):
+            return False
+        if self._following is None:
+            return _rank(report) > 0
+        # An older release would hand the leadership on by its priorities.
+        return _reached_by(report) is not None and is_lasting(report)
+
     def _watch_health(self, now: float, voters: Mapping[str, Message]) -> None:
         before, self._healthy = self._healthy, {}
         for peer, told in voters.items():
-            if _rank(told) and all(told.get(trouble) is None for trouble in ("failed", "suspect", "stuck")):
+            if self._is_fit(peer, told):
                 healthy = self._healthy[peer] = before.get(peer) or _Healthy(now)
+                wider = (_reached_by(told) or frozenset()) - self._reaches - {self._config.address}
+                healthy.wider_since = min(healthy.wider_since, now) if wider else inf
                 if now > healthy.deadline:
                     healthy.since = now
                 if (told.get("applied") or 0) >= healthy.index:
@@ -146,28 +202,72 @@ class Preference:
 
     def _heir(self, now: float, heard: Mapping[str, Message]) -> str | None:
         steady = [peer for peer, healthy in self._healthy.items() if now - healthy.since >= self._wait(peer)]
+        if self._following is not None:
+            return self._following_heir(now, steady, heard)
         rank, heir = max(((_rank(heard[peer]), peer) for peer in steady), default=(0, None))
-        return heir if rank > _rank(self.progress()) else None
+        return heir if self.paused is None and rank > _rank(self.progress()) else None
+
+    def _following_heir(self, now: float, steady: Collection[str], heard: Mapping[str, Message]) -> str | None:
+        """Return the machine that leads the followed cluster, or else a voter that reaches more than this node.
+
+        The second is for a broken link between the two leaders, which would take both machines out of service. An
+        operator's transfer does not suspend it.
+        """
+        if self._followed_leader == self._config.address:
+            return None
+        if self._followed_leader in steady and self.paused is None:
+            return self._followed_leader
+        wider = [peer for peer in steady if now - self._healthy[peer].wider_since >= FOLLOWING_STEADY_SECONDS]
+        return max(wider, key=lambda peer: (peer == self._followed_leader, _rank(heard[peer]), peer), default=None)
 
     def _hand_over(self, heir: str, term: int) -> None:
         if self._asked == (heir, term):
             self._wait_longer(heir)
         self._asked, self._due = (heir, term), None
         del self._healthy[heir]
-        logger.info("node %s hands the leadership to %s, which has a higher priority", self._config.address, heir)
+        if self._following is None:
+            why = "has a higher priority"
+        else:
+            why = "is on the followed cluster's leader" if heir == self._followed_leader else "reaches more voters"
+        logger.info("node %s hands the leadership to %s, which %s", self._config.address, heir, why)
         self._transfer(heir)
 
     def _wait(self, peer: str) -> float:
-        return self._waits.get(peer, STEADY)
+        return self._waits.get(peer, STEADY if self._following is None else FOLLOWING_STEADY_SECONDS)
 
     def _wait_longer(self, peer: str) -> None:
-        self._waits[peer] = min(2 * self._wait(peer), LONGEST_WAIT)
+        longest = LONGEST_WAIT if self._following is None else FOLLOWING_LONGEST_WAIT_SECONDS
+        self._waits[peer] = min(2 * self._wait(peer), longest)
 
 
 def priority_of(told: Message) -> int:
     """Return the priority in a member's report. An older release reports none, and counts as 1."""
     priority: int | None = told.get("priority")
     return 1 if priority is None else priority
+
+
+def is_short_lived(report: Message) -> bool:
+    """Return whether a member has said in its present session that a management command hosts its node.
+
+    An older release reports only ``reluctant``, which has no other cause unless the priority is 0.
+    """
+    return bool(report.get("reluctant") and report.get("short_lived", priority_of(report) > 0))
+
+
+def is_lasting(report: Message) -> bool:
+    """Return whether a member has said in its present session that a lasting process hosts its node."""
+    return "reluctant" in report and not is_short_lived(report)
+
+
+def promotable(heard: Mapping[str, Message]) -> frozenset[str]:
+    """Return the members that may become voters. A voter that ends with its command could cost the majority."""
+    return frozenset(peer for peer, report in heard.items() if is_lasting(report))
+
+
+def _reached_by(report: Message) -> frozenset[str] | None:
+    """Return the other voters that a member hears from, or None if its release does not report them."""
+    reaches = report.get("reaches")
+    return frozenset(map(str, reaches)) if isinstance(reaches, list | tuple) else None
 
 
 def _rank(told: Message) -> int:
