@@ -350,6 +350,12 @@ class Consensus(SyncObj):  # type: ignore[misc]
         """A session ended, and what was under way in it is lost."""
         self._outlet._onNodeDisconnected(self._node(peer))
 
+    def heard(self, peer: str, moment: float) -> None:
+        """Leader only: record that a member was alive at ``moment``."""
+        heard, node = self._SyncObj__lastResponseTime, self._node(peer)
+        if node in heard:
+            heard[node] = max(heard[node], moment)
+
     def extend_leadership(self, seconds: float) -> None:
         """Do not step down for want of a quorum before ``seconds`` have passed."""
         moment = clock.now() - self.conf.leaderFallbackTimeout + seconds

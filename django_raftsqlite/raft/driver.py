@@ -42,8 +42,9 @@ class RaftDriver:
     """One member of a group, alive between :meth:`start` and :meth:`stop`.
 
     One thread runs one asyncio loop, which owns the Replica, the log and all sessions. Any thread may use ``start``,
-    ``stop``, ``call``, ``leave``, ``loop`` and ``term``. Everything else is for code on the loop, which must not
-    block it: a loop that stands still for an election timeout costs its member the leadership.
+    ``stop``, ``call``, ``leave``, ``loop``, ``term`` and ``distance`` (:attr:`Replica.distance` at the latest tick).
+    Everything else is for code on the loop, which must not block it: a loop that stands still for an election timeout
+    costs its member the leadership.
 
     ``listener`` is told what happens. ``facts`` are sent in each handshake; see :class:`~.handshake.Identity`.
 
@@ -82,6 +83,7 @@ class RaftDriver:
         self._settle_wanted = self._settling = self._lingers = False
         self._stopping = False
         self._cut_at = 0
+        self.distance = 0.0
         self._failed: RaftView | None = None
         self.mismatch: str | None = None
         self.removed: str | None = None
@@ -476,6 +478,7 @@ class RaftDriver:
             applied_term=self._applied_term,
             room=self._listener.room,
             linger=self.config.linger,
+            receiving=self.receiving,
         )
 
     def _identity(self, log: RaftLog, others: frozenset[str], *, fresh: bool) -> Identity:
@@ -626,6 +629,7 @@ class RaftDriver:
             self._forgive_stall()
             self._with_replica(self._cut)
             self._with_replica(lambda replica: replica.tick())
+            self.distance = 0.0 if self._replica is None else self._replica.distance
             self.settle()
         finally:
             self._rest()

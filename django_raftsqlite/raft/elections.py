@@ -57,6 +57,9 @@ class Elections:
     pysyncobj draws the deadlines and counts the votes; an election begins when its deadline has passed and
     :meth:`gate` has allowed it. Deadlines only decide how soon a lost leader is replaced. Members may have different
     election timeouts, and nothing is safe because of them.
+
+    On a slow link, one message can take longer than an election timeout. So the bytes of an incomplete message count
+    as signs of life, too (:meth:`bytes_arrived`).
     """
 
     def __init__(
@@ -80,6 +83,7 @@ class Elections:
         self._prevote = prevote
         self._reluctance = reluctance
         self._leader_heard = float("-inf")
+        self._followed: tuple[str, int] | None = None  # the latest leader and its term, even after a timeout
         self._grace_given = False
         self._committed, self._committed_term, self._committed_there = 0, 0, ""
 
@@ -91,7 +95,13 @@ class Elections:
             return self.heard_quorum(raft.least_timeout)
         moment = clock.now() - raft.least_timeout
         # A leader whose link is known to be closed is not waited for.
-        return raft.leader in self._peers.sessions and self._leader_heard > moment
+        return self._latest_leader in self._peers.sessions and self._leader_heard > moment
+
+    @property
+    def _latest_leader(self) -> str | None:
+        """The peer that has led this member in the current term, unless that peer has stood for election since."""
+        followed = self._followed
+        return followed[0] if followed is not None and followed[1] == self._raft.term else None
 
     def heard_quorum(self, seconds: float) -> bool:
         """Leader only: whether a quorum was heard of in the latest ``seconds``."""
@@ -121,20 +131,30 @@ class Elections:
         self._committed = 0
         return True
 
+    @property
+    def lacks_entries(self) -> bool:
+        """Whether another member has committed more than this log holds, so that this member must not lead."""
+        return self._raft.last_index < self._committed
+
     def missing_entries(self) -> str | None:
-        """What keeps this member from leading, if it lacks what is committed."""
-        last = self._raft.last_index
-        if last >= self._committed:
+        """Return advice if this member lacks committed entries, and the member that has them is unreachable."""
+        source, reachable = self._committed_there, self._peers.recognised
+        if not self.lacks_entries or source in reachable:
             return None
+        if self._raft.log.members.quorum({*reachable, self._config.address}):
+            # The reachable members may have these entries, and a leader.
+            advice = "If no member has a leader, see docs/runbook.md#no-quorum"
+        else:
+            advice = "If a majority is gone for good, run `manage.py raft recover` on the most up-to-date node"
         return (
-            f"{self._committed_there} has committed log entries up to {self._committed}, this node only has them up "
-            f"to {last}, and a node with fewer entries cannot lead. Start {self._committed_there}; if its disk is "
-            "lost, run `manage.py raft recover` on the most up-to-date node"
+            f"{source} has committed log entries up to {self._committed}, this node only has them up to "
+            f"{self._raft.last_index}, and a node with fewer entries cannot lead. Start {source}, or repair the link "
+            f"to it. {advice}"
         )
 
-    def led(self) -> None:
-        """The leader was heard of."""
-        self._leader_heard = clock.now()
+    def led(self, leader: str, term: int, moment: float) -> None:
+        """Record that the leader of ``term`` was heard at ``moment``."""
+        self._followed, self._leader_heard = (leader, term), moment
         self._grace_given = False
         self._prevote.end()
         self._reluctance.led()
@@ -142,6 +162,21 @@ class Elections:
     def answered(self) -> None:
         """A follower was heard of: the leader's silence is over."""
         self._grace_given = False
+
+    def follower_alive(self, peer: str, moment: float) -> None:
+        """As the leader, count a sign of life other than an acknowledgement towards the quorum."""
+        if self._raft.is_leader and peer in self._peers.recognised:
+            self._raft.heard(peer, moment)
+
+    def bytes_arrived(self, peer: str, moment: float) -> bool:
+        """Count a part of a peer's message that arrived at ``moment``. Return whether the peer is the leader."""
+        raft = self._raft
+        self.follower_alive(peer, moment)
+        if peer != self._latest_leader or moment <= self._leader_heard:
+            return False
+        self.led(peer, raft.term, moment)
+        raft.election_deadline = max(raft.election_deadline, moment + raft.election_timeout())
+        return True
 
     def disconnected(self, peer: str) -> None:
         """A session is over."""
@@ -173,7 +208,7 @@ class Elections:
             return
         now = clock.now()
         may_stand = raft.may_stand and not self._admission.waiting and self._admission.removed is None
-        may_stand = may_stand and self._founding.may_stand and raft.last_index >= self._committed
+        may_stand = may_stand and self._founding.may_stand and not self.lacks_entries
         if raft.alone and may_stand:
             raft.may_campaign, raft.election_deadline = True, float("-inf")
             return
@@ -217,6 +252,8 @@ class Elections:
         if message["term"] <= raft.term:
             self._outbox.send(peer, {"type": "higher_term", "term": raft.term})
             return
+        if peer == self._latest_leader:
+            self._followed = None  # It has stepped down, and may still be sending a copy of the database.
         theirs = (message["last_log_term"], message["last_log_index"])
         mine = (raft.term_at(raft.last_index), raft.last_index)
         if not self.leader_alive and theirs >= mine and message["last_log_index"] >= self._committed:

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Set
+from math import inf
 from typing import Any
 
 from . import clock
@@ -42,7 +43,7 @@ class Replica:
     session arrives after a later one began (audit T1). ``on_commit(index, term, payload)`` gets every index once, in
     order, from ``applied + 1`` on, but for those that an installed snapshot has; an empty payload is an entry of
     Raft's own, which only moves the applied index. It must not raise and must not call back. ``room()`` False holds
-    back what is committed.
+    back what is committed. ``receiving(peer)`` returns the seconds since bytes of an incomplete message arrived.
 
     Parts of it are for others to use: ``admission``, ``founding`` and ``membership`` (who belongs to the group),
     ``handover`` (who takes over from it as the leader), ``installation`` (snapshots) and ``standing`` (its state as
@@ -68,11 +69,13 @@ class Replica:
         room: Callable[[], bool] | None = None,
         applied_term: int | None = None,
         linger: float = 0.0,
+        receiving: Callable[[str], float] = lambda _peer: inf,
     ) -> None:
         self.config = config
         self.log = log
         self.admission = Admission(config, log)
         self._heartbeat = config.heartbeat
+        self._receiving = receiving
         self._seen = Members.none()
         self._filter = Filter()
         self._prevote = PreVote(self._may_lead)
@@ -219,6 +222,14 @@ class Replica:
         return self.is_leader and self._elections.heard_quorum(self.config.election_timeout)
 
     @property
+    def distance(self) -> float:
+        """The seconds that the network adds to a question which the leader confirms with a majority."""
+        if self.leader is None:
+            return 0.0
+        majority = self._round_trips.to_majority(self.members.voters - {self.config.address})
+        return (self._round_trips.to(self.leader) or 0.0) + (majority or 0.0)
+
+    @property
     def view(self) -> RaftView:
         """This member's place in the group."""
         return self.standing.view
@@ -299,12 +310,13 @@ class Replica:
             peers.answered[peer] = message["re"]
         if peer not in peers.recognised and (kind in ANSWERS or kind == "higher_term"):
             return  # Of no member, or of one with another disk: it counts for nothing.
-        if kind == "response_vote" and (peer not in self.members.voters or self._elections.missing_entries()):
+        if kind == "response_vote" and (peer not in self.members.voters or self._elections.lacks_entries):
             return
         outbox.answering = message.get("seq")
         outbox.quiet = message.get("quiet", False)
         try:
             if kind == "ping":
+                self._elections.follower_alive(peer, clock.now())
                 outbox.send(peer, {"type": "pong"})
             elif kind == "pong":
                 self._pings.answered(peer, message["re"])
@@ -344,7 +356,7 @@ class Replica:
 
     def _deliver(self, peer: str, kind: str, message: Message) -> None:
         if kind == "append_entries":
-            self._elections.led()
+            self._elections.led(peer, message["term"], clock.now())
         elif kind == "timeout_now" and message["term"] == self.term and peer == self.leader:
             self._outbox.transfer_term = self.term + 1
             self._work = True
@@ -376,6 +388,7 @@ class Replica:
             self._elections.forgive_stall(now)
         self._last_tick = now
         self._work = True
+        self._count_bytes(now)
         self._pings.tick(now)
         self._rounds.ask_again(now)
         if now - self._noted > NOTE_EVERY:
@@ -387,6 +400,13 @@ class Replica:
         if self._elections.forgot():
             self.membership.sessions_stale = True
         self.membership.tick(now)
+
+    def _count_bytes(self, now: float) -> None:
+        """Count incomplete messages as signs of life. The leader gets a ping, since no acknowledgement is due yet."""
+        for peer in self._peers.sessions:
+            silence = self._receiving(peer)
+            if silence < self._raft.least_timeout and self._elections.bytes_arrived(peer, now - silence):
+                self._pings.send(peer)
 
     def speak(self, protocol: int) -> None:
         """The group uses this version of the protocol."""

@@ -113,11 +113,13 @@ class Pings:
 
     def tick(self, now: float) -> None:
         """Let time pass."""
-        if self.protocol < SINCE:
-            return
         for peer in self._peers.recognised:
-            if self._round_trips.due(peer, now) and self._outbox.send(peer, {"type": "ping"}):
+            if self._round_trips.due(peer, now) and self.send(peer):
                 self._round_trips.asked(peer, self._outbox.seq, now)
+
+    def send(self, peer: str) -> bool:
+        """Ping a peer, if the cluster's protocol has pings. Return whether the ping was sent."""
+        return self.protocol >= SINCE and self._outbox.send(peer, {"type": "ping"})
 
     def answered(self, peer: str, seq: int) -> None:
         """A pong has come, which answers question ``seq``."""

@@ -29,8 +29,19 @@ def test_nobody_leads_who_lacks_what_another_member_has_committed(clock: Clock, 
     assert not shell.sent_of("pre_vote_reply")
     shell.wake(clock)
     assert not shell.sent_of("pre_vote")
-    problem = shell.replica.view.problem
-    assert problem is not None
-    assert problem.startswith("b has committed log entries up to 9, this node only has them up to 1")
     shell.receive("b", {**question, "last_log_index": 9})
     assert shell.sent_of("pre_vote_reply")
+
+
+def test_recover_is_suggested_only_if_a_majority_is_out_of_reach(clock: Clock, shell: Shell) -> None:
+    shell.elect(clock)
+    shell.receive("b", acknowledge(2))
+    shell.receive("c", {"type": "higher_term", "term": 5})
+    shell.replica.told_commit("b", 9, 1)
+    assert shell.replica.view.problem is None
+    shell.replica.disconnected("b")
+    problem = str(shell.replica.view.problem)
+    assert problem.startswith("b has committed log entries up to 9, this node only has them up to 2")
+    assert "raft recover" not in problem
+    shell.replica.disconnected("c")
+    assert "raft recover" in str(shell.replica.view.problem)
