@@ -43,8 +43,8 @@ class TransactionConflict(OperationalError):
 class CommitOutcomeUnknown(OperationalError):
     """The deadline passed while a write was under way: it may or may not have been committed.
 
-    Hooks of ``transaction.on_commit`` did not run. The connection stays usable, so that the application
-    can check whether its rows are there.
+    A read cannot tell, because the write may still be committed afterwards. Repeat it only if a unique key, chosen
+    before the first attempt, prevents a duplicate. Hooks of ``transaction.on_commit`` did not run.
     """
 
 

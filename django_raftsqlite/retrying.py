@@ -98,7 +98,7 @@ class retry:
             if issubclass(error, CommitOutcomeUnknown):
                 raise ValueError(
                     "retry(on=CommitOutcomeUnknown): what may have been committed must not be repeated blindly. "
-                    "Check whether your rows exist first."
+                    "Catch it yourself, and repeat the write with a unique key chosen before the first attempt."
                 )
         self.attempts = attempts
         self.on = errors

@@ -38,7 +38,10 @@ _SAID: dict[type[Exception], str] = {
     Unavailable: "not written: the cluster cannot be reached",
     LeaseTimeout: "database is locked",
     TransactionConflict: "not written: another transaction came first",
-    CommitOutcomeUnknown: "it is not known whether this was written: check before you send it again",
+    CommitOutcomeUnknown: (
+        "it is not known whether this was written, or will be: send it again only if a unique key or a "
+        "condition of the first attempt prevents a duplicate"
+    ),
     HostLost: "the node has just stopped",
     WriteAborted: "not written: no member could apply the write, so the cluster aborted it",
 }
