@@ -17,7 +17,7 @@ from ..exceptions import Error
 from ..node.api import NodeConfig
 from ..node.registry import open_node
 from ..sqlite.errors import StatementError
-from .locks import RENEWALS, Held
+from .locks import RENEWALS, Held, renewal_timeout
 
 LATE = 1.25 / RENEWALS
 """Part of a lease after which the keeper renews a lock in its holder's place."""
@@ -80,7 +80,8 @@ def main() -> None:
         renewed = boottime()
         if not _is_stopped(holder):
             with contextlib.suppress(Error, StatementError):
-                token, _ = open_node(config).ask_lock(renewal, timeout=config.timeout)
+                timeout = renewal_timeout(renewal.lease / 1000, config.timeout)
+                token, _ = open_node(config).ask_lock(renewal, timeout=timeout)
                 if not token:
                     return
 

@@ -39,6 +39,11 @@ FAREWELL = 2.0
 """Seconds for which a caller waits until a claim that nobody wants any more is given back."""
 
 
+def renewal_timeout(lease: float, timeout: float) -> float:
+    """Return the seconds that a renewal waits for its outcome before the next one is sent."""
+    return min(timeout, max(lease / 10, min(lease / RENEWALS, 1.0)))
+
+
 class Held:
     """A lock that this process has. A thread renews it until :meth:`release`, until it is lost, or until the node is
     closed, which gives it back.
@@ -66,6 +71,7 @@ class Held:
         self.tell = tell
         self._over = threading.Event()
         self._release_later = False
+        self._checker: threading.Thread | None = None
         self._thread = threading.Thread(target=self._keep, name=f"raftsqlite-lock {wish.name}", daemon=True)
         node.before_close.append(self.release)
         self._thread.start()
@@ -95,12 +101,24 @@ class Held:
     def _renew(self) -> None:
         """Raises LockLost, and as :meth:`Node.ask_lock`."""
         sent = boottime()
-        patience = max(self.lease / 10, min(self.lease / RENEWALS, 1.0))
-        token, who = _ask(self._node, self._wish, min(self._node.config.timeout, patience))
-        if token != self.fence.token:
+        if self.lost is None:
+            token, who = _ask(self._node, self._wish, renewal_timeout(self.lease, self._node.config.timeout))
+            if token == self.fence.token:
+                self._note(sent)
+                return
             self.lost = f"{who} has it" if who else "its lease is over"
-            self._raise_lost()
-        self._note(sent)
+        self._raise_lost()
+
+    def _check_in_background(self) -> None:
+        """Start a :meth:`check`, unless one is running. It waits out a long statement, and renewals must not."""
+
+        def check() -> None:
+            with contextlib.suppress(Error):  # the next renewal reports a loss
+                self.check()
+
+        if self._checker is None or not self._checker.is_alive():
+            self._checker = threading.Thread(target=check, name=self._thread.name, daemon=True)
+            self._checker.start()
 
     def _note(self, renewed: float) -> None:
         if renewed > self.renewed:
@@ -139,11 +157,10 @@ class Held:
         while not self._over.wait(pause):
             pause = AGAIN
             try:
-                try:
-                    self._renew()
-                    pause = self._until_due()
-                except (LeaseTimeout, CommitOutcomeUnknown, Unavailable):
-                    self.check()
+                self._renew()
+                pause = self._until_due()
+            except (LeaseTimeout, CommitOutcomeUnknown, Unavailable):
+                self._check_in_background()
             except LockLost as error:
                 if self._over.is_set():
                     break  # it was given back meanwhile
@@ -177,6 +194,7 @@ def take(
         LockAction.TAKE if wait > 0 else LockAction.TRY, name, os.urandom(16), round(lease * 1000), who
     )
     line = _Line(node, wish, monotonic() + wait, given_up or threading.Event())
+    asked_again = False
     try:
         while True:
             sent = boottime()
@@ -187,6 +205,9 @@ def take(
                 if line.left <= 0:
                     raise
                 continue  # it is known by its owner's id: to ask again tells what became of it
+            if token and boottime() - sent > lease * OVERDUE and not asked_again:
+                asked_again = True  # the grant waited behind a long statement, and may have expired since
+                continue
             if token:
                 return Held(node, wish, token, sent, tell)
             if not line.wait():

@@ -137,6 +137,11 @@ def decode_asked(data: bytes) -> LoggedLockRequest:
         raise MalformedEntry(f"what is asked of a lock cannot be decoded: {error}") from error
 
 
+def is_renewal(kind: ItemKind, payload: bytes) -> bool:
+    """Return whether an item renews a lock that is held."""
+    return kind is ItemKind.LOCK and decode_asked(payload).wish.act is LockAction.RENEW
+
+
 @dataclass(slots=True)
 class LockState:
     """What is committed. ``last`` is the newest number that was given, ``stood`` for how long (ms) the time of locks
