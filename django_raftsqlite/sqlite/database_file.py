@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -24,6 +25,7 @@ class DatabaseFile:
 
     :meth:`open` makes ``connection``, ``wal``, ``watch`` and ``layout``, and makes them again after the file was
     replaced, so nobody else should keep them. ``watch`` finds out whether another program wrote to the file.
+    ``wal_room`` is the size that the disk can afford for the WAL.
 
     It belongs to the thread that uses the state machine. Any thread may read ``layout`` and ``wal.size``, and call
     ``wal.sync()``.
@@ -35,6 +37,7 @@ class DatabaseFile:
         self.path = path
         self.registrars = tuple(registrars)
         self.mode = mode
+        self.wal_room = sys.maxsize
         self._durable = durable
         self._page_size = page_size
         self._written_back: Callable[[Whole], object] = lambda _whole: None
@@ -82,6 +85,11 @@ class DatabaseFile:
     def wal_seen(self) -> int:
         """The size of the -wal file as of the latest entry. Reading it needs no system call."""
         return max(self.watch.wal_bytes, self.wal.committed_bytes)
+
+    def page_bytes(self) -> tuple[int, int]:
+        """Return the bytes of all pages, including those in the WAL, and of the free pages. Raises apsw.Error."""
+        pages, free = self.connection.pragma("page_count"), self.connection.pragma("freelist_count")
+        return pages * self.layout.page_size, free * self.layout.page_size
 
     def will_shrink(self) -> bool:
         """Return whether the file gets shorter when all of the WAL is written back, as it does after VACUUM.

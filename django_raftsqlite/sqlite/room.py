@@ -38,6 +38,15 @@ class Place(NamedTuple):
     free: int
 
 
+def disk_space(folder: Path) -> tuple[int, int]:
+    """Return the size of a folder's disk, and the bytes that are free there. Raises OSError.
+
+    The accounting of disk space reads the disk only through this function, which the simulation replaces.
+    """
+    usage = shutil.disk_usage(folder)
+    return usage.total, usage.free
+
+
 def temporary_folder() -> Path | None:
     """Where SQLite puts its temporary files, if it finds a folder (https://sqlite.org/tempfiles.html, section 5)."""
     with forking.opening, closing(UnhookedConnection(":memory:")) as connection:

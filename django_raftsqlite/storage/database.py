@@ -7,7 +7,7 @@ import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, NamedTuple
 
 import apsw
 from django.core.exceptions import ImproperlyConfigured
@@ -34,6 +34,13 @@ class NoRoom(OperationalError):
     """A member's disk is too full for the file. Nothing of the file was kept."""
 
 
+class _Disk(NamedTuple):
+    """A member's free bytes, and the bytes that were committed since it measured them."""
+
+    free: int
+    pending: int
+
+
 class NodeDatabase:
     """Reads and writes on this machine's node, outside of any Django connection and its transaction.
 
@@ -48,7 +55,8 @@ class NodeDatabase:
         with _django_errors:
             self._node = gateway(alias)
         self._usage = AliasUsage(alias, LOCAL, self._node.config)
-        self._reports: tuple[float, dict[str, int]] = (0.0, {})
+        self._reports: tuple[float, dict[str, _Disk]] = (0.0, {})
+        self._admitted = 0
 
     @property
     def closed(self) -> bool:
@@ -85,34 +93,42 @@ class NodeDatabase:
         with _django_errors:
             self._node.catch_up(self._usage.freshness(), self._node.config.timeout)
 
-    def require_room(self, name: str, size: int, reserve: int) -> None:
-        """Raise NoRoom unless every member keeps ``reserve`` bytes free after it has taken ``size`` bytes."""
+    def require_room(self, name: str, size: int, reserve: int, *, chunk: int) -> None:
+        """Raise NoRoom unless every reachable member keeps ``reserve`` bytes free after it has taken ``size`` bytes.
+
+        The caller is about to write ``chunk`` of those bytes. A file that fits into the database's free pages needs
+        only half of the reserve, so that deleting files makes room although the disk gets nothing back.
+        """
         ((reusable,),) = self.rows(
             "SELECT freelist_count * page_size FROM pragma_freelist_count, pragma_page_size", ()
         )
-        needed = reserve + COPIES * max(size - reusable, 0)
-        for address, free in self._free_space().items():
+        for address, (free, pending) in self._disks().items():
+            growth = size + pending + self._admitted - reusable
+            needed = reserve + COPIES * growth if growth > 0 else reserve // 2
             if free < needed:
                 raise NoRoom(
                     f"{name!r} was not saved: member {address} of the database {self._alias!r} has "
-                    f"{max(free, 0) >> 20} MiB free and needs {needed >> 20} MiB, of which {reserve >> 20} MiB are "
-                    'the reserve ("reserve_bytes" in STORAGES). Free some space on its disk, or enlarge the disk.'
+                    f"{max(free, 0) >> 20} MiB free and needs {needed >> 20} MiB, because the reserve is "
+                    f'{reserve >> 20} MiB ("reserve_bytes" in STORAGES). Free some space on its disk, or enlarge '
+                    "the disk."
                 )
+        self._admitted += chunk
 
-    def _free_space(self) -> dict[str, int]:
-        """Return the bytes that each member will have free once its database is as large as the largest."""
-        until, free = self._reports
+    def _disks(self) -> dict[str, _Disk]:
+        """Return the reachable members' disks, as they will be once each database is as large as the largest."""
+        until, disks = self._reports
         if monotonic() >= until:
             with _django_errors:
-                spaces = {member["address"]: member["space"] for member in self._node.status()["members"]}
+                members = self._node.status()["members"]
+            spaces = {member["address"]: member["space"] for member in members if member["reachable"]}
             largest = max((space.get("database", 0) for space in spaces.values()), default=0)
-            free = {
-                address: space["free"] - (largest - space.get("database", 0))
+            disks = {
+                address: _Disk(space["free"] - (largest - space.get("database", 0)), space.get("pending", 0))
                 for address, space in spaces.items()
                 if "free" in space
             }
-            self._reports = monotonic() + REPORT_SECONDS, free
-        return free
+            self._reports, self._admitted = (monotonic() + REPORT_SECONDS, disks), 0
+        return disks
 
 
 class MemoryDatabase:
@@ -152,7 +168,7 @@ class MemoryDatabase:
 
     honor_read_level = catch_up
 
-    def require_room(self, name: str, size: int, reserve: int) -> None:
+    def require_room(self, name: str, size: int, reserve: int, *, chunk: int) -> None:
         """Do nothing, since there is no disk."""
 
 

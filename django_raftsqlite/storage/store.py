@@ -23,7 +23,7 @@ from django.core.exceptions import SuspiciousFileOperation
 from django.db import DatabaseError, DataError, IntegrityError, OperationalError
 
 from ..common.clock import monotonic
-from ..errors import CommitOutcomeUnknown
+from ..errors import CommitOutcomeUnknown, Unavailable
 from ..gateway import OwnTable
 from ..gateway.batches import Asked
 from .database import Database, NoRoom
@@ -38,8 +38,6 @@ DELETED_AT_ONCE = 8
 """Chunks that one statement deletes. Every node holds them in memory for the digest."""
 ABANDONED_AFTER = 24 * 3600
 SWEEP_EVERY = 3600
-UNREPORTED_SECONDS = 7
-"""Members may not have reported yet what was written in this time."""
 
 TABLES = OwnTable(
     "raftsqlite_files",
@@ -70,6 +68,7 @@ _ADD_CHUNK = "INSERT INTO raftsqlite_files_chunks(file, number, data) VALUES (?,
 # If the sweep or a restore took a chunk, the state becomes NULL, which fails the whole batch.
 _FINISH = """UPDATE raftsqlite_files SET state = iif(state = 'uploading' AND size = ?, 'stored', NULL),
     name = ?, sha256 = ?, modified = ?, expires = NULL WHERE id = ?"""
+# A full disk admits _DELETE and _KILL, which sqlite/cleanup.py recognizes by their first words.
 _DELETE = """UPDATE raftsqlite_files SET state = 'deleted', changed = ?1, expires = ?1 + ?2
     WHERE state = 'stored' AND name = ?3"""
 # If the file is no longer stored, its size becomes NULL, which fails the whole batch.
@@ -204,7 +203,7 @@ class Store:
         try:
             for number, (data, last) in enumerate(_chunks(pieces)):
                 total += len(data)
-                self._admit(file, name, max(size, total), sent=number * CHUNK)
+                self._admit(name, max(size, total), sent=number * CHUNK)
                 digest.update(data)
                 now = time.time()
                 batch: list[Asked] = [(_GROW, (file, len(data), now, now + ABANDONED_AFTER))]
@@ -215,29 +214,25 @@ class Store:
                 else:
                     self._write(batch)
         except BaseException as error:
+            full = isinstance(error, Unavailable) and error.reason == "full"
             # An outage would only make the caller wait again. The sweep removes what is left.
             outage = isinstance(error, OperationalError) and not isinstance(error, NoRoom | FileChanged)
-            if total > CHUNK and not outage:
+            if total > CHUNK and (full or not outage):
                 with suppress(DatabaseError):
                     self._purge(file)
+            if full:
+                raise NoRoom(f"{name!r} was not saved: {error}") from error
             raise
         return name
 
-    def _admit(self, file: int, name: str, size: int, *, sent: int) -> None:
-        """Refuse a file that is too large, or whose rest does not fit beside what others have just written."""
+    def _admit(self, name: str, size: int, *, sent: int) -> None:
+        """Refuse a file that is too large, or whose rest does not fit on the members' disks."""
         if size > self.max_bytes:
             raise FileTooLarge(
                 f"{name!r} was not saved: it has more than {self.max_bytes:,} bytes, the limit for one file. "
                 'Raise "max_bytes" in the OPTIONS of STORAGES, or keep such files in S3.'
             )
-        recent = self._rows(
-            "SELECT total(size) FROM raftsqlite_files WHERE changed > ?"
-            " AND state IN ('uploading', 'stored') AND id != ?",
-            time.time() - UNREPORTED_SECONDS,
-            file,
-        )
-        unreported = int(recent[0][0]) if recent else 0
-        self.database.require_room(name, size - sent + unreported, self.reserve_bytes)
+        self.database.require_room(name, size - sent, self.reserve_bytes, chunk=min(size - sent, CHUNK))
 
     def _finish(
         self, entry: Entry, last_chunk: list[Asked], rename: Callable[[], str] | None, replaces: Entry | None

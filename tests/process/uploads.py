@@ -83,7 +83,7 @@ def sweep(seconds_later):
 
 def report_free(size):
     """Make this node tell the others that its disk has so many bytes free."""
-    os.statvfs = lambda _: SimpleNamespace(f_bavail=size, f_frsize=1)
+    os.statvfs = lambda _: SimpleNamespace(f_bavail=size, f_bfree=size, f_blocks=size, f_frsize=1)
 
 
 VERBS = {
@@ -93,7 +93,7 @@ VERBS = {
     "kill_at": kill_at,
     "sweep": sweep,
     "report_free": report_free,
-    "least_free": lambda: min(default_storage.store.database._free_space().values()),
+    "least_free": lambda: min(disk.free for disk in default_storage.store.database._disks().values()),
 }
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING
 
 import msgpack
@@ -48,6 +48,7 @@ class Leader:
     - ``view`` is kept up to date by the core.
     - ``stopped``: nothing enters the log any more.
     - ``stuck``: nothing enters it until this node can apply the next entry, or another node leads.
+    - ``lacks_room`` says why the disks cannot take an item: see :meth:`~..disk_space.DiskSpace.refusal`.
 
     Owned by the loop thread.
     """
@@ -78,6 +79,7 @@ class Leader:
         self.view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
         self.stopped = False
         self.stuck: str | None = None
+        self.lacks_room: Callable[[Item, Mapping[bytes, int]], str | None] = lambda _item, _queued: None
         self._arrived = False
         self._confirm_protocol: Callable[[], bool] = lambda: True
 
@@ -288,6 +290,11 @@ class Leader:
             self._arrived = True
             return
         write = Write(message["id"], item, message["solo"], peer, deadline)
+        # A request that was sent before may be committed already, so it is never refused.
+        new = not message["again"] and write.request not in self.sequencer.known
+        if new and (why := self.lacks_room(item, self.sequencer.known)) is not None:
+            self._refuse(Refusal(peer, write.request, "full", why))
+            return
         if message["lease"] is None:
             self.sequencer.submit(write)
         else:

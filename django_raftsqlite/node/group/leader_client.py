@@ -32,9 +32,9 @@ RESEND_INTERVAL = 1.0
 class RequestRefused(Exception):
     """A request is not going on. The leader took it out of its queue: it is surely not in the log.
 
-    ``reason``: "locked", "slow", "conflict" or "revoked" by the leader; "stuck" by this node itself, before it was
-    sent; "failed", "suspect" or "stopped" by this node itself, also for a request that was sent, which may be in the
-    log then.
+    ``reason``: "locked", "slow", "full", "conflict" or "revoked" by the leader; "stuck" by this node itself, before
+    it was sent; "failed", "suspect" or "stopped" by this node itself, also for a request that was sent, which may be
+    in the log then.
     """
 
     def __init__(self, reason: str, text: str) -> None:
@@ -625,4 +625,6 @@ def _check_progress(message: Message) -> None:
             raise ValueError(f"{name} has another type")
     if (state := message.get("state")) is not None and [type(each) for each in state] != [int, bytes]:
         raise ValueError("a state is an index and a digest")
+    if not all(isinstance(size, int) for size in (message.get("space") or {}).values()):
+        raise ValueError("space is measured in bytes")
     standing_in(message)

@@ -99,7 +99,7 @@ class Sequencer:
         self._queue: deque[Write | Lease] = deque()
         self._commits: deque[Write] = deque()
         self._locks: deque[Write] = deque()
-        self._known: set[bytes] = set()
+        self.known: dict[bytes, int] = {}  # the sizes of the requests that are queued or in flight
         self._behind: list[Lease] = []  # their nodes have not applied what they were offered
         self._arrivals = 0
         self.holder: Lease | None = None
@@ -109,8 +109,8 @@ class Sequencer:
 
     def submit(self, write: Write) -> None:
         """Queue an autocommit write; a copy of one that is queued or in flight is dropped."""
-        if write.request not in self._known:
-            self._known.add(write.request)
+        if write.request not in self.known:
+            self.known[write.request] = len(write.item.payload)
             if write.item.kind is ItemKind.LOCK or write.request == LOCK_TICK:
                 self._locks.append(write)
             else:
@@ -122,11 +122,11 @@ class Sequencer:
         Refused early only when another node holds the lease: then its base is surely gone or about to be. Not when
         it was sent before (``again``): an earlier leader may have put it into the log, and apply alone can tell.
         """
-        if write.request in self._known:
+        if write.request in self.known:
             return None
         if self.holder is not None and self.holder.id != lease and not again:
             return Refusal(write.source, write.request, "conflict", f"the write lease went to {self.holder.who}")
-        self._known.add(write.request)
+        self.known[write.request] = len(write.item.payload)
         self._commits.append(write)
         return None
 
@@ -209,7 +209,7 @@ class Sequencer:
 
     def settled(self, request: bytes) -> None:
         """The request is committed, so that its id may be forgotten: from here on apply knows it."""
-        self._known.discard(request)
+        self.known.pop(request, None)
 
     @property
     def lease_is_next(self) -> bool:
@@ -267,7 +267,7 @@ class Sequencer:
         ]
         for write in late:
             (self._locks if write.item.kind is ItemKind.LOCK else self._queue).remove(write)
-            self._known.discard(write.request)
+            self.known.pop(write.request, None)
             yield self._locked(write, blocked())
 
     def revoke(self, now: float, silence: float) -> Refusal | None:
@@ -290,7 +290,7 @@ class Sequencer:
         self._queue.clear()
         self._commits.clear()
         self._locks.clear()
-        self._known.clear()
+        self.known.clear()
         self._behind.clear()
         self.holder = None
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
@@ -18,6 +19,8 @@ if TYPE_CHECKING:
 logger = logging.getLogger("django_raftsqlite.node")
 
 LOOK_EVERY = 1.0
+TIGHT_TICK_SECONDS = 0.1
+"""The interval on a disk that cannot afford the configured size."""
 SLACK = 1.25
 """The log is cut when it has grown this many times beyond its limits, so that it is not cut for every entry;"""
 CUT_EVERY = 600.0
@@ -79,6 +82,7 @@ class Compaction:
     happens to the machine. What members that lag need is not cut before the log is far larger than
     its limit, by as much as that is worth to them.
 
+    ``room`` is the size that the disk affords. It lowers ``size``, and nobody's hold counts beyond FAR times as much.
     ``synced`` is the newest index that it told, None before it did. Loop thread.
     """
 
@@ -95,6 +99,7 @@ class Compaction:
         self._next = self._cut = monotonic()
         self._busy = False
         self._wishes: list[CutWish] = []
+        self.room = sys.maxsize
         self.synced: int | None = None
 
     @property
@@ -120,20 +125,21 @@ class Compaction:
             return
         if now < self._next:
             return
-        self._next = now + LOOK_EVERY
+        limit = min(self._size, self.room)
+        self._next = now + (LOOK_EVERY if limit == self._size else TIGHT_TICK_SECONDS)
         slack = SLACK if now - self._cut < CUT_EVERY else 1.0
         count, size = view.last_index - view.first_index, self._log.log_bytes
         if self._log.must_cut and view.commit_index > view.first_index:
             self._busy = True
             self._worker.run(self._applier.sync, lambda result: self._synced(view.commit_index, result))
             return
-        if count <= slack * self._entries and size <= slack * self._size:
+        if count <= slack * self._entries and size <= slack * limit:
             return
         index = view.last_index - self._entries
-        if size > self._size:
-            index = max(index, self._log.index_beyond(size - self._size))
+        if size > limit:
+            index = max(index, self._log.index_beyond(size - limit))
         for hold in self._upkeep.held():
-            if hold.index >= view.first_index and size <= FAR * self._size + hold.worth:
+            if hold.index >= view.first_index and size <= min(FAR * self._size + hold.worth, FAR * self.room):
                 index = min(index, hold.index)
         if index <= view.first_index:
             return

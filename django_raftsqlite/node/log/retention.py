@@ -130,6 +130,10 @@ class Upkeep:
         """See :meth:`Compaction.cut`."""
         self._compaction.cut(wish)
 
+    def limit_log(self, size: int) -> None:
+        """Keep the log at ``size`` bytes if that is less than configured, because the disk affords no more."""
+        self._compaction.room = size
+
     @property
     def receiving(self) -> dict[str, Any] | None:
         """The snapshot that is on its way to this node."""

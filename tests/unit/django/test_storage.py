@@ -323,13 +323,17 @@ def other_member(storage, monkeypatch):
     space = {"database": 0}
     monkeypatch.setattr(databases, "REPORT_SECONDS", 0)
     monkeypatch.setattr(storage.store.database, "_reports", (0, {}))
-    members = [{"address": "a:1", "space": {"free": 2**40, "database": 0}}, {"address": "b:1", "space": space}]
+    members = [
+        {"address": "a:1", "reachable": True, "space": {"free": 2**40, "database": 0}},
+        {"address": "b:1", "reachable": True, "space": space},
+        {"address": "gone:1", "reachable": False, "space": {"free": 0, "database": 0}},
+    ]
     monkeypatch.setattr(Gateway, "status", lambda _: {"members": members})
     storage.reserve_bytes = 2**20
     return space
 
 
-def test_every_member_must_keep_its_reserve_after_four_times_the_file(storage, other_member, monkeypatch):
+def test_every_reachable_member_must_keep_its_reserve_after_four_times_the_file(storage, other_member, monkeypatch):
     other_member["free"] = 2**20 + 4 * len(DATA) - 1
     index = gateway(ALIAS).applied_index()
     with pytest.raises(NoRoom, match="member b:1"):
@@ -337,13 +341,23 @@ def test_every_member_must_keep_its_reserve_after_four_times_the_file(storage, o
     assert gateway(ALIAS).applied_index() == index
     other_member["free"] += 1
     storage.save("a", ContentFile(DATA))
-    with pytest.raises(NoRoom):  # the member has not reported the first file yet
+    other_member["pending"] = len(DATA)  # the member has not measured its disk since
+    with pytest.raises(NoRoom):
         storage.save("b", ContentFile(DATA))
+    other_member["pending"] = 0
     storage.delete("a")
     later(monkeypatch, storage.keep_deleted + 1)
     storage.store.sweep()
-    other_member["free"] = 2**20 + CHUNK
-    assert storage.save("in the pages of the first", ContentFile(DATA))
+    other_member["free"] = 2**19
+    assert storage.save("in the pages of the first", ContentFile(DATA[:-CHUNK]))
+
+
+def test_uploads_since_the_last_look_at_the_reports_count(storage, other_member, monkeypatch):
+    monkeypatch.setattr(databases, "REPORT_SECONDS", 3600)
+    other_member["free"] = 2**20 + 6 * len(DATA)
+    storage.save("a", ContentFile(DATA))
+    with pytest.raises(NoRoom):
+        storage.save("b", ContentFile(DATA))
 
 
 def test_an_upload_stops_when_a_disk_fills_meanwhile(storage, other_member):

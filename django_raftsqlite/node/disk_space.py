@@ -1,0 +1,268 @@
+"""Accounts for the space on the members' disks, so that the leader refuses a write before anybody is stuck at it."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, NamedTuple
+
+import apsw
+
+from ..common.clock import monotonic
+from ..raft.driver import RaftDriver
+from ..sqlite import room
+from ..sqlite.cleanup import Cleanup, cleanup_in
+from ..sqlite.database_file import DatabaseFile
+from ..sqlite.entry import Item, ItemKind, without_seen
+from ..sqlite.parts import PART_BYTES, decode_part, decode_parted
+
+if TYPE_CHECKING:
+    from .apply.applier import Applier
+    from .group.leader_client import LeaderClient
+    from .log.retention import Upkeep
+
+MIB = 1024 * 1024
+
+SHARE = 8
+"""The floor and the Raft log each get this fraction of the space that the node has or could have."""
+MIN_FLOOR_BYTES = 2 * MIB
+MAX_FLOOR_BYTES = 64 * MIB
+MIN_LIMIT_BYTES = MIB
+"""The WAL and the Raft log may have this size on any disk."""
+AMPLE_BYTES = 1024 * MIB
+"""While every voter has this much room, small writes are not examined, and the disk is measured rarely."""
+SMALL_BYTES = MIB
+
+MEASURE_SECONDS = 2.0
+MEASURE_TIGHT_SECONDS = 0.1
+"""The interval while entries are applied and room is not ample."""
+OLD_REPORT_SECONDS = 7.0
+"""Older releases do not say when they measured. Their figures are at most this old."""
+MAX_SAMPLES = 4096
+
+_JUDGED = frozenset({ItemKind.TRANSACTION, ItemKind.SEEN, ItemKind.PART, ItemKind.PARTED_TRANSACTION})
+_NEEDED = frozenset({"index", "free", "floor", "database", "pages", "reusable"})
+
+Space = dict[str, int]
+
+
+class _Sample(NamedTuple):
+    """At ``time``, the entries up to ``entry`` were committed, and had ``total`` bytes."""
+
+    time: float
+    entry: int
+    total: int
+
+
+class Budget(NamedTuple):
+    """One member's room, in bytes, after everything that is on its way there.
+
+    ``spare`` is the free space above the ``floor``, and may be negative. ``reusable`` is the size of the database's
+    free pages. Those pages take new data, and also make up for half of the floor. Otherwise deleting rows, which
+    frees no disk space, would never let a full cluster write again.
+    """
+
+    spare: int
+    reusable: int
+    floor: int
+
+    def after(self, stored: int, passing: int) -> Budget:
+        """Return what is left after ``stored`` bytes in the database, and ``passing`` bytes in the WAL and log."""
+        reused = min(stored, self.reusable)
+        return Budget(self.spare - passing - (stored - reused), self.reusable - reused, self.floor)
+
+    @property
+    def margin(self) -> int:
+        """The bytes that the WAL and the log may still grow. Writes are refused where this would be negative."""
+        return self.spare + min(self.reusable, self.floor // 2)
+
+    @property
+    def room(self) -> int:
+        """The bytes that the database may still take."""
+        return max(self.spare + self.reusable, 0) if self.margin >= 0 else 0
+
+
+class DiskSpace:
+    """Measures this node's disk, keeps its WAL and log in proportion to it, and judges writes for the leader.
+
+    Every member keeps a *floor* of free space, which is for cleanup and for what no estimate foresees. A member's
+    report names the log index at which it measured, and the bytes that were committed since count against it.
+    A member without a recent report is assumed to have room.
+
+    The loop thread owns the object. Only :meth:`_measure` runs on the apply thread, and it replaces ``report``
+    and the limits.
+    """
+
+    def __init__(
+        self,
+        address: str,
+        file: DatabaseFile,
+        *,
+        driver: RaftDriver,
+        core: LeaderClient,
+        applier: Applier,
+        upkeep: Upkeep,
+    ) -> None:
+        self._address = address
+        self._file = file
+        self._driver = driver
+        self._core = core
+        self._applier = applier
+        self._upkeep = upkeep
+        self._entry, self._total = applier.applied.index, 0
+        self._samples = deque([_Sample(monotonic(), self._entry, 0)], MAX_SAMPLES)
+        self._budgets: dict[str, Budget] = {}
+        self._budgeted_total = 0
+        self._ample = True
+        self._measuring = False
+        self._measured = monotonic()
+        self._log_limit = 0
+        self.report: Space = {}
+        self._measure(0)
+        self._announced = self.report
+
+    def on_commit(self, index: int, size: int) -> None:
+        """Count a committed entry of ``size`` bytes."""
+        self._entry = index
+        self._total += size
+
+    def tick(self) -> None:
+        """Have the disk measured when that is due, and update the members' budgets from their reports."""
+        now = monotonic()
+        reports = self._reports()
+        self._sample(now, min(space.get("index", self._entry) for space in reports.values()))
+        budgets = {address: self._budget(space) for address, space in reports.items()}
+        self._budgets = {address: budget for address, budget in budgets.items() if budget is not None}
+        self._budgeted_total = self._total
+        self._ample = all(budget.margin >= AMPLE_BYTES for budget in self._budgets.values())
+        own, report = self._budgets.get(self._address), reports[self._address]
+        if own is not None:
+            self._upkeep.limit_log(self._log_limit)
+            if report is not self._announced and self._pending(self._announced) > max(own.margin // 32, 0):
+                self._announced = report
+                self._core.report_soon()
+        active = own is not None and own.margin < AMPLE_BYTES and report["index"] < self._entry
+        if not self._measuring and now - self._measured >= (MEASURE_TIGHT_SECONDS if active else MEASURE_SECONDS):
+            self._measuring, self._measured = True, now
+            log_bytes = self._driver.log_bytes
+            self._applier.call(lambda: self._measure(log_bytes))
+
+    def refusal(self, item: Item, queued: Mapping[bytes, int]) -> str | None:
+        """Return why a new item may not enter the log, or None. ``queued`` has the sizes of uncommitted items."""
+        if item.kind not in _JUDGED:
+            return None
+        stored, passing = _cost(item)
+        if self._ample and stored <= SMALL_BYTES:
+            return None
+        ahead = self._total - self._budgeted_total + sum(queued.values())
+        left = {
+            address: budget.after(ahead + stored, 2 * ahead + passing) for address, budget in self._budgets.items()
+        }
+        full = {address for address, budget in left.items() if budget.margin < 0}
+        if not full or self._is_minority(full):
+            return None
+        cleanup = cleanup_in(item)
+        if cleanup is Cleanup.PARTLY:  # it may use three quarters of the floor
+            full = {address for address in full if left[address].spare < -left[address].floor * 3 // 4}
+        if cleanup is Cleanup.ONLY or self._is_minority(full):
+            return None
+        return self._explain(full & self._driver.view.members.voters, stored + passing)
+
+    def of_member(self, address: str, space: Space) -> Space:
+        """Return a member's reported space for the status, with ``pending`` and ``room`` if the report is recent."""
+        shown = {key: size for key, size in space.items() if key not in {"index", "pages"}}
+        if space and address in self._reports():
+            shown["pending"] = self._pending(space)
+            if (budget := self._budget(space)) is not None:
+                shown["room"] = budget.room
+        return shown
+
+    def _is_minority(self, full: set[str]) -> bool:
+        members = self._driver.view.members
+        return members.quorum(members.voters - full)
+
+    def _explain(self, full: set[str], needed: int) -> str:
+        reports = self._reports()
+        members = ", ".join(
+            f"{address} has {reports.get(address, {}).get('free', 0) / MIB:.0f} MiB free and keeps "
+            f"{self._budgets[address].floor / MIB:.0f} MiB of them for cleaning up"
+            for address in sorted(full)
+        )
+        size = f" (at least {needed // MIB} MiB)" if needed >= MIB else ""
+        return (
+            f"database or disk is full: too few voters have room for this write{size}: {members}. Delete rows in "
+            "small transactions, delete other files, or enlarge the disks. Writes then resume by themselves"
+        )
+
+    def _reports(self) -> dict[str, Space]:
+        reports = {peer: report.get("space") or {} for peer, report in self._core.heard().items()}
+        return {**reports, self._address: self.report}
+
+    def _sample(self, now: float, oldest_needed: int) -> None:
+        samples = self._samples
+        if samples[-1].entry != self._entry:
+            samples.append(_Sample(now, self._entry, self._total))
+        while len(samples) > 1 and samples[1].entry <= oldest_needed and samples[1].time < now - OLD_REPORT_SECONDS:
+            samples.popleft()
+
+    def _pending(self, space: Space) -> int:
+        """Return the bytes that were committed since a member measured its disk, or somewhat more."""
+        index, before = space.get("index"), monotonic() - OLD_REPORT_SECONDS
+        for sample in reversed(self._samples):
+            if sample.time < before if index is None else sample.entry <= index:
+                break
+        return self._total - sample.total
+
+    def _budget(self, space: Space) -> Budget | None:
+        """Return a member's budget, or None if its report lacks the figures, as those of older releases do."""
+        if not space.keys() >= _NEEDED:
+            return None
+        # Pages in the WAL have yet to enter the file, and a short statement may have added many since the report.
+        pages, own = space["pages"], self.report
+        if own.get("index", 0) > space["index"]:
+            pages = max(pages, own["pages"])
+        pending = self._pending(space)
+        spare = space["free"] - max(pages - space["database"], 0) - space["floor"]
+        stored = max(pending - (pages - space["pages"]), 0)
+        return Budget(spare, space["reusable"], space["floor"]).after(stored, 2 * pending)
+
+    def _measure(self, log_bytes: int) -> None:
+        """Replace the report, and limit the WAL. A disk that cannot be measured has an empty report."""
+        report: Space = {}
+        with suppress(OSError, apsw.Error):
+            size, free = room.disk_space(self._file.path.parent)
+            pages, reusable = self._file.page_bytes()
+            database, wal = self._file.path.stat().st_size, self._file.wal.size
+            # The floor follows the space within the node's reach, so a small site on a crowded disk needs little.
+            floor = min(max((free + database + wal + log_bytes) // SHARE, MIN_FLOOR_BYTES), MAX_FLOOR_BYTES)
+            budget = Budget(free + wal - max(pages - database, 0) - floor, reusable, floor)
+            self._file.wal_room = max(budget.margin // 4, MIN_LIMIT_BYTES)
+            self._log_limit = max((free + log_bytes) // SHARE, MIN_LIMIT_BYTES)
+            report = {
+                "index": self._applier.applied.index,
+                "size": size,
+                "free": free,
+                "floor": floor,
+                "database": database,
+                "pages": pages,
+                "reusable": reusable,
+                "wal": wal,
+            }
+        self.report, self._measuring = report, False
+
+
+def _cost(item: Item) -> tuple[int, int]:
+    """Estimate the bytes that an item needs in the database, and in the WAL and the log together.
+
+    Parts are stored in the database until their transaction is applied, all at once. So a part needs room for
+    itself, and for applying everything up to it.
+    """
+    size = len(item.payload)
+    if item.kind is ItemKind.SEEN and item.payload[0] == ItemKind.PARTED_TRANSACTION:
+        item, _ = without_seen(item)
+    if item.kind is ItemKind.PARTED_TRANSACTION:
+        whole = decode_parted(item.payload).size
+        return whole, whole
+    whole = (decode_part(item.payload).number + 1) * PART_BYTES if item.kind is ItemKind.PART else 0
+    return size + whole, 2 * size + whole

@@ -1,0 +1,46 @@
+"""Recognizes the transactions that must still work on a full disk, because they free space or finish work."""
+
+from __future__ import annotations
+
+import re
+from enum import Enum, auto
+
+from .entry import Item, ItemKind, decode_transaction, without_seen
+from .text import traits
+
+_DELETING = frozenset({"DELETE", "DROP"})
+_NEUTRAL = frozenset({"SAVEPOINT", "RELEASE", "ROLLBACK", "SELECT"})
+_BOOKKEEPING = re.compile(
+    r"""UPDATE\ raftsqlite_files\ SET\ state\ =\ '(?:deleted|dead)'  # deleting a file, and the sweep
+    | INSERT\ OR\ REPLACE\ INTO\ raftsqlite_run\b  # the record of a scheduled job
+    | UPDATE\ "django_tasks_database_dbtaskresult"\ SET\ [^;]{0,200}"finished_at"  # the result of a task
+    """,
+    re.VERBOSE,
+)
+"""Statements of this package's services that change one existing row, and that no user can do without."""
+
+
+class Cleanup(Enum):
+    """How much of a transaction is cleanup."""
+
+    NONE = auto()
+    PARTLY = auto()
+    """The transaction deletes and also writes, as Django's admin and ``on_delete=SET_NULL`` do."""
+    ONLY = auto()
+
+
+def cleanup_in(item: Item) -> Cleanup:
+    """Judge a whole transaction. A transaction in parts is too large to be cleanup. Raises MalformedEntry."""
+    item, _ = without_seen(item)
+    if item.kind is not ItemKind.TRANSACTION:
+        return Cleanup.NONE
+    deletes = writes = False
+    for sql in {statement.sql for statement in decode_transaction(item.payload).statements}:
+        verb = traits(sql).verb
+        if verb in _DELETING:
+            deletes = True
+        elif verb not in _NEUTRAL and not _BOOKKEEPING.match(sql):
+            writes = True
+    if not writes:
+        return Cleanup.ONLY
+    return Cleanup.PARTLY if deletes else Cleanup.NONE
