@@ -95,7 +95,9 @@ def test_every_node_lists_the_transactions_of_all(trio: Group, connect: Callable
     second.execute("BEGIN")
     waiting = Other(second, "DELETE FROM t")
     for node in trio.nodes:
-        held = listed(node, node=trio.peers[0], state="idle, with the write lease", statement="SELECT count(*) FROM t")
+        held = listed(
+            node, node=trio.peers[0], state="idle, with the write lease", statement="SELECT count(*) FROM t"
+        )
         assert held["thread"] == threading.current_thread().name
         assert len(held["id"]) == 8
         assert listed(node, node=trio.peers[1], state="waiting for the write lease")["thread"] == "other"
