@@ -241,6 +241,11 @@ FIGURES: tuple[Figure, ...] = (
         "Free space on the disk of the member's database file.",
         lambda m: m["space"].get("free"),
     ),
+    _member_gauge(
+        "member_room_bytes",
+        "What the member's database may still take. Writes are refused unless a majority of the voters has room.",
+        lambda m: m["space"].get("room"),
+    ),
     _gauge(
         "oldest_snapshot_seconds",
         "Age of the oldest state that the hosting process still reads, which keeps the -wal file from shrinking.",

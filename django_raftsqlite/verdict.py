@@ -18,6 +18,10 @@ from .configuration.purposes import only_caches
 from .node.status_types import ArchiveStatus, BackupStatus, MemberStatus, NodeStatus
 from .status import has_begun, has_leader, votes
 
+FULL_BYTES = 2**20
+LOW_ROOM_BYTES = 2**30
+"""A member is full with less room than the first figure, and low with less than this or a quarter of its disk."""
+
 OLD_READER = 60.0
 LARGE_WAL = 64 * 1024 * 1024
 DRILL_AGE = 7 * 86400.0
@@ -234,6 +238,13 @@ def _of_members(status: NodeStatus) -> Iterator[Finding]:
     versions = {version for member in members if (version := member.get("sqlite"))}
     if len(versions) > 1:
         yield Finding(f"The members run different versions of SQLite: {', '.join(sorted(versions))}.")
+    full = [each["address"] for each in voters if (each.get("space") or {}).get("room", FULL_BYTES) < FULL_BYTES]
+    if voters and 2 * len(full) >= len(voters):
+        yield Finding(
+            f"Writes are refused, because these disks are full: {', '.join(full)}. Delete rows in small "
+            "transactions, delete other files, or enlarge the disks.",
+            grave=True,
+        )
     for member in members:
         yield from _of_member(member, own=member["address"] == status["node"])
 
@@ -253,7 +264,9 @@ def _of_member(member: MemberStatus, *, own: bool) -> Iterator[Finding]:
     if abs(offset) > CLOCKS_APART:
         yield Finding(f"The clock of {address} is {seconds(abs(offset))} {'ahead' if offset > 0 else 'behind'}.")
     space = member.get("space") or {}
-    if "free" in space and space["free"] < 2 * space["database"]:
+    if "room" in space and space["room"] < min(space["size"] // 4, LOW_ROOM_BYTES):
+        yield Finding(f"The disk of {address} is filling up: the database has room for {size(space['room'])} more.")
+    elif "free" in space and space["free"] < 2 * space["database"]:
         yield Finding(
             f"The disk of {address} has {size(space['free'])} left; a copy needs {size(space['database'])}."
         )

@@ -36,6 +36,7 @@ from .apply.stuck import Stuck
 from .busy import Busy
 from .calls import Calls
 from .clock_file import ClockFile
+from .disk_space import DiskSpace
 from .events import Events
 from .facts import handshake_facts
 from .group.aborts import Aborts
@@ -198,6 +199,10 @@ class HostedNode(Calls):
             else Archiver(config.archive, driver, core, applier, self._missing, name=name)
         )
         self._upkeep = Upkeep(config, self, driver, core, applier, trust=self._trust, archiver=self._archiver)
+        self._disk_space = DiskSpace(
+            address, machine.file, driver=driver, core=core, applier=applier, upkeep=self._upkeep
+        )
+        core.leader.lacks_room = self._disk_space.refusal
         self._divergence = Divergence(address, applier.digests, host=self, raft=driver, trust=self._trust)
         self._verification = Verification(address, self, driver, machine, name=name)
         self._doubt = StartupComparison(address, self._note, self._verification, host=self, trust=self._trust)
@@ -214,6 +219,7 @@ class HostedNode(Calls):
             divergence=self._divergence,
             verification=self._verification,
             busy=self._busy,
+            disk_space=self._disk_space,
             measures=self._measures,
             catching_up=self._catching_up,
             protocol=self._protocol,
@@ -283,6 +289,7 @@ class HostedNode(Calls):
     def on_commit(self, index: int, term: int, payload: bytes) -> None:
         self._aborts.follow_log()
         self._applier.put(index, term, payload)
+        self._disk_space.on_commit(index, len(payload))
         self._core.on_committed(index)
 
     def on_events(self) -> None:
@@ -427,6 +434,7 @@ class HostedNode(Calls):
         self._name_heirs()
         self._protocol.tick(view)
         self._aborts.tick(view)
+        self._disk_space.tick()
         self._core.tick()
         self._measures.tick(self._core.barrier, version=self._applier.state.base.version, applied=self._applied.index)
         own = {"applied": self._applied.index, "receiving": self._upkeep.receiving}

@@ -14,10 +14,11 @@ from .agreement import Agreement
 from .api import NodeConfig
 from .apply.applier import Applier, Applying
 from .busy import Busy
+from .disk_space import DiskSpace
 from .group.aborts import Aborts
 from .group.leader_client import LeaderClient
 from .group.lease import LeaseQueue
-from .group.preference import Preference, critical_zones, priority_of
+from .group.preference import Preference, critical_zones, is_short_lived, priority_of
 from .group.transactions import FIELDS, Transactions, tellers
 from .integrity.divergence import Divergence
 from .integrity.note import FileNote
@@ -55,6 +56,7 @@ class Report:
         divergence: Divergence,
         verification: Verification,
         busy: Busy,
+        disk_space: DiskSpace,
         measures: Measures,
         catching_up: CatchingUp,
         protocol: Protocol,
@@ -76,6 +78,7 @@ class Report:
         self._divergence = divergence
         self._verification = verification
         self._busy = busy
+        self._disk_space = disk_space
         self._measures = measures
         self._catching_up = catching_up
         self._protocol = protocol
@@ -197,6 +200,7 @@ class Report:
         own = address == self._config.address
         told = {**self.progress(), "heard": monotonic()} if own else self._core.peers.get(address, {})
         applied = told.get("applied")
+        space: Any = self._disk_space.of_member(address, told.get("space") or {})
         role = "leader" if address == view.leader else "unknown" if view.leader is None else "follower"
         if member.role is not Role.VOTER:
             role = member.role.value
@@ -215,11 +219,13 @@ class Report:
             "stuck": told.get("stuck"),
             "verified": _verification(told.get("verified")),
             "reluctant": told.get("reluctant"),
+            "promotion_waits": member.role is Role.NEWCOMER and is_short_lived(told),
             "priority": priority_of(told) if told else None,
             "zone": told.get("zone") or None,
             "applying": told.get("applying"),
             "heard": round(monotonic() - told["heard"], 3) if told else None,
             **self._measures.of_member(address, told),
+            "space": space,
         }
 
     def progress(self) -> Message:
@@ -247,6 +253,7 @@ class Report:
             "applying": _plain(self._busy.here()),
             "log_bytes": self._driver.log_bytes,
             **self._measures.progress(),
+            "space": self._disk_space.report,
         }
 
     def _wanted_copy(self) -> int | None:

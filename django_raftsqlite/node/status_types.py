@@ -24,16 +24,25 @@ class ApplyingStatus(TypedDict):
     statement: str
 
 
+class LaterWritesStatus(TypedDict):
+    """What an abort would do to the writes behind its request. ``dependent`` of them were based on the request."""
+
+    dependent: int
+    text: str
+
+
 class UndecidedStatus(TypedDict):
     """A request that no voter in reach has applied, and that the group cannot abort by itself.
 
     ``text`` says why, and what to do. ``abortable`` means that ``raft abort`` can abort it.
+    ``later_writes`` is missing until the node has counted them, which needs a leader.
     """
 
     index: int
     position: int
     abortable: bool
     text: str
+    later_writes: NotRequired[LaterWritesStatus]
 
 
 class AbortedStatus(TypedDict):
@@ -70,11 +79,21 @@ class VerificationStatus(TypedDict):
 
 
 class SpaceStatus(TypedDict, total=False):
-    """The sizes of a member's files, and the free space on their disk. Unknown sizes are missing."""
+    """The sizes of a member's files, and the free space on their disk. Unknown sizes are missing.
+
+    ``size`` is the disk's, ``reusable`` that of the database's free pages, and ``floor`` is kept free for cleanup.
+    Only a member with a recent report has ``pending``, the bytes that were committed since, and ``room``, the bytes
+    that its database may still take before writes are refused.
+    """
 
     database: int
     wal: int
     free: int
+    size: int
+    reusable: int
+    floor: int
+    pending: int
+    room: int
 
 
 class MemberMeasures(TypedDict):
@@ -88,7 +107,10 @@ class MemberMeasures(TypedDict):
 
 
 class MemberStatus(MemberMeasures):
-    """A member as this node knows it. ``heard`` is the age of the member's latest report."""
+    """A member as this node knows it. ``heard`` is the age of the member's latest report.
+
+    ``promotion_waits``: it is a newcomer that does not become a voter, because a management command hosts its node.
+    """
 
     address: str
     role: str
@@ -104,6 +126,7 @@ class MemberStatus(MemberMeasures):
     stuck: str | None
     verified: VerificationStatus | None
     reluctant: bool | None
+    promotion_waits: bool
     priority: int | None
     zone: str | None
     applying: ApplyingStatus | None

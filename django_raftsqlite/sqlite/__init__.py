@@ -19,7 +19,7 @@
 - The database file: ``connections`` opens it, ``database_file`` keeps it open for the machine and tends its WAL,
   ``readers`` lends read-only connections, ``watch`` notices other programs, ``wal`` looks at its write-ahead log,
   ``whole`` is how a stopped node leaves it, and ``forking`` keeps forked children away from it. ``room`` finds room
-  for its temporary files.
+  for its temporary files, and ``cleanup`` recognizes the transactions that a full disk still admits.
 - An entry that cannot be applied: ``aborts`` is how the group leaves out one of its requests, and ``summary`` tells
   people what it asks for.
 - Another file in its place: ``replacing`` puts it there. ``copying`` makes and reads copies, for members that lag.
