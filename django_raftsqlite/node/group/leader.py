@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 IDLE_VERSIONS = 10_000
 IDLE_MILLISECONDS = 3_600_000
 PARTS_IDLE_MILLISECONDS = 300_000
-SENDING = 1.0  # seconds within which the next part of a large transaction comes
+SENDING = 1.0  # seconds within which the next part of a large transaction begins to arrive
 
 
 RECLAIM = 0.5
@@ -121,6 +121,7 @@ class Leader:
             for refusal in self.sequencer.expire(self._patience.now(), self._blocked):
                 self._refuse(refusal)
             self._revoke_if_silent(monotonic())
+            self._watch_parts()
             self.pump()
         else:
             self._log_time.now()  # it continues here as well, so that it does not leap when the next one leads
@@ -130,6 +131,14 @@ class Leader:
         silence = self._responsiveness.watch(holder, now)
         if self._revokes and (refusal := self.sequencer.revoke(now, silence)) is not None:
             self._refuse(refusal)
+
+    def _watch_parts(self) -> None:
+        """Count a large transaction as being sent for as long as one of its parts travels, however slow the link."""
+        holder, sending, view = self.sequencer.holder, self._sending, self._raft.view
+        if holder is not None and sending is not None and sending[0] == holder.id:
+            replicating = min(view.commit_index, view.match.get(holder.source, view.last_index)) < view.last_index
+            if replicating or self._raft.receiving(holder.source) < SENDING:
+                self._on_part(holder.id)
 
     def _lags(self, claim: Lease) -> bool:
         return self._responsiveness.lags(claim, monotonic())
@@ -300,6 +309,8 @@ class Leader:
         else:
             if kind is ItemKind.PART:
                 self._on_part(message["lease"])
+            elif self._sending is not None and self._sending[0] == message["lease"]:
+                self._sending = None
             holder = self.sequencer.holder
             if holder is not None and holder.id == message["lease"]:
                 holder.active = monotonic()

@@ -140,7 +140,8 @@ class LeaderClient:
         self._waiting_barriers: list[Callable[[int | None], None]] = []
         self._flying_barriers: list[Callable[[int | None], None]] = []
         self._barrier_sent = 0.0
-        self._barrier_number = 0
+        self._barrier_number = self._barrier_session = 0
+        self._leader_arriving = False
         self._lacking: Collection[str] = ()
         self._gossiped = 0.0
         self._resent = 0.0
@@ -373,6 +374,7 @@ class LeaderClient:
     def tick(self) -> None:
         """Deadlines and repetitions; call it every 50 ms or so while somebody :attr:`waits`."""
         now = monotonic()
+        self._leader_arriving = self._raft.receiving(self._view.leader or "") < GOSSIP_INTERVAL
         self.leader.tick()
         if now - self._resent >= RESEND_INTERVAL:
             self._resend()
@@ -424,7 +426,9 @@ class LeaderClient:
     def told_by_leader(self, key: str) -> Any:
         """Return the leader's latest report, if it is another node; None if there is none."""
         told = self.peers.get(self._view.leader or "")
-        return told.get(key) if told is not None and monotonic() - told["heard"] < 3 * GOSSIP_INTERVAL else None
+        # On a slow link, the next report waits behind a large message.
+        fresh = told is not None and (self._leader_arriving or monotonic() - told["heard"] < 3 * GOSSIP_INTERVAL)
+        return told.get(key) if told is not None and fresh else None
 
     def lacking(self) -> Collection[str]:
         """Return the members that need a copy of the database before anything can be committed.
@@ -509,8 +513,11 @@ class LeaderClient:
             return
         self._flying_barriers, self._waiting_barriers = self._waiting_barriers, []
         self._barrier_number += 1
-        self._barrier_sent = monotonic()
         self.staleness.asked()
+        self._request_barrier()
+
+    def _request_barrier(self) -> None:
+        self._barrier_sent, self._barrier_session = monotonic(), self._session
         if not self._to_leader({"type": "node.barrier", "number": self._barrier_number}):
             self._land_barriers(None)
 
@@ -535,7 +542,10 @@ class LeaderClient:
             self._send_request(attempt)
         self._send_claim()
         if self._flying_barriers and monotonic() - self._barrier_sent >= RESEND_INTERVAL:
-            self._land_barriers(None)
+            if self._barrier_session == self._session:
+                self._request_barrier()  # under the same number, so that an answer that is merely late still counts
+            else:
+                self._land_barriers(None)
         self._send_barriers()
 
     def answer(self, source: str, message: Message) -> bool:
