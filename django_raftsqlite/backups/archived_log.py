@@ -15,13 +15,13 @@ from ..node.log.archive_segments import (
     BadSegment,
     LogEntry,
     SegmentName,
+    decode_digests,
     decode_segment,
     folder_of,
     parse_name,
 )
 from ..sqlite.aborts import Abort, aborts_in
 from ..sqlite.entry import ItemKind, decode_entry
-from ..sqlite.machine import StateMachine
 from .manifest import Manifest
 from .ownership import Left, Owner, OwnerDescription
 from .places import Place
@@ -127,14 +127,21 @@ class Log:
         That may be a segment that was not written to its end. Two leaders may have archived the same entries; where
         they are not the same, two databases did, and none of it is given.
         """
+        return (entry for entry, _ in self.with_digests(first))
+
+    def with_digests(self, first: int) -> Iterator[tuple[LogEntry, str]]:
+        """Yield the :meth:`entries`, each with the beginning of the cluster's digest after it, or with "".
+
+        The digest is that of a backup at this index, or else the one that the leader wrote into the segment.
+        """
         wanted = first
-        for entry in self._entries(first):
-            yield entry
+        for entry, digest in self._entries(first):
+            yield entry, self._digests.get(entry[0], digest)
             wanted = entry[0] + 1
         if self._next is not None and wanted > self._last:
-            yield from self._next.entries(wanted)
+            yield from self._next.with_digests(wanted)
 
-    def _entries(self, first: int) -> Iterator[LogEntry]:
+    def _entries(self, first: int) -> Iterator[tuple[LogEntry, str]]:
         wanted = first
         broken = ""
         names = self.segments(first)
@@ -148,7 +155,8 @@ class Log:
                     f"that gap is --to-index {wanted - 1}"
                 )
             try:
-                entries = self._read(name)
+                data = self._fetch(name)
+                entries, digests = self._decode(name, data), decode_digests(name, data)
             except BadSegment as error:
                 # Another one may hold the same entries: this one was begun by a leader that died.
                 broken = f"; of {name}: {error}"
@@ -163,7 +171,7 @@ class Log:
                         f"apart from log index {parted} on: restore an earlier state with --to-index"
                     )
                 if entry[0] >= wanted:
-                    yield entry
+                    yield entry, digests.get(entry[0], "")
             wanted, broken = name.last + 1, ""
 
     def _parted(self, entries: list[LogEntry], overlapping: Iterable[SegmentName]) -> int | None:
@@ -205,21 +213,15 @@ class Log:
                     found.setdefault(abort.entry, {})[index] = abort
         return found
 
-    def compare(self, machine: StateMachine) -> None:
-        """Compare what the entries lead to with what was backed up."""
-        if self._next is not None and machine.applied_index > self._last:
-            self._next.compare(machine)
-            return
-        digest = self._digests.get(machine.applied_index)
-        if digest is not None and digest != machine.digest.hex():
-            raise NoMoment(
-                f"at log index {machine.applied_index} the digest of a backup differs from that of the replayed log "
-                "entries"
-            )
-
     def _read(self, name: SegmentName) -> list[LogEntry]:
+        return self._decode(name, self._fetch(name))
+
+    def _fetch(self, name: SegmentName) -> bytes:
         with closing(self._place.open(name.path(self._archive))) as file:
-            entries = decode_segment(name, self._archive, file.read())
+            return file.read()
+
+    def _decode(self, name: SegmentName, data: bytes) -> list[LogEntry]:
+        entries = decode_segment(name, self._archive, data)
         if name not in self._aborts:
             self._aborts[name] = aborts_in((index, payload) for index, _, payload in entries)
         return entries

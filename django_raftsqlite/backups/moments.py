@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from math import inf
@@ -151,10 +151,19 @@ class Kept:
         return archive
 
 
-def replay(config: NodeConfig, kept: Kept, target: Target, path: Path, progress: Progress = SILENT) -> Reached:
+def replay(
+    config: NodeConfig,
+    kept: Kept,
+    target: Target,
+    path: Path,
+    progress: Progress = SILENT,
+    *,
+    warn: Callable[[str], object] | None = None,
+) -> Reached:
     """Write the state of a moment to ``path``.
 
-    Entries are applied as every node applies them; a backup that was taken on the way must have the same digest.
+    Entries are applied as every node applies them. The result must have the digest that the cluster had, as far as
+    segments and backups record it. With ``warn``, another digest is only reported there.
     Raises NoMoment, NoBackup, NoSpace, PlaceError, OSError.
     """
     usable = [each for each in kept.backups if each.archive is not None]
@@ -177,7 +186,7 @@ def replay(config: NodeConfig, kept: Kept, target: Target, path: Path, progress:
             following = min((each.index for each in backups if end is not None and each.index > end), default=inf)
             without = kept.without_aborts if kept.last_of(name) == kept.current else range(0)
             aborts = {} if end == base.index else log.aborts(base.index + 1, following, without)
-            return _apply(config, log, base, end, path, aborts=aborts)
+            return _apply(config, log, base, end, path, aborts=aborts, warn=warn)
         if target.index is not None and name not in {left.next for left in kept.left.values()}:
             break  # a log that was restarted uses its indexes again: take the newest
         later.append(name)
@@ -252,6 +261,45 @@ class _Window:
                 return
 
 
+class _DigestCheck:
+    """Compares the digests of a replay on the backup ``base`` with those that the cluster has recorded.
+
+    A digest covers all earlier entries, so the last comparison decides. If it succeeds, an earlier difference was the
+    fault of the node that recorded it, such as a leader that had diverged and was repaired.
+    """
+
+    def __init__(self, base: Manifest) -> None:
+        self._base = base
+        self._last_equal: int | None = None
+        self._first_different: int | None = None
+
+    def compare(self, index: int, digest: bytes, recorded: str) -> None:
+        """Compare the digest after an entry with the beginning of the cluster's, if that is recorded."""
+        if not recorded:
+            return
+        if digest.hex().startswith(recorded):
+            self._last_equal, self._first_different = index, None
+        elif self._first_different is None:
+            self._first_different = index
+
+    def conclude(self, warn: Callable[[str], object] | None) -> None:
+        """Raise NoMoment if the replay has ended in another state than the cluster's, or only ``warn`` of that."""
+        if self._first_different is None:
+            return
+        problem = (
+            f"replaying the archive on {self._base.file} gives a state that the cluster did not have: the digest "
+            f"differs from log index {self._first_different} on. Use the functions, the time zone and the version of "
+            "SQLite that the cluster used"
+        )
+        if self._last_equal is None:
+            problem += ". If the backup holds a write that `raft abort` dropped later, name an earlier backup"
+        else:
+            problem += f". The last state that matches is --to-index {self._last_equal}"
+        if warn is None:
+            raise NoMoment(f"{problem}. `raft restore --into FILE` writes the state anyway")
+        warn(problem)
+
+
 def _apply(
     config: NodeConfig,
     log: Log,
@@ -260,25 +308,27 @@ def _apply(
     path: Path,
     *,
     aborts: Mapping[int, Mapping[int, Abort]],
+    warn: Callable[[str], object] | None = None,
 ) -> Reached:
     """Apply the entries up to ``end``, or all."""
     try:
         machine = StateMachine(path, config.registrars, mode=config.mode, durable=False)
     except apsw.Error as error:
         raise NoMoment(f"{base.file} cannot be used: {error}") from error
-    clock, index = 0, base.index
+    clock, index, check = 0, base.index, _DigestCheck(base)
     try:
         replays = end is None or end > base.index
-        for index_, term, payload in log.entries(base.index + 1) if replays else ():
+        for (index_, term, payload), recorded in log.with_digests(base.index + 1) if replays else ():
             if payload:
                 machine.apply(index_, term, payload, aborts=aborts.get(index_))
-                log.compare(machine)
+                check.compare(index_, machine.digest, recorded)
                 clock = decode_entry(payload).clock or clock
             index = index_
             if index == end:
                 break
         if end is not None and index < end:
             raise NoMoment(f"the archive ends at log index {index}")
+        check.conclude(warn)
         return Reached(base, index, time_of(clock) if clock else None, end is not None, machine.digest.hex())
     except NodeFault as error:
         raise NoMoment(f"the log entry after {machine.applied_index} cannot be applied: {error}") from error

@@ -283,7 +283,6 @@ def test_a_backup_that_the_entries_do_not_lead_to_is_found(trio: Group, place: F
     back_up(trio, 0, place)
     write(trio.nodes[0], "INSERT INTO t (x) VALUES (1)")
     second = back_up(trio, 0, place)
-    index = archived(trio)
     forged = replace(second, digest="00" * 32)
     (tmp_path / "kept" / f"{second.file}.json").write_bytes(forged.encode())
     first = find_backups(place)[0].manifest
@@ -297,8 +296,8 @@ def test_a_backup_that_the_entries_do_not_lead_to_is_found(trio: Group, place: F
     from django_raftsqlite.backups.keeping import fetch
 
     fetch(place, first, path)
-    with pytest.raises(NoMoment, match="digest of a backup differs"):
-        moments._apply(trio.configs[0], log, first, index, path, aborts={})
+    with pytest.raises(NoMoment, match=f"differs from log index {second.index} on"):
+        moments._apply(trio.configs[0], log, first, second.index, path, aborts={})
 
 
 def test_a_storage_that_is_down_stops_nobody_and_the_log_waits_for_it(tmp_path: Path, place: Folder) -> None:

@@ -17,6 +17,7 @@ import pytest
 from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.apply.attempts import last_attempt
+from django_raftsqlite.node.log.archive_segments import decode_digests, decode_segment, encode_segment, parse_name
 from django_raftsqlite.node.recovery import plan_recovery
 from django_raftsqlite.node.registry import attach_node
 from django_raftsqlite.sqlite.entry import NEWEST
@@ -31,6 +32,7 @@ EXPECTED = {path.parent.name: json.loads(path.read_text()) for path in sorted(FI
 FORMATS = [release for release, sets in EXPECTED.items() if "one" in sets]
 PRESENT = Path(__file__).parents[2]
 (FIRST,) = FIXTURES.glob("format1/*.whl")
+(FOURTH,) = FIXTURES.glob("format4/*.whl")
 
 ALONE = ("localhost", "localhost", "")
 
@@ -160,16 +162,10 @@ def test_its_backups_and_the_archive_of_its_log_are_restored(
     def titles_after(*words: str) -> list[str]:
         commands = [["raft", "backups", "--storage", "backups"], ["raft", "restore", *words, "--yes"]]
         questions = ["SELECT * FROM change WHERE what = 'aborted'", "SELECT title FROM book ORDER BY id"]
-        done = subprocess.run(
-            [sys.executable, "-c", SITE, str(folder), json.dumps(commands), json.dumps(questions)],
-            stdout=subprocess.PIPE,
-            text=True,
-            check=True,
-            env={**os.environ, "PYTHONPATH": str(PRESENT)},
-        )
-        assert ".sqlite3" in done.stdout, "the backup is listed"
-        assert done.stdout.splitlines()[-2] == "[]", "what the group has aborted stays out"
-        return [title for (title,) in json.loads(done.stdout.splitlines()[-1])]
+        lines = run_site(PRESENT, folder, commands, questions)
+        assert any(".sqlite3" in line for line in lines), "the backup is listed"
+        assert lines[-2] == "[]", "what the group has aborted stays out"
+        return [title for (title,) in json.loads(lines[-1])]
 
     assert titles_after("--storage", "backups", "--to-index", str(archived)) == [row[1] for row in whole]
     assert titles_after("--storage", "backups") == [row[1] for row in whole[:6]]
@@ -209,6 +205,48 @@ def test_a_rebuilt_site_keeps_its_source_its_drills_and_the_history_of_its_uploa
 
         site.raft(f"restore --to {expected['before_bert']} --yes")
         assert site("photos()") == {"Anna": "of Anna"}
+
+
+def run_site(release: Path, folder: Path, commands: list[list[str]], questions: list[str]) -> list[str]:
+    """Run commands and then statements with a release, and return the lines that were printed."""
+    done = subprocess.run(
+        [sys.executable, "-c", SITE, str(folder), json.dumps(commands), json.dumps(questions)],
+        capture_output=True,
+        text=True,
+        check=False,
+        cwd=folder,  # else the present release comes first
+        env={**os.environ, "PYTHONPATH": str(release)},
+    )
+    assert done.returncode == 0, done.stderr
+    return done.stdout.splitlines()
+
+
+@pytest.mark.parametrize("release", [PRESENT, FOURTH], ids=["present", "format4"])
+def test_an_archive_with_digests_is_restored(release: Path, unpack: Callable[[str, str], Path]) -> None:
+    folder = unpack("format5", "digests")
+    segments = {parse_name(path.name): path.read_bytes() for path in folder.rglob("*.entries.gz")}
+    assert all(decode_digests(name, data) for name, data in segments.items())
+    restore = ["raft", "restore", "--storage", "backups", "--to-index", str(max(segments).last), "--yes"]
+    lines = run_site(release, folder, [restore], ["SELECT title FROM book ORDER BY id"])
+    assert [title for (title,) in json.loads(lines[-1])] == EXPECTED["format5"]["digests"]["titles"]
+
+
+def test_a_leader_that_knows_no_digests_keeps_the_segments_that_have_some(unpack: Callable[[str, str], Path]) -> None:
+    """Such a leader deletes the newest segments if it cannot read them. Here it continues the archive."""
+    folder = unpack("format4", "one")
+
+    def add_digests(path: Path) -> Path:
+        archive = bytes.fromhex(path.parents[1].name)
+        entries = decode_segment(parse_name(path.name), archive, path.read_bytes())
+        name, data = encode_segment(archive, entries, {index: bytes(32) for index, _, _ in entries})
+        path.unlink()
+        path.with_name(str(name)).write_bytes(data)
+        return path.with_name(str(name))
+
+    before = set(map(add_digests, list(folder.rglob("*.entries.gz"))))
+    commands = [["raft", "backup", "--storage", "backups"], ["raft", "drill"]]
+    assert any("The drill passed" in line for line in run_site(FOURTH, folder, commands, []))
+    assert set(folder.rglob("*.entries.gz")) > before
 
 
 def test_a_group_of_three_is_upgraded_node_by_node_while_it_writes(

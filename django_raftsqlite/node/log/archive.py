@@ -60,6 +60,8 @@ class Archiver:
     are fetched from members that have them (``missing``). ``gap`` is the first index after entries that the archive
     lacks, because all logs in reach were cut before they were shipped.
 
+    Segments carry this node's digests, as far as it remembers them. No upload waits for a digest.
+
     The group's log gets an archive by an entry of its own. It gets another one when the group is begun again from
     what was left of it (``raft recover``). So nothing is shipped before everything is applied that was committed when
     this node became leader.
@@ -95,6 +97,7 @@ class Archiver:
         self._failures = 0
         self._name = b""
         self._sending: Sequence[LogEntry] = ()
+        self._digests: dict[int, bytes] = {}  # after the entries in _sending; a segment's name depends on them
         self._sure = False
         self._given_up: int | None = None
         self._parted: tuple[bytes, int] | None = None  # the archive into which another database writes
@@ -304,13 +307,15 @@ class Archiver:
             if found is None:
                 return
             entries = self._sending = found
+            known = self._applier.digests
+            self._digests = {index: digest for index, _, _ in found if (digest := known.get(index)) is not None}
         if not entries:
             self._due = monotonic() + self._config.interval
             return
-        more = entries[-1][0] < view.commit_index
+        more, digests = entries[-1][0] < view.commit_index, self._digests
 
         def ship() -> SegmentName | int:
-            name, data = encode_segment(archive.name, entries)
+            name, data = encode_segment(archive.name, entries, digests)
             parted = self._keep(archive, name, data, view.commit_index)
             return name if parted is None else parted
 

@@ -1,4 +1,8 @@
-"""Segments of the archive: files that hold committed log entries, each named by what is in it."""
+"""Segments of the archive: files that hold committed log entries, each named by what is in it.
+
+The gzip header's comment (RFC 1952) has the leader's digest after each entry, against which a replay is checked.
+Releases that know no digests skip the comment, whereas they would delete a segment with another body as damaged.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +10,7 @@ import gzip
 import hashlib
 import re
 import zlib
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from io import BytesIO
 from typing import NamedTuple
 
@@ -19,7 +23,14 @@ LARGEST = 64 * 1024 * 1024
 """Bytes of a segment, unpacked: what is larger is none of ours."""
 BLOCK_BITS = 16
 """Segments whose first entries have an index in the same block of 65,536 share a folder."""
+DIGEST_BYTES = 4
+"""How much of each digest is kept. A digest covers all earlier entries, so each one repeats the earlier checks."""
 
+_HEADER_BYTES = 10
+_FLAGS = 3  # the position of the flags in the header
+_HAS_COMMENT = 0x10
+_DIGESTS = b"raftsqlite digests 1:"
+"""The beginning of the comment. A hexadecimal field follows for each entry; it is empty for an unknown digest."""
 _NAME = re.compile(rf"(\d{{20}})-(\d{{20}})-([0-9a-f]{{32}}){re.escape(SUFFIX)}")
 
 LogEntry = tuple[int, int, bytes]
@@ -63,10 +74,17 @@ def parse_name(name: str) -> SegmentName | None:
     return SegmentName(int(match[1]), int(match[2]), match[3])
 
 
-def encode_segment(archive: bytes, entries: Sequence[LogEntry]) -> tuple[SegmentName, bytes]:
-    """Write entries down, which follow each other; at least one."""
+def encode_segment(
+    archive: bytes, entries: Sequence[LogEntry], digests: Mapping[int, bytes] | None = None
+) -> tuple[SegmentName, bytes]:
+    """Encode one or more consecutive entries, and those ``digests`` after them that are known, by log index."""
     packed: bytes = msgpack.packb([FORMAT, archive, entries], use_bin_type=True)
     data = gzip.compress(packed, 6, mtime=0)
+    if digests:
+        fields = ",".join(digests.get(index, b"")[:DIGEST_BYTES].hex() for index, _, _ in entries)
+        header = bytearray(data[:_HEADER_BYTES])
+        header[_FLAGS] |= _HAS_COMMENT
+        data = b"".join((header, _DIGESTS, fields.encode(), b"\0", data[_HEADER_BYTES:]))
     return SegmentName(entries[0][0], entries[-1][0], hashlib.sha256(data).hexdigest()[:32]), data
 
 
@@ -90,3 +108,16 @@ def decode_segment(name: SegmentName, archive: bytes, data: bytes) -> list[LogEn
     if [index for index, _, _ in entries] != list(range(name.first, name.last + 1)):
         raise BadSegment("its entries do not match its name")
     return entries
+
+
+def decode_digests(name: SegmentName, data: bytes) -> dict[int, str]:
+    """Return the beginnings of the digests in a segment, in hexadecimal, by log index. Raises BadSegment."""
+    if not data.startswith(_DIGESTS, _HEADER_BYTES):
+        return {}
+    start = _HEADER_BYTES + len(_DIGESTS)
+    try:
+        fields = data[start : data.index(0, start)].decode().split(",")
+        numbered = zip(range(name.first, name.last + 1), fields, strict=True)
+        return {index: field for index, field in numbered if field}
+    except ValueError as error:
+        raise BadSegment(f"its digests cannot be read: {error}") from error

@@ -17,6 +17,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from django_raftsqlite.node.api import ArchiveConfig
+from django_raftsqlite.node.integrity.divergence import Digests
 from django_raftsqlite.node.log import archive as archiving
 from django_raftsqlite.node.log.archive import Archiver
 from django_raftsqlite.node.log.archive_fetch import ANSWER, PATIENCE, PREFIX, EntryFetcher
@@ -25,6 +26,7 @@ from django_raftsqlite.node.log.archive_segments import (
     BadSegment,
     LogEntry,
     SegmentName,
+    decode_digests,
     decode_segment,
     encode_segment,
     folder_of,
@@ -138,6 +140,7 @@ class Member:
         self.asked: list[bytes] = []
         self.left: list[tuple[bytes, bytes, int]] = []
         self.said: Any = None
+        self.digests = Digests()
         self.applied_up_to: int | None = None
         self.role, self.term = "leader", 1
         self.group: tuple[str, ...] = ()
@@ -246,6 +249,23 @@ def test_what_is_committed_is_shipped_once_every_interval(member: Member, store:
     assert store.fail == 1, "nothing is asked of the storage"
     assert [(name.first, name.last) for name in store.segments()] == [(2, 10), (11, 15)]
     assert member.archiver.status(member.view())["behind"] == 0
+
+
+def test_a_segment_has_the_digests_that_were_known_at_its_first_upload(
+    member: Member, store: MemoryStore, clock: Clock
+) -> None:
+    """No upload waits for a digest, and a repeated upload replaces the half-written file of the same name."""
+    member.log.add(5)
+    member.digests.add(3, b"\3" * 32)
+    store.cut = True
+    member.tick(times=3)
+    store.cut = False
+    member.digests.add(5, b"\5" * 32)
+    clock.now += 100
+    member.tick(times=3)
+    assert covers(store, 5)
+    (name,) = store.segments()
+    assert decode_digests(name, store.files[name.path(NAME)]) == {3: "03030303"}
 
 
 def test_much_is_shipped_in_several_segments_without_a_pause(member: Member, store: MemoryStore) -> None:
@@ -601,6 +621,11 @@ class TestSegments:
     @pytest.mark.parametrize("name", ["", "x", "1-2-a.entries.gz", f"{6:020d}-{5:020d}-{'a' * 32}.entries.gz"])
     def test_other_names_are_not_taken_for_segments(self, name: str) -> None:
         assert parse_name(name) is None
+
+    def test_digests_that_do_not_fit_the_entries_are_refused(self) -> None:
+        name, data = encode_segment(NAME, [(5, 1, b""), (6, 2, b"x")], {6: bytes(32)})
+        with pytest.raises(BadSegment, match="its digests cannot be read"):
+            decode_digests(name._replace(last=7), data)
 
     def damaged(self) -> Iterable[tuple[SegmentName, bytes, bytes]]:
         name, data = self.encoded()
