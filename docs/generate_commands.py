@@ -69,7 +69,7 @@ def _section(parsers: Mapping[str, ArgumentParser], without: set[str], first: Se
     users: dict[tuple[str, str], list[str]] = {}
     for name, parser in parsers.items():
         shown = [action for action in parser._actions if action.dest not in without and action.help != SUPPRESS]
-        shown.sort(key=lambda action: bool(action.option_strings))
+        shown.sort(key=lambda action: (_is_command(action), bool(action.option_strings)))
         usages.append(parser.usage or " ".join([f"manage.py {name}", *map(_usage, shown)]))
         for action in shown:
             told = HelpFormatter(parser.prog)._expand_help(action)
@@ -85,9 +85,16 @@ def _section(parsers: Mapping[str, ArgumentParser], without: set[str], first: Se
         yield "\n".join([*first, *lines, ""])
 
 
+def _is_command(action: Action) -> bool:
+    """Return whether the argument is another program's command line, which takes all options that follow it."""
+    return not action.option_strings and action.metavar == "COMMAND"
+
+
 def _usage(action: Action) -> str:
     if action.dest == "timeout":
         return f"[--timeout {action.default:g}]"
+    if _is_command(action):
+        return "[-- COMMAND ...]"
     needed = action.required if action.option_strings else action.nargs != "?"
     return _name(action) if needed else f"[{_name(action)}]"
 
