@@ -2,33 +2,22 @@
 
 from __future__ import annotations
 
+import re
 from importlib.metadata import version as version_of
 
-import django
-from django.conf import settings
-
-settings.configure()  # autodoc imports modules that need Django's settings
-django.setup()
+from sphinx.application import Sphinx
 
 project = "django-raftsqlite"
 author = "the contributors"
 project_copyright = "the contributors"
 version = release = version_of("django-raftsqlite")
 
-extensions = ["myst_parser", "sphinx.ext.autodoc"]
+extensions = ["myst_parser"]
 source_suffix = {".md": "markdown"}
 exclude_patterns = ["_build"]
 
 myst_heading_anchors = 3
 myst_enable_extensions = ["colon_fence"]
-
-autodoc_member_order = "bysource"
-autodoc_typehints = "none"
-autodoc_preserve_defaults = True
-autodoc_inherit_docstrings = False
-autodoc_default_options = {"no-value": True}
-autodoc_mock_imports = ["channels", "health_check", "prometheus_client"]  # extras that `make docs` does not install
-toc_object_entries_show_parents = "hide"
 
 highlight_language = "text"
 
@@ -38,3 +27,24 @@ html_static_path = ["_static"]
 html_css_files = ["custom.css"]
 html_copy_source = False
 html_show_sphinx = False
+
+
+def add_directives(_app: Sphinx, name: str, source: list[str]) -> None:
+    """Add the sidebar and the changelog, so that the pages themselves are plain Markdown in the repository."""
+    if name == "changelog":
+        source[0] = "```{include} ../CHANGELOG.md\n:relative-docs: docs/\n```\n"
+    elif name == "adr/index":
+        source[0] += "\n```{toctree}\n:hidden:\n:glob:\n\n0*\n```\n"
+    elif name == "index":
+        introduction, *sections = source[0].split("\n## ")
+        trees = []
+        for section in sections:
+            caption, _, links = section.partition("\n")
+            pages = re.sub(r"- \[(.+)\]\((.+)\.md\)", r"\1 <\2>", links)
+            trees.append(f"```{{toctree}}\n:caption: {caption}\n:maxdepth: 1\n{pages}```\n")
+        source[0] = "\n".join([introduction, *trees])
+
+
+def setup(app: Sphinx) -> None:
+    """Register the hook above."""
+    app.connect("source-read", add_directives)

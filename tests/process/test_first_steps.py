@@ -86,7 +86,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
     for name, text in (("settings.py", settings), ("urls.py", URLS)):
         with (site / "site1" / name).open("a") as file:
             file.write(text)
-    (site / "gunicorn.conf.py").write_text(blocks("processes.md", "python")[0])
+    (site / "gunicorn.conf.py").write_text(blocks("design/measurements.md", "python")[0])
     run(site, *QUICKSTART["migrate"])
     run(site, *QUICKSTART["createsuperuser"], "--noinput", "--username", "admin", "--email", "admin@example.com")
     return site

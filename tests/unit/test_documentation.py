@@ -41,7 +41,7 @@ def written() -> set[str]:
     return found
 
 
-@pytest.mark.parametrize("page", ["consensus.md", "guarantees.md", "testing.md"])
+@pytest.mark.parametrize("page", ["consensus.md", "testing.md"])
 def test_every_test_that_a_page_names_exists(page: str) -> None:
     functions = written()
     files = {str(path.relative_to(TESTS)) for path in TESTS.rglob("test_*.py")}
@@ -139,10 +139,57 @@ def test_the_map_of_a_folder_names_everything_in_it(folder: str) -> None:
     assert there - {"__init__"} - set(re.findall(r"\w+", drawn or "")) == set()
 
 
-def test_every_row_of_the_guarantees_names_a_test() -> None:
-    rows = [line for line in (ROOT / "docs" / "guarantees.md").read_text().splitlines() if line.startswith("| G")]
-    assert len(rows) >= 14
-    assert [row[:6] for row in rows if not NAMED.search(row)] == []
+def test_every_guarantee_has_a_test() -> None:
+    promised = re.findall(r"^- \*\*(G\d+)\.", (ROOT / "docs" / "guarantees.md").read_text(), re.MULTILINE)
+    tested = re.findall(r"^\| (G\d+) \|(.*)", (ROOT / "docs" / "testing.md").read_text(), re.MULTILINE)
+    assert len(promised) >= 19
+    assert [number for number, tests in tested if NAMED.search(tests)] == promised
+
+
+LOOK_UP = {"api", "checks", "commands", "errors", "metrics"}
+INTERNALS = {"consensus", "contributing", "design", "testing"}
+
+
+def test_the_user_pages_have_at_most_28000_words() -> None:
+    """Words are counted as by ``wc -w``. Rare cases belong in design/edge-cases.md, and mechanisms in design/."""
+    pages = [path for path in (ROOT / "docs").glob("*.md") if path.stem not in LOOK_UP | INTERNALS]
+    assert len(pages) > 30
+    assert sum(len(path.read_text().split()) for path in [ROOT / "README.md", *pages]) <= 28_000
+
+
+def prose(path: Path) -> str:
+    """Return a page without its blocks of code."""
+    return re.sub(r"^ *```.*?^ *```", "", path.read_text(), flags=re.MULTILINE | re.DOTALL)
+
+
+@cache
+def anchors(path: Path) -> set[str]:
+    """Return the anchors that a repository's web view gives to the headings of a page."""
+    headings = re.findall(r"^#+ (.*)", prose(path), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def test_every_link_leads_to_a_file_and_a_heading_in_the_repository() -> None:
+    broken = []
+    for page in [*PAGES, "CHANGELOG.md", "docs/changelog.md"]:
+        for file, anchor in re.findall(r"\]\((?!https?:)([^)#]*)#?([^)]*)\)", prose(ROOT / page)):
+            target = ((ROOT / page).parent / file).resolve() if file else ROOT / page
+            if not target.exists() or (anchor and anchor not in anchors(target)):
+                broken.append(f"{page}: {file}#{anchor}")
+    assert broken == []
+
+
+def test_no_page_shows_a_directive_in_place_of_its_content() -> None:
+    """A repository's web view does not run Sphinx. conf.py adds the directives that the built manual needs."""
+    directive = re.compile(r"```\{[\w-]+\}(?!\n:hidden:)")
+    assert [page for page in [*PAGES, "docs/changelog.md"] if directive.search((ROOT / page).read_text())] == []
+
+
+def test_the_list_of_decisions_has_each_one_under_its_title() -> None:
+    folder = ROOT / "docs" / "adr"
+    links = re.findall(r"^(\d+)\. \[(.+)\]\((.+)\)$", (folder / "index.md").read_text(), re.MULTILINE)
+    titles = [(path.name, path.read_text().partition("\n")[0]) for path in sorted(folder.glob("0*.md"))]
+    assert [(file, f"# {number}. {title}") for number, title, file in links] == titles
 
 
 COMMANDS = {"raft": raft.Command, "runcluster": runcluster.Command}
@@ -153,9 +200,9 @@ WITH_COMMANDS = sorted(
 )
 
 
-def generator() -> ModuleType:
-    """docs/generate_commands.py, which is in no package."""
-    spec = importlib.util.spec_from_file_location("generate_commands", ROOT / "docs" / "generate_commands.py")
+def generator(name: str) -> ModuleType:
+    """Import a script of docs/, which is in no package."""
+    spec = importlib.util.spec_from_file_location(name, ROOT / "docs" / f"{name}.py")
     assert spec is not None
     assert spec.loader is not None
     module = importlib.util.module_from_spec(spec)
@@ -182,7 +229,7 @@ def rows(page: str, heading: str) -> set[str]:
 
 
 def test_the_page_of_commands_is_what_the_commands_say() -> None:
-    module = generator()
+    module = generator("generate_commands")
     assert module.PAGE.read_text() == module.page(), "run `make docs`, and commit docs/commands.md"
     assert "%(" not in module.page(), "a default that --help fills in"
 
@@ -260,14 +307,8 @@ def test_the_table_of_pragmas_is_that_of_the_code() -> None:
 
 def sidebar() -> list[tuple[str, list[tuple[str, str]]]]:
     """Return each caption of the sidebar, with the labels and names of its pages."""
-
-    def labelled(line: str) -> tuple[str, str]:
-        if match := re.fullmatch(r"(.+) <(.+)>", line):
-            return match[1], match[2]
-        return (ROOT / "docs" / f"{line}.md").read_text().partition("\n")[0].removeprefix("# "), line
-
-    trees = re.findall(r":caption: (.*?)\n.*?\n\n(.*?)```", (ROOT / "docs" / "index.md").read_text(), re.DOTALL)
-    return [(caption, [labelled(line) for line in lines.splitlines()]) for caption, lines in trees]
+    _, *sections = (ROOT / "docs" / "index.md").read_text().split("\n## ")
+    return [(section.partition("\n")[0], re.findall(r"\[(.+)\]\((.+)\.md\)", section)) for section in sections]
 
 
 def test_the_sidebar_has_every_page() -> None:
@@ -319,12 +360,27 @@ FOR_APPLICATIONS = """
 
 
 def test_the_api_reference_has_every_public_name_for_applications() -> None:
-    shown = set(re.findall(r"^\.\. auto\w+:: ([\w.]+)", (ROOT / "docs" / "api.md").read_text(), re.MULTILINE))
+    headings = re.findall(r"^### ([\w.]+)", (ROOT / "docs" / "api.md").read_text(), re.MULTILINE)
+    shown = {f"django_raftsqlite.{name}" for name in headings}
     public = dict(listed(NAMES))
     modules = [f"django_raftsqlite.{name}" for name in FOR_APPLICATIONS.split()]
     wanted = {f"{module}.{name}" for module in modules for name in public[module]}
     at_the_top = set(public["django_raftsqlite"]) - {"__version__", *public["django_raftsqlite.errors"]}
     assert (wanted | {f"django_raftsqlite.{name}" for name in at_the_top}) - shown == set()
+
+
+def test_the_api_reference_is_what_the_docstrings_say() -> None:
+    module = generator("generate_api")
+    assert module.PAGE.read_text() == module.page(), "run `make docs`, and commit docs/api.md"
+    assert not re.search(r":\w+:`|::$|^:\w+.*:", module.page(), re.MULTILINE), "markup that is not Markdown"
+
+
+def test_a_docstring_becomes_markdown() -> None:
+    docstring = (
+        "Use ``a`` with :class:`~.b.C` or :func:`d`::\n\n    if a:\n        d()\n\n    e()\n\n``f``\n    Text."
+    )
+    expected = "Use `a` with `C` or `d`:\n\n```python\nif a:\n    d()\n\ne()\n```\n\n- `f`: Text."
+    assert generator("generate_api").markdown(docstring) == expected
 
 
 def said(page: str) -> Iterator[list[str]]:

@@ -125,7 +125,6 @@ def test_the_page_of_the_cache(tmp_path: Path) -> None:
 
 
 WITH_SETTINGS = [
-    "../README.md",
     "members.md",
     "moving.md",
     "security.md",
@@ -168,6 +167,15 @@ def test_the_settings_of_a_page_are_accepted(page: str, tmp_path: Path, monkeypa
         assert find_problems(alias, settings) == []
     for path in names["MIDDLEWARE"]:
         import_string(path)
+
+
+@pytest.mark.usefixtures("database")
+def test_the_readme(tmp_path: Path) -> None:
+    names: dict[str, Any] = {"BASE_DIR": tmp_path, "Product": Product, "transaction": transaction}
+    names["pk"] = Product.objects.create(price=1, stock=7).pk
+    run("../README.md", names)
+    assert Product.objects.get(pk=names["pk"]).stock == 6
+    assert find_problems("default", names["DATABASES"]["default"]) == []
 
 
 def test_the_faq_turns_the_settings_of_a_database_url_into_ours(tmp_path: Path) -> None:
