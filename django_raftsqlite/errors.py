@@ -26,7 +26,8 @@ from . import exceptions
 class Unavailable(OperationalError):
     """The cluster could not take the request before its deadline, and certainly did not execute it.
 
-    ``reason`` (str) is ``"no leader"``, ``"no quorum"``, ``"too slow"``, ``"stuck"``, ``"failed"`` or ``"suspect"``.
+    ``reason`` (str) is ``"no leader"``, ``"no quorum"``, ``"too slow"``, ``"full"``, ``"stuck"``, ``"failed"`` or
+    ``"suspect"``.
     """
 
     reason: str = ""

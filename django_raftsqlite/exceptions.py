@@ -86,6 +86,7 @@ class Unavailable(OperationalError):
     ``"no leader"``   none is known
     ``"no quorum"``   a majority of the members is not in reach
     ``"too slow"``    there is a leader, but no answer in time
+    ``"full"``        too few voters have room on their disks; the message names them
     ``"stuck"``       this node cannot apply what is committed, and keeps trying; the message has the reason
     ``"failed"``      this node stopped itself; the message has the reason
     ``"suspect"``     its content differs from the group's, or may differ: it serves no reads either
@@ -93,7 +94,9 @@ class Unavailable(OperationalError):
     """
 
     def __init__(
-        self, message: str, reason: Literal["no leader", "no quorum", "too slow", "stuck", "failed", "suspect"]
+        self,
+        message: str,
+        reason: Literal["no leader", "no quorum", "too slow", "full", "stuck", "failed", "suspect"],
     ) -> None:
         super().__init__(message)
         self.reason = reason

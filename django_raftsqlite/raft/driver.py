@@ -412,6 +412,10 @@ class RaftDriver:
         """Which peers are known to be not reluctant: leadership is handed to one of them, if possible."""
         self._routinely(lambda replica: replica.handover.prefer(willing))
 
+    def allow_promotion(self, peers: frozenset[str]) -> None:
+        """See :meth:`Membership.allow_promotion`."""
+        self._routinely(lambda replica: replica.membership.allow_promotion(peers))
+
     def hinder(self, index: int) -> None:
         """See :meth:`Installation.hinder`."""
         self._with_replica(lambda replica: replica.installation.hinder(index))
@@ -492,6 +496,7 @@ class RaftDriver:
             tls=config.certificate is not None,
             facts=self._facts,
             compare=self._differences,
+            excluded_at=lambda address: 0 if self._replica is None else self._replica.membership.excluded_at(address),
             member=log.member_id,
             fresh=fresh,
             second_secret=config.second_secret,
@@ -590,6 +595,10 @@ class RaftDriver:
 
     def on_refused(self, peer: str, why: str | None) -> None:
         self._with_replica(lambda replica: replica.refused(peer, why))
+        self._want_settle()
+
+    def on_not_member(self, peer: str, index: int) -> None:
+        self._with_replica(lambda replica: replica.membership.on_not_member(peer, index))
         self._want_settle()
 
     def _with_replica(self, step: Callable[[Replica], object]) -> None:
