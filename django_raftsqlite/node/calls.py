@@ -42,6 +42,7 @@ from .messages import Outcomes
 from .protocol import CLAIM_BACKUP, LOCKS, RECEIPTS, RESTORE, VERIFY, Protocol, in_words
 from .report import Report
 from .requests import OriginClosed, PendingRequest, Request, Requests
+from .serving import Availability, Serving
 from .status_types import NodeStatus
 from .telemetry.clocks import DeadlineClock, LogTime
 from .telemetry.figures import end_of
@@ -88,6 +89,7 @@ class Calls:
     _endings: EndRequests
     _shown: ReadGate
     _start_gate: StartGate
+    _serving: Serving
     _upkeep: Upkeep
     _report: Report
 
@@ -262,9 +264,20 @@ class Calls:
 
     def permit_reads(self, *, timeout: float) -> None:
         """See Backend."""
+        if hasattr(self, "_serving"):
+            self._serving.permit_reads(timeout)
+            return
         left = self._patience.until(self._patience.now() + timeout)
         self._await_complete_file(left)
         self._await_catch_up(left)
+
+    def require_content(self, *, timeout: float) -> None:
+        """See Backend."""
+        self._serving.require_content(self._serving.countdown(timeout), patient=False)
+
+    def availability(self) -> Availability:
+        """See Backend."""
+        return self._ask(self._serving.availability) or "down"
 
     def _await_complete_file(self, left: Callable[[], float]) -> None:
         def stands_still() -> bool:

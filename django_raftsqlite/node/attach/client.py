@@ -16,6 +16,7 @@ from ...sqlite.entry import Base, Outcome, Result, Statement, decode_outcome, pl
 from ...sqlite.errors import StatementError
 from ..api import NOBODY, UNLIMITED, Allowance, Author, Backend, LeaseLost, NodeConfig
 from ..requests import Request
+from ..serving import Availability
 from ..status_types import NodeStatus
 from . import wire
 
@@ -67,6 +68,7 @@ class AttachedNode:
     open_origin = _remote("open_origin", Backend.open_origin)
     next_to_step_aside = _remote("next_to_step_aside", Backend.next_to_step_aside)
     permit_reads = _remote("permit_reads", Backend.permit_reads)
+    require_content = _remote("require_content", Backend.permit_reads)
     read_barrier = _remote("barrier", Backend.read_barrier)
     staleness = _remote("staleness", Backend.staleness)
     reach = _remote("reach", Backend.reach)
@@ -123,6 +125,11 @@ class AttachedNode:
         """See Backend."""
         status: NodeStatus = self._call(["status"], self.config.timeout)
         return status
+
+    def availability(self) -> Availability:
+        """See Backend."""
+        availability: Availability = self._call(["availability"], self.config.timeout)
+        return availability
 
     def figures(self) -> dict[str, Any]:
         """See Backend."""

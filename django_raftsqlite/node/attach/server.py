@@ -141,6 +141,8 @@ class _Connection:
             "commit": (self._commit, _LAST),
             "rollback": (self._rollback, None),
             "permit_reads": (host.permit_reads, _LAST),
+            "require_content": (host.require_content, _LAST),
+            "availability": (host.availability, None),
             "barrier": (host.read_barrier, _LAST),
             "staleness": (host.staleness, _LAST),
             "reach": (host.reach, _LAST),

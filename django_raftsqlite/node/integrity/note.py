@@ -33,6 +33,7 @@ class FileNote:
     loses what was not synced with the machine's power. ``changed`` says what was done to a file that a clean stop
     left whole, as ``left``: found by its content, since times and inodes change when a folder is moved. ``touched``
     says that another program had the file open after a process was killed: whether it wrote to it, nothing tells.
+    ``new``: the node began with an empty file, and has not caught up with its cluster since.
 
     A killed process leaves a -wal, which SQLite lays over whatever file is beside it. So the note also has what the
     file holds without it, ``_written``: one with less than that is another one, such as a backup.
@@ -45,6 +46,7 @@ class FileNote:
         self._path = config.folder / NAME
         told = self._read()
         self.complete = bool(told and told["complete"] and (told["synced"] or told["boot"] == boot() != ""))
+        self.new = bool(told and told.get("new"))
         self._begun = self._replaced = False
         self._mutex = threading.Lock()
         self._written: Whole | None = None
@@ -68,7 +70,7 @@ class FileNote:
         with suppress(OSError, ValueError, KeyError, TypeError):
             told = json.loads(self._path.read_text())
             whole = _loaded(told["whole"])
-            kept = {key: told[key] for key in ("boot", "complete", "synced", "touched")}
+            kept = {key: told[key] for key in ("boot", "complete", "synced", "touched")} | {"new": told.get("new")}
             return {**kept, "whole": whole, "written": _loaded(told.get("written")) or whole}
         return None
 
@@ -127,6 +129,12 @@ class FileNote:
         self.complete = True
         self._put(durable=False)
 
+    def set_new(self, new: bool) -> None:
+        """Record whether the node has yet to catch up for the first time. Raises OSError, but ``new`` is set then."""
+        if new != self.new:
+            self.new = new
+            self._put(durable=self._config.durable)
+
     def written_back(self, written: Whole) -> None:
         """That is in the file without its -wal. Never raises; the apply thread."""
         self._written = written
@@ -166,6 +174,7 @@ class FileNote:
             told = {
                 "boot": boot(),
                 "complete": self.complete,
+                "new": self.new,
                 "synced": synced,
                 "touched": self.touched,
                 "whole": _stored(whole),

@@ -1,0 +1,195 @@
+"""What a node can serve at the moment. Reads, writes, the services and the readiness probes all depend on this."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+from typing import Literal, NamedTuple
+
+from ..exceptions import Unavailable
+from ..raft.config import RaftView
+from ..raft.driver import RaftDriver
+from .api import NodeConfig
+from .apply.applier import Applier
+from .group.leader_client import LeaderClient
+from .integrity.catch_up import StartGate, election_seconds, is_receiving
+from .integrity.note import FileNote
+from .integrity.read_gate import ReadGate
+from .messages import Host
+from .telemetry.clocks import DeadlineClock
+
+Availability = Literal["leader", "election", "down"]
+
+NEW = (
+    "this node cannot serve reads yet: it is new or has lost its disk, and has never caught up with its cluster "
+    "(`manage.py raft status` shows the progress)"
+)
+
+
+class Outage(NamedTuple):
+    """A time without a leader. ``since`` is on the deadline clock; ``grace`` is the seconds that an election gets."""
+
+    since: float
+    grace: float
+    quorum: bool
+
+
+class Serving:
+    """Decides whether the node's file may be read, and for how long a call may wait for a leader.
+
+    =================================  ===============================  =============================================
+    the node                           local reads                      calls that need the leader, and sent nothing
+    =================================  ===============================  =============================================
+    has never caught up                wait, then raise                 as below
+    has lost power (:class:`ReadGate`) wait, then raise                 as below
+    has started (:class:`StartGate`)   wait, unless there is no leader  as below
+    has just lost its leader           are served                       wait until the outage has lasted ``timeout``
+    has had no leader for ``timeout``  are served                       raise at once
+    =================================  ===============================  =============================================
+
+    Waiting is right during an election. In an outage, waiting writes would occupy all threads of the web server, and
+    starve the pages that only read. A request that was sent is never cut short, since its outcome would be unknown.
+
+    The loop thread calls :meth:`begin`, :meth:`on_view`, :meth:`tick`, :meth:`when_caught_up` and
+    :meth:`availability`. Any thread may call the others. ``unavailable`` adds the cause to an error's text.
+    """
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        driver: RaftDriver,
+        core: LeaderClient,
+        applier: Applier,
+        note: FileNote,
+        *,
+        host: Host,
+        clock: DeadlineClock,
+        unavailable: Callable[[str], Unavailable],
+        takes_over: bool,
+    ) -> None:
+        self._config = config
+        self._driver = driver
+        self._core = core
+        self._applier = applier
+        self._note = note
+        self._host = host
+        self._clock = clock
+        self._unavailable = unavailable
+        self._read_gate = ReadGate(note, applier.applied)
+        self._start_gate = StartGate(driver, core, applier.applied, note, takes_over=takes_over)
+        self._had_leader = False
+        self._outage: Outage | None = Outage(clock.now(), inf, quorum=False)
+
+    def begin(self) -> None:
+        """Begin to look for a leader, now that the log is open."""
+        self._read_gate.begin(self._config.address, self._driver, self._core.barrier)
+        self._start_gate.begin(self._config.address)
+        self._outage = None
+        self.on_view(self._driver.view)
+
+    def on_view(self, view: RaftView) -> None:
+        """Note when an outage begins or ends. It begins anew when a quorum comes back, which may elect a leader."""
+        self._start_gate.on_view(view)
+        if view.role == "leader" or view.leader in view.connected:
+            self._outage, self._had_leader = None, True
+            return
+        quorum, before = self._reaches_quorum(view), self._outage
+        since = self._clock.now() if before is None or (quorum and not before.quorum) else before.since
+        self._outage = Outage(since, election_seconds(view) if quorum or not self._had_leader else 0.0, quorum)
+
+    def _reaches_quorum(self, view: RaftView) -> bool:
+        members = view.members
+        return not view.waiting and members.quorum(members.voters & {*view.connected, self._config.address})
+
+    def tick(self, view: RaftView) -> None:
+        """Open the gates whose time has come. A slow link to a leader is no outage."""
+        if self._outage is not None and is_receiving(self._driver, view):
+            self._outage = self._outage._replace(since=self._clock.now())
+        self._read_gate.tick()
+        self._start_gate.tick(view)
+
+    def when_caught_up(self, listener: Callable[[int | None], None]) -> None:
+        """Call ``listener`` with a log index once the node has caught up since its start, and so counts as ready."""
+        self._start_gate.when_caught_up(listener)
+
+    # ---- calls that need the leader
+
+    def availability(self) -> Availability:
+        """Return whether a write can expect an answer. Unlike :meth:`countdown`, this notices a silent leader."""
+        view = self._driver.view
+        if self._cannot_apply() or self._host.suspect is not None or self.seconds_for_leader(0.0) <= 0:
+            return "down"
+        heard = self._outage is None and not self._driver.leader_silent
+        if view.role == "leader":
+            return "leader" if heard and self._reaches_quorum(view) else "down"
+        if heard:
+            return "leader"
+        return "election" if self._reaches_quorum(view) else "down"
+
+    def seconds_for_leader(self, timeout: float) -> float:
+        """Return how much longer a call with this timeout may wait for a leader; infinite while there is one.
+
+        The outage counts against the timeout, so a caller that chose a longer one than the node's keeps waiting.
+        """
+        outage = self._outage
+        if outage is None:
+            return inf
+        return outage.since + outage.grace + max(timeout, self._config.timeout) - self._clock.now()
+
+    def countdown(self, timeout: float, *, grace: float = 0.0) -> Callable[[], float]:
+        """Return a function for the seconds left to a call that begins now, needs the leader, and has sent nothing.
+
+        ``grace`` is added while there is a leader, whose refusal at the deadline needs a moment to arrive.
+        """
+        deadline = self._clock.now() + timeout
+
+        def left() -> float:
+            limit = self.seconds_for_leader(timeout)
+            return min(deadline + (grace if limit == inf else 0.0) - self._clock.now(), limit)
+
+        return left
+
+    def require_leader(self, what: str, timeout: float) -> None:
+        """Raise Unavailable, which says ``what`` did not happen, if it is of no use to wait for a leader."""
+        if self.seconds_for_leader(timeout) <= 0 and self._host.suspect is None:  # that has an error of its own
+            raise self._unavailable(what)
+
+    # ---- local reads
+
+    def permit_reads(self, timeout: float) -> None:
+        """Return when the node's file may be read. Raises Unavailable."""
+        left = self.countdown(timeout)
+        self._await_complete_file(left)
+        self.require_content(left, patient=True)
+        if not self._start_gate.wait(left, unless=self._cannot_apply):
+            raise self._unavailable(
+                "this node cannot serve reads yet: it has just started, and is catching up with the leader (it is at "
+                f"log index {self._applier.applied.index}; `manage.py raft status` shows the progress)"
+            )
+
+    def require_content(self, left: Callable[[], float], *, patient: bool) -> None:
+        """Return when the node has caught up with its cluster once in its life. Raises Unavailable.
+
+        A ``patient`` caller also waits while no leader is in sight, since the other founders may be starting.
+        """
+        gate = self._start_gate
+        if self._note.new and not gate.wait(
+            left, unless=lambda: self._cannot_apply() or (gate.gave_up and not patient)
+        ):
+            raise self._unavailable(NEW)
+
+    def _await_complete_file(self, left: Callable[[], float]) -> None:
+        gate = self._read_gate
+
+        def stands_still() -> bool:
+            return self._cannot_apply() or bool(gate.complete and self._applier.applying())
+
+        if gate.wait(lambda: 0.0 if stands_still() else left()) or (gate.complete and stands_still()):
+            return
+        raise self._unavailable(
+            "this node cannot serve reads yet: the machine lost power, or its disk is a copy, so the node must first "
+            f"reapply writes that it had already served (it is at log index {self._applier.applied.index})"
+        )
+
+    def _cannot_apply(self) -> bool:
+        return self._host.failed is not None or self._applier.stuck is not None
