@@ -16,6 +16,7 @@ from ..raft.driver import RaftDriver
 from ..raft.members import ChangeRefused
 from ..sqlite.aborts import verbs_in
 from ..sqlite.entry import Item, ItemKind, Outcome, Status
+from ..sqlite.locks import is_renewal
 from .api import NOBODY, UNLIMITED, Allowance, Author, LeaseLost, NodeConfig
 from .apply.applier import Applier
 from .apply.reserve import Reserve
@@ -165,11 +166,13 @@ class Calls:
     def _bring(self, attempt: PendingRequest, send: Callable[[], object]) -> Outcome:
         """Send it, and wait for what becomes of it."""
         request = attempt.request
+        # A renewal does not wait out a long statement: its lock would expire before the next one is sent.
+        latest = monotonic() + self._left_for(attempt) if is_renewal(request.kind, request.payload) else inf
         self._requests.add(attempt)
         try:
             self._need_room(request)
             send()
-            settlement = attempt.wait(lambda: self._left_for(attempt))
+            settlement = attempt.wait(lambda: min(self._left_for(attempt), latest - monotonic()))
         finally:
             attempt.give_up()
             self._requests.forget(attempt)
@@ -312,7 +315,8 @@ class Calls:
         if self._applier.stuck is not None:
             raise stuck(self._applier.stuck)
         began = monotonic()
-        deadline = self._patience.now() + timeout
+        # Twice the distance, since a barrier may have to wait for the one that is under way.
+        deadline = self._patience.now() + timeout + 2 * self._driver.distance
         answer: Latch[int] = Latch()
 
         def done(index: int | None) -> None:
