@@ -127,7 +127,8 @@ def unknown(why: object, busy: object = None, lacking: Collection[str] = ()) -> 
     if lacking:
         why = f"{why}; {waits_for_copies(lacking)}"
     return CommitOutcomeUnknown(
-        f"the outcome of this write is unknown ({why}{_busy_with(busy)}): it may or may not have been committed"
+        f"the outcome of this write is unknown ({why}{_busy_with(busy)}): it may or may not have been committed, "
+        "and could be committed later"
     )
 
 
