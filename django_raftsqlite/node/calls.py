@@ -14,8 +14,8 @@ from ..exceptions import Error, HostLost, NotSupportedError, OperationalError, U
 from ..raft.config import RaftView
 from ..raft.driver import RaftDriver
 from ..raft.members import ChangeRefused
-from ..sqlite.aborts import verbs_in
-from ..sqlite.entry import Item, ItemKind, Outcome, Status
+from ..sqlite.cleanup import Cleanup, cleanup_in
+from ..sqlite.entry import ItemKind, Outcome, Status
 from ..sqlite.locks import is_renewal
 from .api import NOBODY, UNLIMITED, Allowance, Author, LeaseLost, NodeConfig
 from .apply.applier import Applier
@@ -204,7 +204,7 @@ class Calls:
         """Refuse a new write that deletes nothing, while the disk could not hold a decision to abort it."""
         if not self._reserve.lacking or request.sent or request.kind is ItemKind.LOCK:
             return
-        if verbs_in(Item(*request.item)).isdisjoint({"DELETE", "DROP"}):
+        if cleanup_in(request.item) is Cleanup.NONE:
             raise Unavailable(
                 f"database or disk is full: there is no room for {self._reserve.path}, so this node only accepts "
                 "writes that delete something. Free some space on that disk",
