@@ -65,6 +65,8 @@ def of_refusal(
     match refused.reason:
         case "locked":
             return LeaseTimeout(str(refused) + _busy_with(busy))
+        case "full":
+            return Unavailable(str(refused), "full")
         case "conflict":
             return LeaseLost(str(refused))
         case _:
