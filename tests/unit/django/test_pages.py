@@ -228,19 +228,30 @@ def test_the_page_of_transactions(database: Any) -> None:
             class Meta:
                 app_label = "shop"
 
+        class Payment(models.Model):
+            key = models.UUIDField(unique=True)
+            amount = models.IntegerField()
+
+            class Meta:
+                app_label = "shop"
+
     with database.schema_editor() as editor:
         editor.create_model(Item)
+        editor.create_model(Payment)
     try:
         pk = Item.objects.create(left=10, state="new").pk
+        Account.objects.create(pk=pk, name="a", balance=30)
         run(
             "transactions.md",
             {"Item": Item, "Job": Item, "pk": pk, "F": F, "transaction": transaction}
-            | {"Order": Order, "lock": lock, "charge": Mock()},
+            | {"Order": Order, "lock": lock, "charge": Mock(), "Payment": Payment, "Account": Account},
         )
         assert Item.objects.values_list("left", "state").get() == (5, "taken")
+        assert (Payment.objects.get().amount, Account.objects.get().balance) == (10, 20)
     finally:
         with database.schema_editor() as editor:
             editor.delete_model(Item)
+            editor.delete_model(Payment)
 
 
 @pytest.mark.usefixtures("database")
