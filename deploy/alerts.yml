@@ -107,6 +107,20 @@ groups:
         annotations:
           summary: "{{ $labels.member }}: {{ $value | humanize1024 }}B left on the disk of {{ $labels.alias }}"
           description: "A copy of the database, or the rebuild of a table, needs as much space as the database itself."
+      - alert: RaftWritesRefusedSoon
+        expr: predict_linear(raftsqlite_member_room_bytes[1h], 6 * 3600) < 0 and raftsqlite_member_room_bytes < 1e10
+        for: 15m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.member }}: the disk of {{ $labels.alias }} will be full within six hours"
+          description: "Writes are refused unless a majority of the voters has room. Delete rows or other files, or enlarge the disk."
+      - alert: RaftNoRoom
+        expr: raftsqlite_member_room_bytes < 2^20
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.member }}: the disk of {{ $labels.alias }} is full"
+          description: "Writes are refused unless a majority of the voters has room. Delete rows in small transactions, delete other files, or enlarge the disk. Writes then resume by themselves."
       - alert: RaftNoBackup
         # A cache needs no backup. If its database has another alias, write that here.
         expr: |

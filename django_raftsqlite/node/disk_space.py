@@ -39,6 +39,8 @@ MEASURE_TIGHT_SECONDS = 0.1
 """The interval while entries are applied and room is not ample."""
 OLD_REPORT_SECONDS = 7.0
 """Older releases do not say when they measured. Their figures are at most this old."""
+LATE_REPORT_SECONDS = 10.0
+"""A reachable member's report counts this long, because reports are late just when much is written."""
 MAX_SAMPLES = 4096
 
 _JUDGED = frozenset({ItemKind.TRANSACTION, ItemKind.SEEN, ItemKind.PART, ItemKind.PARTED_TRANSACTION})
@@ -196,7 +198,10 @@ class DiskSpace:
         )
 
     def _reports(self) -> dict[str, Space]:
-        reports = {peer: report.get("space") or {} for peer, report in self._core.heard().items()}
+        """Return the space that this node and the reachable members have reported."""
+        peers, since = self._core.peers, monotonic() - LATE_REPORT_SECONDS
+        recent = [peer for peer in self._driver.view.connected if peer in peers and peers[peer]["heard"] > since]
+        reports = {peer: peers[peer].get("space") or {} for peer in recent}
         return {**reports, self._address: self.report}
 
     def _sample(self, now: float, oldest_needed: int) -> None:

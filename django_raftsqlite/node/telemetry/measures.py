@@ -7,9 +7,7 @@ from __future__ import annotations
 
 import json
 import logging
-import os
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -23,7 +21,7 @@ from ...raft.members import Members, Role
 from ..api import NodeConfig
 from ..events import Events, LeaderChanged, MemberChanged, NodeReady
 from ..messages import Message
-from ..status_types import BackupStatus, MemberMeasures, NodeMeasures, SpaceStatus
+from ..status_types import BackupStatus, MemberMeasures, NodeMeasures
 from .clocks import Clocks
 from .figures import Figures, Recent
 
@@ -36,32 +34,6 @@ LAST_BACKUP = "last-backup.json"
 """The note that a backup leaves in the node's folder: its manifest, and its place."""
 
 _CHANGES = {Role.VOTER: "promoted", Role.LEARNER: "learner", Role.NEWCOMER: "readmitted"}
-
-
-class Space:
-    """How large this node's files are, and how much room is left for them; looks every LOOK_EVERY seconds at most."""
-
-    def __init__(self, path: Path) -> None:
-        self._path = path
-        self._next = 0.0
-        self._known: SpaceStatus = {}
-
-    def plain(self) -> SpaceStatus:
-        """Return the sizes in bytes. Those that cannot be found out are missing."""
-        now = monotonic()
-        if now >= self._next:
-            self._next = now + LOOK_EVERY
-            self._known = self._look()
-        return self._known.copy()
-
-    def _look(self) -> SpaceStatus:
-        known: SpaceStatus = {}
-        with suppress(OSError):
-            known["database"] = self._path.stat().st_size
-            found = os.statvfs(self._path.parent)
-            known["free"] = found.f_bavail * found.f_frsize
-            known["wal"] = self._path.with_name(f"{self._path.name}-wal").stat().st_size
-        return known
 
 
 def read_last_backup(folder: Path) -> BackupStatus | None:
@@ -122,7 +94,6 @@ class Measures:
     def __init__(self, config: NodeConfig, events: Events) -> None:
         self._events = events
         self._address = config.address
-        self._space = Space(config.name)
         self._backup = LastBackup(config.folder)
         self._view: RaftView | None = None
         self._leader: str | None = None
@@ -212,7 +183,6 @@ class Measures:
     def progress(self) -> Message:
         """Return this part of the report to the others."""
         return {
-            "space": self._space.plain(),
             "backup": self._backup(),
             "package": __version__,
             "sqlite": apsw.sqlite_lib_version(),

@@ -234,3 +234,13 @@ def test_when_the_log_was_cut_last_is_known(log: Log) -> None:
     log.look()
     log.now += 70.0
     assert (log.compaction.synced, log.compaction.synced_ago) == (4500, 70.0)
+
+
+def test_the_log_is_kept_at_what_the_disk_affords_and_holds_count_only_up_to_a_multiple_of_that(log: Log) -> None:
+    log.compaction.room = 10_000
+    log.last, log.held = 301, [Hold(50, worth=10**9)]
+    log.look()
+    assert log.cuts == [50]
+    log.last = 501
+    log.look()
+    assert log.cuts == [50, 401]

@@ -1148,3 +1148,14 @@ def test_a_deferred_claim_is_made_anew_with_the_next_leader() -> None:
     group.deliver()
     assert slow.wait(0) == 1 and group.turns["n2"].holder is slow
     assert len(group.cores["n1"].leader.sequencer) == 0
+
+
+def test_full_disks_refuse_a_new_request_but_none_that_may_be_committed_already() -> None:
+    group = Group()
+    group.elect("n1")
+    group.cores["n1"].leader.lacks_room = lambda _item, _queued: "database or disk is full"
+    new, resent = group.request("n2", b"new"), group.request("n2", b"resent", sent=True)
+    group.submit("n2", new, resent)
+    group.deliver()
+    assert new.wait(0).reason == "full"
+    assert [(b"new" in entry, b"resent" in entry) for entry in group.log] == [(False, True)]

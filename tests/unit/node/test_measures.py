@@ -15,7 +15,6 @@ from django_raftsqlite.node.telemetry.measures import (
     LOOK_EVERY,
     LastBackup,
     Measures,
-    Space,
     newest,
     read_last_backup,
 )
@@ -95,15 +94,6 @@ def test_what_changed_of_the_members_is_told(tmp_path: Path) -> None:
         MemberChanged("a", "e", "added", 9),
         MemberChanged("a", "d", "promoted", 10),
     ]
-
-
-def test_the_room_on_the_disk_is_told_and_a_file_that_is_not_there_is_no_fault(tmp_path: Path) -> None:
-    path = tmp_path / "db.sqlite3"
-    assert Space(path).plain() == {}
-    path.write_bytes(b"x" * 100)
-    found = Space(path).plain()
-    assert found["database"] == 100
-    assert found["free"] > 0
 
 
 NOTE = {"time": "2026-11-20T14:03:00+00:00", "index": 7, "place": "a storage", "file": "x.sqlite3", "more": 1}
