@@ -85,7 +85,8 @@ class StateMachine:
 
     Two parts do the rest: ``file`` tends the WAL, and ``replacer`` replaces the content as a whole. ``file.watch`` is
     asked before each entry whether another program wrote to the file. ``verifications`` are those that the last entry
-    ordered, of the state after it. ``begins`` is called before each item but the first, with its position.
+    ordered, of the state after it. ``begins`` is called with the position of each request that is about to be
+    executed, unless an attempt starts with that request at position 0.
     Any thread may read ``work``, the request that is being executed, and ``vacuumed``, the entry whose VACUUM ran
     last. ``last_abort`` is the index of the newest decision to abort a request that the file follows.
 
@@ -488,8 +489,6 @@ class StateMachine:
         self._connection.log_time = draft.state.time
         answers: list[tuple[RequestId, Outcome]] = []
         for position, (item, seen, asked) in enumerate(items):
-            if position:
-                self.begins(position)
             if asked is None:
                 draft.apply_upkeep(item)
                 continue
@@ -500,15 +499,22 @@ class StateMachine:
                 elif position in self._failed:
                     outcome = draft.abort(asked, self._failed[position])
                 elif isinstance(asked, Part):
-                    self.work = Work(position, asked.request)
+                    self._begin(Work(position, asked.request), again=bool(forced))
                     outcome = draft.keep_part(asked)
                 else:
-                    self.work = Work(position, asked.request, isinstance(asked, Transaction) and asked.base is None)
+                    untried = isinstance(asked, Transaction) and asked.base is None
+                    self._begin(Work(position, asked.request, untried), again=bool(forced))
                     suspected = position in forced and forced[position] is None
                     outcome = self._decide(draft, asked, seen, forced.get(position), position, suspected=suspected)
                 self.work = None
             answers.append((asked.request, outcome))
         return answers
+
+    def _begin(self, work: Work, *, again: bool) -> None:
+        """Note the request that is executed next. ``again`` means that the entry was restarted."""
+        if work.position or again:
+            self.begins(work.position)
+        self.work = work
 
     def _commit(self, draft: Draft) -> None:
         locks = self._save(draft)

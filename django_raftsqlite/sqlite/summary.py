@@ -12,14 +12,14 @@ SHOWN = 300
 
 
 class RequestSummary(NamedTuple):
-    """A transaction or a restore, at ``position`` in its entry."""
+    """A transaction, one of its parts, or a restore, at ``position`` in its entry."""
 
     position: int
     text: str
 
 
 def requests_in(payload: bytes) -> list[RequestSummary]:
-    """The requests of an entry that change what users see. Raises MalformedEntry."""
+    """Return the requests of an entry that can be aborted. Raises MalformedEntry."""
     found = []
     for position, (item, _seen) in enumerate(map(without_seen, decode_entry(payload).items)):
         if item.kind is ItemKind.TRANSACTION:
@@ -29,6 +29,8 @@ def requests_in(payload: bytes) -> list[RequestSummary]:
         elif item.kind is ItemKind.PARTED_TRANSACTION:
             size = decode_parted(item.payload).size
             found.append(RequestSummary(position, f"a large transaction of {size >> 20} MiB"))
+        elif item.kind is ItemKind.PART:
+            found.append(RequestSummary(position, "a part of a large transaction"))
         elif item.kind is ItemKind.RESTORE:
             found.append(RequestSummary(position, "a restore"))
     return found

@@ -34,7 +34,7 @@ from ..integrity.divergence import Digests
 from ..messages import Host, Outcomes
 from ..telemetry.figures import Figures
 from ..threads import Applied
-from .attempts import Attempts
+from .attempts import NO_POSITION, Attempts
 from .checkpoints import Checkpoints
 from .file_guard import FileGuard
 from .installer import Installer
@@ -163,6 +163,7 @@ class Applier:
         self._reserve = reserve
         self.verdicts: Mapping[int, Verdict] = {}
         self._verdict: Verdict | None = None  # under which the present attempt began
+        self._paused_under: Verdict | None = None  # under which the first waiting entry was last looked at
         self.promised = 0
         machine.begins = self._begins
         self._queue: queue.SimpleQueue[Task] = queue.SimpleQueue()
@@ -250,7 +251,25 @@ class Applier:
     def follow(self, verdicts: Mapping[int, Verdict]) -> None:
         """Apply entries by these verdicts from now on. Loop thread."""
         self.verdicts = verdicts
-        self.try_again()
+        self.call(self._reconsider)
+
+    def _reconsider(self) -> None:
+        """End the pause before an entry if its own verdict has changed. Another attempt may end the process."""
+        if self._put_off:
+            verdicts = self.verdicts
+            self._check_aborts(verdicts)
+            if verdicts.get(self._put_off[0][0]) != self._paused_under:
+                self._pauses.end()
+
+    def promised_ahead(self, index: int) -> int:
+        """Return the proposal for which a later entry than the present one will be held back, or 0. Loop thread.
+
+        The apply thread reads the verdicts anew for each entry. So if it is still at an earlier entry after
+        :meth:`follow` has returned, it will find the proposal.
+        """
+        verdict, present, stuck = self.verdicts.get(index), self._present, self.stuck
+        at = present[0] if present is not None else stuck.index if stuck is not None else index
+        return verdict.proposal if verdict is not None and max(at, self._machine.applied_index) < index else 0
 
     def interrupt_if_overruled(self) -> None:
         """Interrupt an attempt that began under another verdict. Call it again and again, on the loop thread."""
@@ -460,27 +479,30 @@ class Applier:
         """Apply the entry; False where that is not possible."""
         began = monotonic()
         verdict = verdicts.get(index) if index > self._machine.applied_index else None
+        self._paused_under = verdict
         if verdict is not None and verdict.held:
             self.promised = verdict.proposal
             self._pauses.failed(0.0)
             self._get_stuck(index, HeldBack(), began, statement=self.stuck.statement if self.stuck else "")
             return False
         self.promised = 0
-        pause = self._attempts.pause(index)
-        if pause and verdict is None:
-            self._pauses.failed(pause)
-            self._wait_after_crashes(index, payload, pause)
-            return False
-        if verdict is None and self.stuck is not None:
-            self._reserve.make()  # or this attempt would fill the room that the last one left for a decision
         self._verdict = verdict
         try:
             aborts = {} if verdict is None else aborts_in((each.index, each.payload) for each in verdict.carried)
+            pause = self._attempts.pause(index)
+            if pause and self._attempts.position not in _positions(aborts):
+                self._pauses.failed(pause)
+                self._wait_after_crashes(index, payload, pause)
+                return False
+            if verdict is None and self.stuck is not None:
+                self._reserve.make()  # or this attempt would fill the room that the last one left for a decision
             self._apply(index, term, payload, aborts)
         except Distrust as error:
             self.guard.distrust(error)
             return False
         except Exception as error:  # whatever it was
+            if isinstance(error, RequestFault):  # trials may have executed other requests since
+                self._attempts.begin(index, error.work.position)
             self._attempts.failed()
             if isinstance(error, RequestFault) and error.cause is Cause.NO_ROOM:
                 self._checkpoints.give_back()
@@ -606,7 +628,7 @@ class Applier:
             return
         began = monotonic()
         self._present = index, began
-        self._attempts.begin(index)
+        self._attempts.begin(index, NO_POSITION if 0 in _positions(aborts) else 0)
         try:
             outcomes = self._until_it_works(index, term, payload, aborts)
         finally:
@@ -653,3 +675,7 @@ class Applier:
                 if not fault.retry or monotonic() > give_up or self.closing or overruled:
                     raise
                 time.sleep(0.01)
+
+
+def _positions(aborts: Mapping[int, Abort]) -> set[int]:
+    return {abort.position for abort in aborts.values()}

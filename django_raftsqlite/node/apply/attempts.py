@@ -20,6 +20,9 @@ FIRST_PAUSE = 30.0
 LONGEST_PAUSE = 3600.0
 """Seconds that a node waits before an entry at which two processes in a row have ended; each time twice as long."""
 
+NO_POSITION = 2**32 - 1
+"""The position of an attempt that has not executed any request yet."""
+
 _PRESENT = struct.Struct("<BQI")
 _BEFORE = struct.Struct("<QI36s")
 _BEFORE_AT = 16

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping
+from enum import Enum
 from typing import TYPE_CHECKING, NamedTuple
 
 from ...common.clock import monotonic
@@ -36,6 +37,9 @@ KEY = "abort"
 class Standing(NamedTuple):
     """What a member reports about the entry that it cannot get past.
 
+    If other members are stuck at a later entry, the member reports on that one, and blames no request in it. They
+    have applied its own entry, so only the later one can be aborted.
+
     - ``member`` is the id of its log.
     - ``position``, ``cause`` and ``reason`` describe the request that it blames; see :data:`NO_REQUEST`.
     - ``sure`` means that it has certainly never applied the entry.
@@ -51,6 +55,15 @@ class Standing(NamedTuple):
     sure: bool
     promised: int
     operator: str
+
+
+class Awaited(Enum):
+    """Why the cluster is waiting for a member before it aborts a request, in the words of the status."""
+
+    AT_WORK = "still trying"
+    ABSENT = "down, suspect, removed, or on a new disk"
+    DOUBTFUL = "its file may have lost recent writes"
+    EARLIER = "stuck at an earlier entry; if it runs an older release, upgrade it"
 
 
 def standing_in(report: Message) -> Standing | None:
@@ -112,7 +125,7 @@ class Aborts:
         self.follow_log()
         self._applier.interrupt_if_overruled()
         self._count_time()
-        before, self.standing = self.standing, self._look()
+        before, self.standing = self.standing, self._look(view)
         if self.standing != before:
             self._core.report_soon()
         if view.role == "leader" and view.established:
@@ -151,7 +164,7 @@ class Aborts:
             'OPTIONS["timeout"] and OPTIONS["apply_timeout"] allow together'
         )
 
-    def _look(self) -> Standing | None:
+    def _look(self, view: RaftView) -> Standing | None:
         applier, stuck = self._applier, self._applier.stuck
         if applier.guard.halted:
             return None
@@ -163,10 +176,24 @@ class Aborts:
             entry, cause = stuck.index, stuck.cause
             position = HELD if stuck.held else NO_REQUEST if stuck.work is None else stuck.work.position
             reason = f"{stuck.statement}: {stuck.reason}" if stuck.statement else stuck.reason
+        member, sure = self._driver.member_id, self._never_applied(entry)
+        if (later := self._latest_disputed(view)) > entry:
+            sure = sure or self._never_applied(later)
+            return Standing(member, later, NO_REQUEST, cause.value, reason, sure, applier.promised_ahead(later), "")
         order = self._order
         operator = order[2] if order is not None and order[:2] == (entry, position) else ""
-        member, sure = self._driver.member_id, self._never_applied(entry)
         return Standing(member, entry, position, cause.value, reason, sure, applier.promised, operator)
+
+    def _latest_disputed(self, view: RaftView) -> int:
+        """Return the latest entry that has an open proposal, or in which another member blames a request; else 0.
+
+        A standing that blames nothing counts only if it is the leader's, which speaks for members out of reach.
+        Otherwise two members that are behind would confirm each other's entry for ever.
+        """
+        standings = _standings(_sound(self._core.heard()))
+        blamed = [each.entry for member, each in standings.items() if each.position >= 0 or member == view.leader]
+        proposed = [entry for entry, verdict in self._applier.verdicts.items() if verdict.proposal]
+        return max([0, *blamed, *proposed])
 
     def _never_applied(self, entry: int) -> bool:
         """Return whether this member is certain that no former state of its file contained the entry."""
@@ -206,11 +233,10 @@ class Aborts:
 
     def _reports(self) -> dict[str, Message]:
         """Return the latest reports of the sound members in reach, including this one."""
-        reports = {**self._core.heard(), self._address: self._report()}
-        return {member: told for member, told in reports.items() if not (told.get("suspect") or told.get("failed"))}
+        return _sound({**self._core.heard(), self._address: self._report()})
 
     def _due(self, view: RaftView, reports: Mapping[str, Message]) -> Abort | None:
-        """Return the abort that an operator asks for, or that is due because all members have failed at one entry.
+        """Return the abort that an operator asks for, or that is due because no member can get past one entry.
 
         They may blame different requests, or none. Then the latest request is aborted: whoever blames that one has
         got past the others.
@@ -220,15 +246,7 @@ class Aborts:
             entry, position = asking.entry, asking.position
             if position < 0 or _past(entry, reports) or _older(reports) or self.is_aborted(entry, position):
                 continue
-            failed = {
-                member: each
-                for member, each in standings.items()
-                if each.entry == entry
-                and each.sure
-                and each.position != HELD
-                and not self.is_aborted(entry, each.position)
-            }
-            if not self._missing(entry, failed):
+            if not self._awaited(entry, reports):
                 return Abort(entry, position, Cause(asking.cause), asking.reason)
             if asking.operator and view.members.quorum(reports.keys()):
                 return Abort(entry, position, Cause(asking.cause), asking.reason, asking.operator)
@@ -239,31 +257,57 @@ class Aborts:
         entry, abort = proposal.subject, decode_abort(proposal.payload)
         if abort is None or _past(entry, reports):
             return Step.WITHDRAWN
-        promised = {member: each for member, each in _standings(reports).items() if each.promised == proposal.index}
-        if abort.operator:
-            awaited = reports.keys() - promised.keys()
-            if not awaited:
-                return Step.CARRIED if view.members.quorum(promised.keys()) else Step.WITHDRAWN
-        else:
-            awaited = self._missing(entry, {member: each for member, each in promised.items() if each.sure})
-            if not awaited:
-                return Step.CARRIED
-            if awaited - reports.keys() or awaited & promised.keys():
-                return Step.WITHDRAWN
+        awaited = self._awaited(entry, reports, proposal.index)
         now = monotonic()
-        at_work = all((reports[member].get("applying") or {}).get("index") == entry for member in awaited)
+        if abort.operator:
+            promised = {member for member, each in _standings(reports).items() if each.promised == proposal.index}
+            silent = reports.keys() - promised
+            decision = Step.CARRIED if view.members.quorum(promised) else Step.WITHDRAWN
+            if not silent:
+                return decision
+            # A member that cannot promise counts like one that is down, once it has had the time to promise.
+            late = decision if all(awaited.get(member) is Awaited.EARLIER for member in silent) else Step.WITHDRAWN
+        elif not awaited:
+            return Step.CARRIED
+        elif {Awaited.ABSENT, Awaited.DOUBTFUL}.isdisjoint(awaited.values()):
+            silent, late = set(awaited), Step.WITHDRAWN
+        else:
+            return Step.WITHDRAWN
+        at_work = all((reports[member].get("applying") or {}).get("index") == entry for member in silent)
         if self._waits[0] != proposal.index or at_work:
             self._waits = proposal.index, now
-        return Step.WITHDRAWN if now - self._waits[1] > PATIENCE else None
+        return late if now - self._waits[1] > PATIENCE else None
 
-    def _missing(self, entry: int, standings: Mapping[str, Standing]) -> set[str]:
-        """Return the addresses of those who could have applied an entry, and for whom no standing speaks."""
-        ids = {standing.member for standing in standings.values()}
-        return {
-            member.address
-            for member in self._driver.members_since(entry)
-            if (member.id not in ids if member.id else member.address not in standings)
-        }
+    def _awaited(self, entry: int, reports: Mapping[str, Message], proposal: int = 0) -> dict[str, Awaited]:
+        """Return whom the cluster is waiting for before it aborts a request of an entry, and why, by address.
+
+        Everybody who has been a member since the entry must be sure never to have applied it. To make a proposal,
+        they must also have failed; to carry the one at the index ``proposal``, they must have promised.
+        """
+        standings = _standings(reports)
+        by_id = {standing.member: standing for standing in standings.values()}
+        awaited: dict[str, Awaited] = {}
+        for member in self._driver.members_since(entry):
+            address = member.address
+            standing = by_id.get(member.id) if member.id else standings.get(address)
+            if standing is None:
+                if address in standings or address not in reports:
+                    awaited[address] = Awaited.ABSENT  # even if a new disk answers at that address
+                    continue
+                reason = Awaited.AT_WORK
+            elif standing.entry != entry:
+                reason = Awaited.EARLIER if standing.entry < entry else Awaited.AT_WORK
+            elif not standing.sure:
+                reason = Awaited.DOUBTFUL
+            elif standing.promised == proposal if proposal else self._has_failed(standing):
+                continue
+            else:
+                reason = Awaited.AT_WORK
+            awaited.setdefault(address, reason)
+        return awaited
+
+    def _has_failed(self, standing: Standing) -> bool:
+        return standing.position != HELD and not self.is_aborted(standing.entry, standing.position)
 
     def is_aborted(self, entry: int, position: int) -> bool:
         """Return whether the log has a committed decision to abort this request."""
@@ -290,20 +334,22 @@ class Aborts:
         elif older := _older(reports):
             advice = f"it can be aborted once django-raftsqlite is upgraded on {_listed(older)}"
         else:
-            standings = _standings(reports)
-            doubtful = {member for member, each in standings.items() if not each.sure}
-            at_work = reports.keys() - standings.keys()
-            missing = self._missing(entry, standings) - at_work
-            if not missing and not doubtful:
+            awaited = sorted(self._awaited(entry, reports).items())
+            whom = [f"{member} ({why.value})" for member, why in awaited if why is not Awaited.AT_WORK]
+            if not whom:
                 return None
-            whom = [f"{member} (down, suspect, removed, or on a new disk)" for member in sorted(missing)]
-            whom += [f"{member} (its file may have lost recent writes)" for member in sorted(doubtful)]
             advice = (
                 f"the cluster does not abort it, because {' or '.join(whom)} may have applied it. Fix the cause, "
                 "start the members that are down, or run `manage.py raft abort`"
             )
         text = f"log entry {entry} cannot be applied ({standing.reason}): {advice}"
         return {"index": entry, "position": standing.position, "abortable": not (past or older), "text": text}
+
+
+def _sound(reports: Mapping[str, Message]) -> dict[str, Message]:
+    return {
+        member: report for member, report in reports.items() if not (report.get("suspect") or report.get("failed"))
+    }
 
 
 def _standings(reports: Mapping[str, Message]) -> dict[str, Standing]:
