@@ -6,6 +6,7 @@ Without the members that are lost for good, or without a request that no member 
 from __future__ import annotations
 
 import secrets
+import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -24,6 +25,7 @@ from ..raft.motions import verdicts
 from ..sqlite.aborts import aborts_in
 from ..sqlite.entry import Entry, Item, ItemKind, encode_entry
 from ..sqlite.errors import NodeFault
+from ..sqlite.later_writes import LaterWrites
 from ..sqlite.summary import requests_in
 from ..sqlite.tables import State, load_state
 from . import members_file
@@ -33,6 +35,15 @@ from .integrity.note import FileNote
 from .integrity.suspect import SuspectMarker
 from .lock import FolderLock
 from .startup import open_machine, raft_config
+
+READ_BYTES, READ_ENTRIES = 1024 * 1024, 1024
+"""How much of the log is read at a time."""
+FAILS = """\
+This request will count as FAILED: it has no effect, and its caller gets that error if it is still waiting. Another
+member may have executed it, and reported success to the caller."""
+CURE = """\
+fix the cause on this machine, such as a lack of disk space or memory, and recover without
+--fail-request. Or recover on the member that has applied the request."""
 
 
 class HasQuorum(OperationalError):
@@ -89,10 +100,13 @@ class Plan:
             lock.release()
 
 
-def plan_recovery(config: NodeConfig, members: Sequence[str], *, fail_request: bool = False) -> Plan:
+def plan_recovery(
+    config: NodeConfig, members: Sequence[str], *, fail_request: bool = False, lose_later_writes: bool = False
+) -> Plan:
     """Look at a stopped node. Raises OperationalError where it cannot begin a new group.
 
-    ``fail_request``: the request at which it stands is to fail.
+    ``fail_request``: the request at which it stands is to fail. If later writes were based on that request, this
+    also takes ``lose_later_writes``.
     """
     if config.address not in members:
         raise OperationalError(
@@ -118,6 +132,7 @@ def plan_recovery(config: NodeConfig, members: Sequence[str], *, fail_request: b
             known, last = log.members, log.last_index
             standing = _standing(config.folder, log, state.applied_index)
             done = decided(log, state.applied_index)
+            later = _later_writes(log, standing, state) if fail_request and standing and not done else None
         finally:
             log.close()
         if not known.index:
@@ -156,13 +171,38 @@ with OPTIONS["join"] = ["{config.address}"]. Those that are named here become vo
             )
         return Plan(config, others, text)
     text += f"\nThis node is stopped at a request in log entry {standing.index}:\n\n    {standing.text}\n\n"
-    if not fail_request:
+    if later is None:
         return Plan(config, others, f"{text}It will be tried again, unless you add --fail-request.\n")
-    text += """\
-This request will count as FAILED: it has no effect, and its caller gets that error if it is still waiting. Another
-member may have executed it, and reported success to the caller.
-"""
-    return Plan(config, others, text, standing)
+    return Plan(config, others, text + _failing(config, standing, later, agreed=lose_later_writes), standing)
+
+
+def _failing(config: NodeConfig, request: StuckRequest, later: LaterWrites, *, agreed: bool) -> str:
+    """Describe what failing a request does. Raises OperationalError if it loses more than the operator agreed to."""
+    if later.dependent and not agreed:
+        raise OperationalError(
+            f"this node is stopped at a request in log entry {request.index}:\n\n    {request.text}\n\n"
+            + refusal(config, str(later), CURE)
+        )
+    return f"{FAILS}\n\n{later}".rstrip() + "\n"
+
+
+def refusal(config: NodeConfig, effects: str, cure: str) -> str:
+    """Return why a command does not fail a request that later writes were based on, and what to do instead."""
+    files = f"{shlex.quote(str(config.name))}*"
+    return f"""\
+Nothing was done, because later writes were based on that request. If a member has applied it, they may have been
+acknowledged.
+
+{effects}
+
+To lose nothing: {cure}
+
+If that is impossible, first keep a copy of the database and the log, which holds these writes. This disk may be full,
+so copy them to another machine, while the node is stopped:
+
+    rsync -a {files} OTHER-MACHINE:raftsqlite-copy/
+
+Then repeat this command with --lose-later-writes."""
 
 
 def readdress(config: NodeConfig, addresses: Mapping[str, str]) -> str:
@@ -211,6 +251,15 @@ def _standing(folder: Path, log: RaftLog, applied: int) -> StuckRequest | None:
             text = next(found, None)
             return None if text is None else StuckRequest(index, term, payload, attempt.position, text)
     return None
+
+
+def _later_writes(log: RaftLog, request: StuckRequest, state: State) -> LaterWrites:
+    """Count the writes behind a request. A recovery treats the whole log as committed."""
+    later = LaterWrites(request.index, request.position, state)
+    while later.index < log.last_index:
+        for command, index, term in log.batch(later.index + 1, READ_BYTES, READ_ENTRIES):
+            later.add(index, term, payload_of(command))
+    return later
 
 
 def _decide(config: NodeConfig, log: RaftLog, fails: StuckRequest) -> None:

@@ -14,12 +14,14 @@ import apsw
 import pytest
 from django.core.management.base import BaseCommand, CommandError
 
+from django_raftsqlite.dbapi.connection import Connection
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, OperationalError, Unavailable, WriteAborted
 from django_raftsqlite.gateway.batches import Sender
 from django_raftsqlite.management.context import Context
 from django_raftsqlite.management.verbs import abort
 from django_raftsqlite.node.apply import reserve
 from django_raftsqlite.node.integrity import note
+from django_raftsqlite.node.recovery import plan_recovery
 from django_raftsqlite.sqlite import transactions
 from django_raftsqlite.sqlite.errors import NodeFault
 from django_raftsqlite.sqlite.parts import PartTable
@@ -89,11 +91,12 @@ def undecided(node):
     return node.status()["undecided"]
 
 
-def raft_abort(node, *, yes=True):
+def raft_abort(node, *, yes=True, lose_later_writes=False):
     """Run the verb on a node once its status asks for that, and return what it prints."""
     undecided(node)
     printed = io.StringIO()
-    context = Context(BaseCommand(stdout=printed), "default", {"yes": yes, "timeout": DEADLINE})
+    options = {"yes": yes, "lose_later_writes": lose_later_writes, "timeout": DEADLINE}
+    context = Context(BaseCommand(stdout=printed), "default", options)
     vars(context)["config"] = node.config
     abort.run(context)
     return printed.getvalue()
@@ -259,6 +262,55 @@ def test_a_member_that_returns_having_applied_what_an_operator_aborted_is_suspec
         eventually(lambda: "that was aborted" in caplog.text, "it finds that out by itself")
         eventually(lambda: "has copied the database from a healthy member" in caplog.text, "it takes a copy")
         all_write(nodes)
+
+
+@contextmanager
+def served_on_by_a_lost_member(folder: Path, poison: Poison) -> Iterator[tuple[Group, list[int]]]:
+    """Yield a cluster and its two stuck members. The third applied POISON and two transactions, and is down."""
+    with with_table(folder, 3, poison) as nodes:
+        able = nodes.leader()
+        stuck = sorted({0, 1, 2} - {able})
+        poison.immune = {able}
+        write(nodes.nodes[able], POISON)
+        connection = Connection(nodes.nodes[able], timeout=DEADLINE)
+        for name in ("first", "second"):
+            connection.cursor().execute("BEGIN IMMEDIATE")
+            connection.cursor().execute("INSERT INTO t VALUES (?)", (name,))
+            connection.commit()
+        last = nodes.nodes[able].status()["applied_index"]
+        eventually(
+            lambda: all(nodes.nodes[each].status()["commit_index"] >= last for each in stuck), "they have them"
+        )
+        eventually(lambda: all(nodes.nodes[each].status()["stuck"] for each in stuck), "they are stuck")
+        nodes.nodes[able].close()
+        yield nodes, stuck
+
+
+def test_an_operator_loses_later_transactions_only_with_a_further_flag(tmp_path, poison):
+    with served_on_by_a_lost_member(tmp_path, poison) as (nodes, stuck):
+        node = nodes.nodes[stuck[0]]
+        with pytest.raises(CommandError, match=r"(?s)2 later transactions, from 20.* UTC.*raft retry.*rsync -a "):
+            raft_abort(node)
+        assert not any(nodes.host(each)._driver.motions for each in stuck)
+        assert "2 later transactions" in raft_abort(node, lose_later_writes=True)
+        eventually(lambda: node.status()["stuck"] is None, "it continues")
+        write(node, "INSERT INTO t VALUES ('after')")
+        assert read(node, ROWS) == [("after",)]
+
+
+def test_a_recovery_refuses_to_lose_later_transactions_and_its_cure_loses_nothing(tmp_path, poison):
+    with served_on_by_a_lost_member(tmp_path, poison) as (nodes, stuck):
+        for each in stuck:
+            nodes.nodes[each].close()
+        config = nodes.configs[stuck[0]]
+        with pytest.raises(OperationalError, match=r"(?s)poison.*2 later transactions.*without\s--fail-request"):
+            plan_recovery(config, [config.address], fail_request=True)
+        agreed = plan_recovery(config, [config.address], fail_request=True, lose_later_writes=True)
+        assert "2 later transactions" in agreed.text and agreed.fails is not None
+        plan_recovery(config, [config.address]).carry_out()
+        poison.immune = {stuck[0]}
+        node = nodes.restart(stuck[0])
+        eventually(lambda: read(node, ROWS) == [("poison",), ("first",), ("second",)], "everything is there")
 
 
 def test_a_new_disk_does_not_speak_for_the_lost_one(tmp_path, poison):

@@ -32,6 +32,11 @@ def add(verbs: Verbs) -> None:
         help="mark as failed the request that this node could not apply, or was applying when it stopped",
     )
     parser.add_argument(
+        "--lose-later-writes",
+        action="store_true",
+        help="with --fail-request, go on even though later writes were based on the request, and are lost with it",
+    )
+    parser.add_argument(
         "--alone",
         action="store_true",
         help="leave out the clusters that follow this one, because another machine has more of their data; "
@@ -48,6 +53,8 @@ def run(context: Context) -> None:
     options = context.options
     for address in options["members"]:
         check_address(address)
+    if options["lose_later_writes"] and not options["fail_request"]:
+        raise CommandError("--lose-later-writes needs --fail-request")
     groups = [context] if options["alone"] or options["fail_request"] else context.groups()
     plans: dict[str, Plan] = {}
     for group in groups:
@@ -56,7 +63,12 @@ def run(context: Context) -> None:
             plan = _plan_among_others(group, members, follower=group is not context)
         else:
             with command_errors():
-                plan = plan_recovery(group.config, members, fail_request=options["fail_request"])
+                plan = plan_recovery(
+                    group.config,
+                    members,
+                    fail_request=options["fail_request"],
+                    lose_later_writes=options["lose_later_writes"],
+                )
         if isinstance(plan, str):
             context.write(f"{group.alias}: skipped, because {plan}.\n")
         else:

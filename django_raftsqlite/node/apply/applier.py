@@ -28,7 +28,7 @@ from ...sqlite.locks import Locks
 from ...sqlite.machine import StateMachine
 from ...sqlite.room import explain, of_disks
 from ...sqlite.summary import requests_in
-from ...sqlite.tables import Archive
+from ...sqlite.tables import Archive, State
 from ...sqlite.whole import Whole
 from ..integrity.divergence import Digests
 from ..messages import Host, Outcomes
@@ -331,6 +331,11 @@ class Applier:
     def layout(self) -> Layout:
         """The layout of the file."""
         return self._machine.file.layout
+
+    @property
+    def committed_state(self) -> State:
+        """The state after the last entry in the file; any thread."""
+        return self._machine.state
 
     @property
     def archive(self) -> Archive | None:

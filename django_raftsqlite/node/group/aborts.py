@@ -14,6 +14,7 @@ from ...raft.motions import SINCE, Motion, Step
 from ...sqlite.aborts import Abort, Cause, Work, decode_abort, encode_abort, verbs_in
 from ...sqlite.entry import OLDEST, RequestId, decode_entry
 from ...sqlite.errors import MalformedEntry
+from ...sqlite.later_writes import LaterWrites
 from ..messages import Message
 from ..status_types import AbortedStatus, UndecidedStatus
 
@@ -28,6 +29,8 @@ PATIENCE = 10.0
 """Seconds that a leader waits for the promise of a member that is not at work on the entry."""
 LONGEST_TICK = 1.0
 """Seconds that one tick counts for the budget at most: a process that was suspended has not worked meanwhile."""
+COUNTED_BYTES = 256 * 1024
+"""Bytes of the log whose writes are counted in one tick."""
 NO_REQUEST, HELD = -1, -2
 """Positions in a :class:`Standing`: no request is to blame, or the member has only held the entry back."""
 KEY = "abort"
@@ -109,6 +112,7 @@ class Aborts:
         self._vacuum = 0, False
         self._waits = 0, 0.0
         self._order: tuple[int, int, str] | None = None
+        self._later: LaterWrites | None = None
         self.standing: Standing | None = None
         self.latest: AbortedStatus | None = None
 
@@ -130,6 +134,7 @@ class Aborts:
             self._core.report_soon()
         if view.role == "leader" and view.established:
             self._lead(view)
+        self._count_later_writes(view)
 
     def order(self, order: tuple[int, int, str] | None) -> None:
         """Ask for the abort of a request (entry and position) in an operator's name, or stop asking (None)."""
@@ -317,6 +322,20 @@ class Aborts:
 
     # For people
 
+    def _count_later_writes(self, view: RaftView) -> None:
+        """Count some more of the writes behind a request that an operator has to decide about."""
+        if self.standing is None:
+            self._later = None
+        elif (undecided := self.undecided(view)) is not None and undecided["abortable"]:
+            entry, position, later = undecided["index"], undecided["position"], self._later
+            if later is None or (later.entry, later.position) != (entry, position):
+                state = self._applier.committed_state
+                if state.applied_index >= entry:  # it was applied just now
+                    return
+                later = self._later = LaterWrites(entry, position, state)
+            for each in self._driver.entries(later.index + 1, view.commit_index, COUNTED_BYTES):
+                later.add(*each)
+
     def undecided(self, view: RaftView) -> UndecidedStatus | None:
         """Describe the request that no voter in reach has applied, and that the group cannot abort by itself."""
         standing = self.standing
@@ -343,7 +362,21 @@ class Aborts:
                 "start the members that are down, or run `manage.py raft abort`"
             )
         text = f"log entry {entry} cannot be applied ({standing.reason}): {advice}"
-        return {"index": entry, "position": standing.position, "abortable": not (past or older), "text": text}
+        position, later = standing.position, self._later
+        status: UndecidedStatus = {
+            "index": entry,
+            "position": position,
+            "abortable": not (past or older),
+            "text": text,
+        }
+        if later is not None and (later.entry, later.position) == (entry, position) and _all_counted(later, view):
+            status["later_writes"] = {"dependent": later.dependent, "text": str(later)}
+        return status
+
+
+def _all_counted(later: LaterWrites, view: RaftView) -> bool:
+    """Return whether the count covers all committed entries. Those of earlier leaders precede the present term."""
+    return view.leader is not None and later.term == view.term and later.index >= view.commit_index
 
 
 def _sound(reports: Mapping[str, Message]) -> dict[str, Message]:

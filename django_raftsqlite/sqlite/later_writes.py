@@ -1,0 +1,177 @@
+"""Counts what failing a committed request would do to the writes behind it in the log.
+
+A member that has applied the request may have served on for hours. The others hold its writes only in their logs,
+and cannot know which of them were acknowledged. So all numbers are upper bounds.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+import msgpack
+
+from .entry import (
+    Item,
+    ItemKind,
+    RequestId,
+    Transaction,
+    decode_entry,
+    decode_transaction,
+    make_transaction,
+    without_seen,
+)
+from .errors import MalformedEntry
+from .parts import decode_part, decode_parted
+from .restoring import decode_restore
+from .tables import State
+from .text import tokens, traits
+
+REMEMBERED = 10_000
+"""The number of recent requests among which a resent one is recognized."""
+
+
+@dataclass(slots=True)
+class Tally:
+    """A number of writes, and the leader's clock at the first and the last one, in ms; 0 if it is unknown."""
+
+    count: int = 0
+    first: int = 0
+    last: int = 0
+
+    def add(self, clock: int) -> None:
+        """Count one more write."""
+        self.count += 1
+        if clock:
+            self.first, self.last = min(self.first or clock, clock), max(self.last, clock)
+
+    def describe(self, noun: str) -> str:
+        """Return the number and the time span in words."""
+        text = f"{self.count} later {noun}{'' if self.count == 1 else 's'}"
+        return f"{text}, from {_moment(self.first)} to {_moment(self.last)} UTC," if self.first else text
+
+
+class LaterWrites:
+    """The writes behind the request at ``position`` in the log entry ``entry``. ``state`` is that before the entry.
+
+    - ``lost`` were written against a state or a schema that will never exist, and would end as conflicts.
+    - ``renumbered`` are autocommit inserts that returned their rows, in a table whose ids the request changes.
+    - ``rerun`` are all other writes. They would run on other data than on a member that has applied the request.
+
+    Pass the entries from ``entry`` on to :meth:`add`, in order. ``index`` and ``term`` are those of the latest.
+    """
+
+    def __init__(self, entry: int, position: int, state: State) -> None:
+        self.entry, self.position = entry, position
+        self.index, self.term = entry - 1, 0
+        self.lost, self.renumbered, self.rerun = Tally(), Tally(), Tally()
+        self._base, self._definitions = state.base, state.definitions
+        self._earlier: set[bytes] = set()
+        self._recent: OrderedDict[RequestId, None] = OrderedDict()
+        self._heads: dict[RequestId, Transaction] = {}
+        self._tables: set[str] | None = None  # in which the request adds or deletes rows; None if unknown
+
+    @property
+    def dependent(self) -> int:
+        """The number of writes that were based on the request."""
+        return self.lost.count + self.renumbered.count
+
+    def __str__(self) -> str:
+        effects = [
+            (self.lost, "transaction", "would be LOST too"),
+            (self.renumbered, "autocommit insert", "could get other ids than the application was given"),
+            (self.rerun, "write", "would run again without the request, and could get other ids or results"),
+        ]
+        return "\n".join(f"Up to {tally.describe(noun)} {effect}." for tally, noun, effect in effects if tally.count)
+
+    def add(self, index: int, term: int, payload: bytes) -> None:
+        """Count the writes in the next entry of the log."""
+        self.index, self.term = index, term
+        if not payload:
+            return
+        try:
+            entry = decode_entry(payload)
+            for position, (item, _) in enumerate(map(without_seen, entry.items)):
+                request, transaction = self._decode(item)
+                if item.kind is ItemKind.PART and (index, position) == (self.entry, self.position):
+                    part = decode_part(item.payload)  # its whole transaction fails with it
+                    request = RequestId(part.request.origin, part.sequence)
+                if request is None or not self._is_new(request):
+                    continue
+                if (index, position) < (self.entry, self.position):
+                    self._earlier.add(request.to_bytes())
+                elif (index, position) > (self.entry, self.position):
+                    self._tally_of(transaction).add(entry.clock)
+                elif transaction is not None and transaction.statements:
+                    self._tables = _tables_with_other_ids(transaction)
+        except MalformedEntry:
+            self.lost.add(0)  # a newer release may have written it
+
+    def _decode(self, item: Item) -> tuple[RequestId | None, Transaction | None]:
+        """Return the id of the write in an item, and what is known of it. A parted one lacks its statements."""
+        if item.kind is ItemKind.TRANSACTION:
+            transaction = decode_transaction(item.payload)
+            return transaction.request, transaction
+        if item.kind is ItemKind.PARTED_TRANSACTION:
+            request = decode_parted(item.payload).request
+            return request, self._heads.pop(request, None)
+        if item.kind is ItemKind.RESTORE:
+            return decode_restore(item.payload).request, None
+        if item.kind is ItemKind.PART and (part := decode_part(item.payload)).number == 0:
+            with suppress(TypeError, ValueError, msgpack.UnpackException):  # the part of a restore has no head
+                unpacker = msgpack.Unpacker(strict_map_key=False, unicode_errors="surrogatepass")
+                unpacker.feed(part.data)
+                head = [unpacker.unpack() for _ in range(unpacker.read_array_header() - 1)]
+                self._heads[RequestId(part.request.origin, part.sequence)] = make_transaction(head[:7], ())
+        return None, None
+
+    def _is_new(self, request: RequestId) -> bool:
+        if request in self._recent:
+            return False
+        self._recent[request] = None
+        if len(self._recent) > REMEMBERED:
+            self._recent.popitem(last=False)
+        return True
+
+    def _tally_of(self, transaction: Transaction | None) -> Tally:
+        if transaction is None:  # a restore, or a transaction whose first part is older than the request
+            return self.rerun
+        base = transaction.base
+        if base is not None:
+            newer = base.lineage != self._base.lineage or base.version > self._base.version
+            return self.lost if newer and base.last not in self._earlier else self.rerun
+        if (transaction.definitions or 0) > self._definitions:
+            return self.lost
+        return self.renumbered if self._returns_other_ids(transaction) else self.rerun
+
+    def _returns_other_ids(self, transaction: Transaction) -> bool:
+        tables = self._tables
+        if not transaction.statements:
+            return tables is None or bool(tables)
+        return any(
+            (found := traits(each.sql)).insert and found.may_return and (tables is None or _table(each.sql) in tables)
+            for each in transaction.statements
+        )
+
+
+def _tables_with_other_ids(transaction: Transaction) -> set[str]:
+    """Return the tables in which a transaction adds or deletes rows, judging by its statements."""
+    texts = {statement.sql for statement in transaction.statements}
+    return {_table(sql) for sql in texts if traits(sql).verb in {"INSERT", "REPLACE", "DELETE"}}
+
+
+def _table(sql: str) -> str:
+    """Return the table of an INSERT or a DELETE, in lower case."""
+    depth, found = 0, tokens(sql)
+    for token in found:
+        depth += (token.text == "(") - (token.text == ")")
+        if depth == 0 and token.text.upper() in {"INTO", "FROM"}:
+            names = [each.name.lower() for _, each in zip(range(3), found, strict=False)]
+            return names[-1] if names[1:2] == ["."] else "".join(names[:1])
+    return ""
+
+
+def _moment(clock: int) -> str:
+    return f"{datetime.fromtimestamp(clock / 1000, UTC):%Y-%m-%d %H:%M}"
