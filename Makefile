@@ -13,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # Two runs of pip must not write to one environment.
 .NOTPARALLEL:
-.PHONY: install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-modes bench-orm bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-backups simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
+.PHONY: full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-modes bench-orm bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-backups simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
 
 # The second is for what newer versions of pip build packages with.
 LOCKED := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
@@ -64,6 +64,9 @@ real-deploy: $(INSTALLED)  ## The tutorial and deploy.sh on Debian hosts with re
 pictures: $(INSTALLED)  ## The pictures of the admin page, into docs/images. Needs Chromium.
 	RAFTSQLITE_SCREENSHOTS=1 $(BIN)/python -m pytest tests/process/test_admin_page.py::test_pictures_of_the_page
 
+full-disks: $(INSTALLED)  ## Three equal disks of 200 MB fill by inserts, by an import and by uploads. Needs root.
+	DISK_MEGABYTES=200 ROW_BYTES=1000 $(BIN)/python -m pytest tests/process/test_filling_disks.py --quiet --capture=no
+
 django-slice: $(INSTALLED)  ## A choice of Django's own tests, three ways, on Django 5.2 and 6.1.
 	$(BIN)/python -m pytest tests/django_suite
 
@@ -75,6 +78,7 @@ lint: $(WITH)lint $(WITH)test-quick  ## mypy reads the optional libraries, too.
 
 docs: $(WITH)docs  ## The documentation, into docs/_build; any warning is an error.
 	$(BIN)/python docs/generate_commands.py
+	$(BIN)/python docs/generate_api.py
 	$(BIN)/python -m sphinx --fail-on-warning --keep-going --quiet --builder html docs docs/_build
 
 package: $(WITH)package  ## Wheel and sdist into dist/, checked; the wheel is installed and used in an empty environment.

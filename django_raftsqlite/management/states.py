@@ -206,8 +206,9 @@ class States:
         return State(manifest, manifest.index, manifest.moment, what)
 
     def _replay(self, kept: Kept, target: Target, path: Path, *, current: bool) -> State:
+        warn = self._warn if self.for_file else None
         try:
-            reached = replay(self.cluster.config, kept, target, path, progress_for(self.cluster))
+            reached = replay(self.cluster.config, kept, target, path, progress_for(self.cluster), warn=warn)
         except NoMoment as error:
             hidden = [each for each in self.alike if each.origin not in {own.origin for own in self.backups}]
             if hidden:
@@ -218,6 +219,9 @@ class States:
         if not reached.complete and not current:
             what += " (the archive ends there)" if target == NEWEST else " (the archive lacks any later writes)"
         return State(reached.base, reached.index, target.time or time, what)
+
+    def _warn(self, problem: str) -> None:
+        self.cluster.command.stderr.write(f"Warning: {problem}. The file is written anyway: check its content.")
 
     def _tell_of_newer(self, chosen: Manifest) -> None:
         for each in self.manifests if self.name is None else ():

@@ -20,6 +20,9 @@ from .events import Observer
 from .requests import Request
 from .status_types import NodeStatus
 
+Availability = Literal["leader", "election", "down"]
+"""Whether a node can write: it has a leader, it is about to get one, or neither."""
+
 
 @dataclass(frozen=True, slots=True)
 class TLSFiles:
@@ -485,10 +488,19 @@ class Backend(Protocol):
         """
 
     def permit_reads(self, *, timeout: float) -> None:
-        """Return when this node's file may be read: see :class:`~.integrity.read_gate.ReadGate`.
+        """Return when this node's file may be read: see :class:`~.serving.Serving`.
 
         A process needs to ask only once. Raises Unavailable.
         """
+
+    def require_content(self, *, timeout: float) -> None:
+        """Raise Unavailable if the node has never caught up with its cluster, and does not do so soon.
+
+        Unlike :meth:`permit_reads`, this does not wait for founders that are slow to start.
+        """
+
+    def availability(self) -> Availability:
+        """Return whether a write can expect an answer."""
 
     def read_barrier(self, *, timeout: float) -> None:
         """See Node."""

@@ -55,8 +55,6 @@ from .group.transactions import EndRequests, Transactions
 from .integrity.divergence import PREFIX as DIVERGENCE
 from .integrity.divergence import Divergence
 from .integrity.note import FileNote
-from .integrity.read_gate import ReadGate
-from .integrity.start_gate import StartGate
 from .integrity.startup_comparison import ORDER_EVERY, StartupComparison
 from .integrity.suspect import FileHealth
 from .integrity.verification import PREFIX as VERIFIED
@@ -70,6 +68,7 @@ from .members_file import is_alone
 from .messages import Message
 from .protocol import SHARED_CLOCK, VERIFY, Protocol
 from .report import Report
+from .serving import Serving
 from .startup import open_machine, raft_config
 from .telemetry.catching_up import CatchingUp
 from .telemetry.clocks import LogTime, is_log_time
@@ -179,8 +178,17 @@ class HostedNode(Calls):
             patience=self._patience,
             clocks=self._measures.clocks,
         )
-        self._shown = ReadGate(self._note, self._applied)
-        self._start_gate = StartGate(driver, core, self._applied, takes_over=bool(backends and backends.may_read))
+        self._serving = Serving(
+            config,
+            driver,
+            core,
+            applier,
+            self._note,
+            host=self,
+            clock=self._patience,
+            unavailable=self._unavailable,
+            takes_over=bool(backends and backends.may_read),
+        )
         self._group_commit = GroupCommit(driver, core, self._turns)
         self._protocol = Protocol(address, config.protocols, self, driver, core)
         self._receipts = Receipts(driver, self._applied)
@@ -256,8 +264,7 @@ class HostedNode(Calls):
             self._seeker.start()
         if self._archiver is not None:
             self._archiver.start()
-        self._driver.call(self._shown.begin, self.config.address, self._driver, self._core.barrier)
-        self._driver.call(self._start_gate.begin, self.config.address)
+        self._driver.call(self._serving.begin)
         self._driver.call(self._tick)
 
     def close(self, *, hand_over: bool = True) -> None:
@@ -383,6 +390,7 @@ class HostedNode(Calls):
         if self._rests:
             self._look_in(TICK)
         self._measures.on_view(view)
+        self._serving.on_view(view)
         self._core.on_view(view)
 
     def _note_members(self, view: RaftView) -> None:
@@ -436,11 +444,11 @@ class HostedNode(Calls):
         self._aborts.tick(view)
         self._disk_space.tick()
         self._core.tick()
-        self._measures.tick(self._core.barrier, version=self._applier.state.base.version, applied=self._applied.index)
+        self._serving.tick(view)
+        version = self._applier.state.base.version
+        self._measures.tick(self._serving.when_caught_up, version=version, applied=self._applied.index)
         own = {"applied": self._applied.index, "receiving": self._upkeep.receiving}
         self._catching_up.tick({**heard, self.config.address: own}, view.commit_index)
-        self._shown.tick()
-        self._start_gate.tick(view)
         self._membership.tick()
         self._agreement.tick()
         self._note_members(view)

@@ -21,7 +21,7 @@
   ``whole`` is how a stopped node leaves it, and ``forking`` keeps forked children away from it. ``room`` finds room
   for its temporary files, and ``cleanup`` recognizes the transactions that a full disk still admits.
 - An entry that cannot be applied: ``aborts`` is how the group leaves out one of its requests, and ``summary`` tells
-  people what it asks for.
+  people what it asks for. ``later_writes`` counts the writes that were based on such a request.
 - Another file in its place: ``replacing`` puts it there. ``copying`` makes and reads copies, for members that lag.
   ``restoring`` is for a restore, which replaces all tables of the group but our own, and ``recognition`` for what is
   not a database.
