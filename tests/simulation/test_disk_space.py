@@ -1,0 +1,100 @@
+"""The leader refuses writes for which too few voters have room. The tests say how much each disk has free."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from unittest import mock
+
+from django_raftsqlite.exceptions import Unavailable
+from django_raftsqlite.node.disk_space import MIB, DiskSpace
+from django_raftsqlite.sqlite import room
+
+from .scripted import scripted
+
+INSERT = "INSERT INTO note(body) VALUES (?)"
+DISK = 100_000 * MIB
+
+
+@contextmanager
+def cluster():
+    """Yield a cluster whose ``leave(size, *machines)`` sets free space, and waits for the reports."""
+    free = {}
+    with (
+        mock.patch.object(room, "disk_space", lambda folder: (DISK, free.get(folder, DISK))),
+        scripted() as made,
+    ):
+
+        def leave(size, *machines):
+            free.update({machine.disk.folder: size for machine in machines or made.machines})
+            made.let_pass(3.5)
+
+        made.leave = leave
+        assert write(made, "CREATE TABLE note(id INTEGER PRIMARY KEY, body)") is None
+        yield made
+
+
+def write(made, *statements, body=b"x"):
+    """Run statements in one transaction on a follower, and return the error, if any."""
+
+    def act(connection):
+        for sql in statements if len(statements) == 1 else ("BEGIN", *statements, "COMMIT"):
+            connection.execute(sql, (body,) if "?" in sql else ())
+
+    return made.do(made.second, act).result
+
+
+def notes(made):
+    return made.do(made.second, lambda connection: connection.execute("SELECT count(*) FROM note").fetchall()).result
+
+
+def is_full(error):
+    return isinstance(error, Unavailable) and error.reason == "full" and "database or disk is full" in str(error)
+
+
+def test_writes_are_refused_only_while_a_majority_lacks_room():
+    with cluster() as made:
+        made.leave(MIB, made.third)
+        assert write(made, INSERT) is None
+        made.leave(MIB, made.first)
+        error = write(made, INSERT)
+        assert is_full(error) and is_full(write(made, INSERT, INSERT))
+        assert [f"{each.address} has 1 MiB free" in str(error) for each in (made.first, made.second, made.third)] == [
+            True,
+            False,
+            True,
+        ]
+        assert notes(made) == [(1,)]
+        made.leave(DISK, made.first)
+        assert write(made, INSERT) is None
+
+
+def test_the_last_report_of_an_unreachable_member_refuses_nothing():
+    with cluster() as made:
+        made.leave(MIB, made.first, made.third)
+        assert is_full(write(made, INSERT))
+        made.silence(made.third)
+        made.let_pass(11.0)
+        assert write(made, INSERT) is None
+
+
+def test_a_small_site_on_a_large_disk_that_is_nearly_full_keeps_writing():
+    with cluster() as made:
+        made.leave(10 * MIB)
+        assert write(made, INSERT, body=bytes(100_000)) is None
+
+
+def test_a_transaction_that_deletes_may_use_the_floor_and_one_that_only_deletes_always_passes():
+    with cluster() as made:
+        made.leave(MIB)
+        assert write(made, INSERT, "DELETE FROM note") is None
+        made.leave(MIB // 8)
+        assert is_full(write(made, INSERT, "DELETE FROM note"))
+        assert write(made, "DELETE FROM note") is None
+
+
+def test_bytes_that_were_committed_since_the_reports_count():
+    with cluster() as made:
+        made.leave(3 * MIB)
+        with mock.patch.object(DiskSpace, "_measure"):
+            errors = [write(made, INSERT, body=bytes(100_000)) for _ in range(5)]
+        assert errors[0] is None and is_full(errors[-1])
