@@ -18,6 +18,9 @@ from django.db import connection, transaction
 from ledger.models import Account, Event
 from ledger.services import transfer
 
+from django_raftsqlite import batches, concurrent, reads
+from django_raftsqlite.keys import Namespace
+from django_raftsqlite.locks import lock
 from django_raftsqlite.sqlite.scratch import Scratch
 
 ACCOUNTS = 64
@@ -67,9 +70,42 @@ def operation(name: str, client: int) -> Operation:
         rows = Event.objects.filter(pk__gte=first + rng.randrange(EVENTS - PAGE)).order_by("pk")[:PAGE]
         assert len(list(rows)) == PAGE
 
-    return {"create": create, "update": update, "transfer": move, "get": get, "page": page}[
-        name.removeprefix("busy-")
-    ]
+    def batch() -> None:
+        batches.execute([("UPDATE ledger_account SET balance = balance - 1 WHERE id = %s", [mine.pk])] * 2)
+
+    def move_concurrently() -> None:
+        with concurrent():
+            move()
+
+    def locked() -> None:
+        with lock("measured") as held, held.atomic():
+            create()
+
+    def get_newest() -> None:
+        with reads("leader"):
+            get()
+
+    operations: dict[str, Operation] = {
+        "create": create,
+        "update": update,
+        "transfer": move,
+        "get": get,
+        "page": page,
+        "batch": batch,
+        "key": lambda: Namespace("measured").set("key", 1),
+        "concurrent": move_concurrently,
+        "locked": locked,
+        "newest": get_newest,
+    }
+    return operations[name.removeprefix("busy-")]
+
+
+def once(name: str) -> float:
+    """Run an operation once, and return the seconds that it took."""
+    run = operation(name, 0)
+    began = time.monotonic()
+    run()
+    return time.monotonic() - began
 
 
 def measure(name: str, clients: list[int], start: float, seconds: float) -> list[list[int]]:
@@ -184,5 +220,5 @@ def finish() -> None:
 
 
 VERBS: dict[str, Callable[..., Any]] = {
-    verb.__name__: verb for verb in (prepare, measure, trickle, ballast, write, memory, compare, profile)
+    verb.__name__: verb for verb in (prepare, once, measure, trickle, ballast, write, memory, compare, profile)
 } | {"open": open_node, "migrate": prepare}
