@@ -27,6 +27,9 @@ class Chaos:
     has a second process that attaches to the first, and takes the node over when that dies.
     """
 
+    rest = 0.0
+    """Seconds that each thread of the load rests after an operation, on average."""
+
     def __init__(
         self, cluster: Cluster, rng: random.Random, kinds: dict[str, tuple[int, ...]], *, guests: bool = False
     ) -> None:
@@ -40,7 +43,7 @@ class Chaos:
         self._protocols.mkdir()
         self._histories = cluster.folder / "histories"
         self._histories.mkdir()
-        self._guests: dict[ClusterNode, Worker] = {node: node.attach() for node in cluster} if guests else {}
+        self._guests: dict[ClusterNode, Worker] = {node: self._attach(node) for node in cluster} if guests else {}
         self.disturbed: Counter[str] = Counter()
         self.began = time.monotonic_ns()
 
@@ -58,7 +61,11 @@ class Chaos:
             tag=tag,
             kinds={kind: threads[node.index] for kind, threads in self._kinds.items()},
             history=history,
+            rest=self.rest,
         )
+
+    def _attach(self, node: ClusterNode) -> Worker:
+        return node.attach()
 
     def start(self) -> None:
         """Load in all processes."""
@@ -176,7 +183,7 @@ class Chaos:
             node.start()
             self.load(node)
         else:
-            self._guests[node] = node.attach()
+            self._guests[node] = self._attach(node)
             self.load(node, self._guests[node])
 
     def _links(self, kind: str, victim: ClusterNode) -> list[tuple[ClusterNode, ClusterNode]]:

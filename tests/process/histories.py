@@ -92,6 +92,27 @@ class Histories:
                 break
             self._pause(rng.uniform(0, 0.01 * 2**attempt))
 
+    def read(self, text: str, rng: random.Random) -> None:
+        """Run one operation that only reads. A thread that never writes goes on where the writers wait."""
+        if self._connected(text):
+            rng.choices([self._look, self._audit], [3, 1])[0](text, rng)
+
+    def append(self, text: str, padding: int) -> bool:
+        """Append once, in a transaction with ``padding`` further bytes. Return whether that was acknowledged."""
+        (key,) = self._keys(random.Random(text), 1)
+        acknowledged = False
+
+        def run(answers: dict[int, Any]) -> None:
+            nonlocal acknowledged
+            with transaction.atomic():
+                _append(key, text)
+                _add("in no list", random.Random(text).randbytes(padding // 2).hex())
+            acknowledged = True
+
+        if self._connected(text):
+            self._run(text, [Append(key, text)], run, how=f"with {padding} bytes")
+        return acknowledged
+
     def _connected(self, text: str) -> bool:
         """Connecting executes nothing; it fails with a plain OperationalError while the host stands still."""
         if connection.connection is not None:

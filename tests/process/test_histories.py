@@ -42,16 +42,21 @@ def test_writes_are_strictly_serializable_and_applied_exactly_once_whatever_happ
     chaos.disturb_processes_at_random(partitions, soak_seconds)
     chaos.stop()
     state = cluster.converge()
+    check_history(chaos, keys, state)
+    check_that_much_was_seen(chaos.history())
+
+
+def check_history(chaos: Chaos, keys: list[str], state: dict[str, object]) -> None:
+    """Check that all operations fit one order, which ends with what each process reads now, in equal files."""
     history = chaos.history()
     final = [looked(f"final of {worker.pid}", worker, keys) for worker in chaos.processes()]
 
     print_figures(chaos, history, state)
     record = chaos.record()
     assert not record.wrong, record.wrong[:10]
-    anomalies = check_lists([*history, *final]) + check_money(cluster, history)
+    anomalies = check_lists([*history, *final]) + check_money(chaos.cluster, history)
     assert not anomalies, report(anomalies)
-    check_files(cluster.nodes)
-    check_that_much_was_seen(history)
+    check_files(chaos.cluster.nodes)
 
 
 def looked(name: str, worker: Worker, keys: list[str]) -> Operation:

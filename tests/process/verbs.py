@@ -22,7 +22,7 @@ from django_raftsqlite.node import registry
 from django_raftsqlite.notices import listen, notify
 from django_raftsqlite.tokens import encode
 
-from . import fatal
+from . import fatal, histories
 from .contention import contend
 from .counting import Counting, events_of
 from .histories import Undone, read_lists
@@ -67,6 +67,11 @@ def hear_notices(number: int) -> list[Any]:
 def back_up(folder: str) -> None:
     """`raft backup`, into a folder."""
     call_command("raft", "backup", folder, verbosity=0)
+
+
+def raft(words: list[str]) -> None:
+    """Run `manage.py raft` in this process."""
+    call_command("raft", *words)
 
 
 def create(text: str) -> int:
@@ -186,11 +191,22 @@ def lists(keys: list[str], level: Level) -> dict[str, list[str]]:
         return read_lists(keys)
 
 
-def start_load(path: str, seed: int, tag: str, kinds: dict[str, int], history: dict[str, Any] | None = None) -> None:
+def start_load(path: str, **options: Any) -> None:
     """Begin to work; see workloads."""
     global _load  # noqa: PLW0603 - one load per process
     assert _load is None
-    _load = Load(Path(path), seed=seed, tag=tag, kinds=kinds, history=history)
+    _load = Load(Path(path), **options)
+
+
+def append(padding: int = 0) -> bool:
+    """Add one write to the history of the running load, and return whether it was acknowledged."""
+    assert _load is not None
+    return _load.append(padding)
+
+
+def sabotage_reads() -> None:
+    """Answer the load's reads from the local file, whatever their level. The checkers have to notice that."""
+    histories.reads = lambda _level: reads("local")
 
 
 def stop_load() -> None:
@@ -231,6 +247,7 @@ VERBS: dict[str, Callable[..., Any]] = {
         status,
         migrate,
         back_up,
+        raft,
         send_notice,
         listen_to_notices,
         hear_notices,
@@ -255,6 +272,8 @@ VERBS: dict[str, Callable[..., Any]] = {
         die_at,
         fork,
         start_load,
+        append,
+        sabotage_reads,
         stop_load,
         count_up,
         stop_counting,

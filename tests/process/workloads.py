@@ -7,6 +7,7 @@ is one write(2) on a descriptor with O_APPEND, so that kill -9 loses no line who
 
 from __future__ import annotations
 
+import itertools
 import json
 import os
 import random
@@ -53,12 +54,23 @@ class Protocol:
 class Load:
     """Threads that work until told to stop; ``kinds`` maps the methods below to how many run each.
 
-    ``history`` has the file, the node and the start of what is recorded by the kind of that name.
+    ``history`` has the file, the node and the start of what is recorded by the kind of that name. Each thread rests
+    for ``rest`` seconds on average after each operation.
     """
 
     def __init__(
-        self, protocol: Path, *, seed: int, tag: str, kinds: dict[str, int], history: dict[str, Any] | None = None
+        self,
+        protocol: Path,
+        *,
+        seed: int,
+        tag: str,
+        kinds: dict[str, int],
+        history: dict[str, Any] | None = None,
+        rest: float = 0.0,
     ) -> None:
+        self._tag = tag
+        self._rest = rest
+        self._appends = itertools.count()
         self._protocol = Protocol(protocol)
         self._stop = threading.Event()
         self._recorder: Recorder | None = None
@@ -86,6 +98,10 @@ class Load:
         if self._recorder is not None:
             self._recorder.close()
 
+    def append(self, padding: int) -> bool:
+        """Add one recorded write in the calling thread, and return whether it was acknowledged."""
+        return self._histories.append(f"{self._tag}.probe.{next(self._appends)}", padding)
+
     def _run(self, kind: str, who: str, rng: random.Random) -> None:
         try:
             work: Callable[[str, random.Random], None] = getattr(self, f"_{kind}")
@@ -93,6 +109,8 @@ class Load:
             while not self._stop.is_set():
                 number += 1
                 work(f"{who}.{number}", rng)
+                if self._rest:
+                    self._stop.wait(rng.uniform(0, 2 * self._rest))
         except BaseException as error:  # a thread that dies silently would weaken the test
             self._protocol.write("wrong", kind, who, f"{type(error).__name__}: {error}")
             raise
@@ -183,6 +201,10 @@ class Load:
     def _recorded(self, text: str, rng: random.Random) -> None:
         """Whatever an application does, recorded."""
         self._histories.work(text, rng)
+
+    def _looking(self, text: str, rng: random.Random) -> None:
+        """Only the reads of the recorded work."""
+        self._histories.read(text, rng)
 
     def _audit(self, text: str, rng: random.Random) -> None:
         """Whatever is read, however: the total is what it was at the start."""
