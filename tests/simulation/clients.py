@@ -101,6 +101,7 @@ class Client:
             (3, self._large),
             (1, self._schema),
             (30 * self.simulation.scenario.locks, self._lock),
+            (60 * self.simulation.scenario.bulky, self._bulk),
         ]
         if self.simulation.scenario.services:
             services = Services(self, connection)
@@ -184,6 +185,19 @@ class Client:
             return
         if found != rows and (found or not self.simulation.scenario.restores):
             raise Violation(f"{self.name} created the row {rows}, and finds {found}")
+
+    def _bulk(self, connection: Connection) -> None:
+        """Insert a large row or, less often, delete all of them."""
+        try:
+            if self.random.random() < 0.05:
+                connection.execute("DELETE FROM bulk")
+            else:
+                size = self.random.randrange(5_000 if self.simulation.scenario.small_parts else 60_000)
+                connection.execute("INSERT INTO bulk (data) VALUES (?)", (bytes(size),))
+        except CommitOutcomeUnknown:
+            return
+        except OperationalError as error:
+            self.expect(error)
 
     def _autocommit(self, connection: Connection) -> None:
         """One statement that reads, counts and writes, and is tried first."""

@@ -19,6 +19,7 @@ from .world import Process, World
 
 VFS_NAME = "simulated"
 SECTOR = 512
+AMPLE_BYTES = 2**40
 _JULIAN_EPOCH_MS = 210_866_760_000_000
 
 
@@ -38,7 +39,7 @@ class Disk:
     """One machine's disk: the files below ``folder``.
 
     ``broken`` makes writes of files whose name contains it fail with an I/O error, ``full`` those that make a file
-    grow. A new file may be lost with its name until its folder was synced.
+    grow. With a ``capacity``, writes fail once the files would exceed that many bytes together. A new file may be lost with its name until its folder was synced.
     """
 
     def __init__(self, world: World, folder: Path) -> None:
@@ -46,11 +47,23 @@ class Disk:
         self.folder = folder
         self.broken: str | None = None
         self.full = False
+        self.capacity: int | None = None
         self.cramped = False  # only the WAL of the database cannot grow
         self.failures = 0
         self._unsynced: dict[int, list[_Change]] = {}  # by inode: another file may be put at a path
         self._unnamed: dict[int, Path] = {}  # new files that their folder may not name yet
         folder.mkdir()
+
+    def used(self) -> int:
+        return sum(
+            path.stat().st_size for path in self.folder.rglob("*") if path.is_file() and path.suffix[-4:] != "-shm"
+        )
+
+    def space(self) -> tuple[int, int]:
+        """Return the size of the disk, and the free bytes."""
+        if self.capacity is None:
+            return AMPLE_BYTES, 0 if self.full else AMPLE_BYTES
+        return self.capacity, 0 if self.full else max(self.capacity - self.used(), 0)
 
     def unsynced(self, path: str | Path) -> bool:
         """Whether a power failure could change the file, or take it away."""
@@ -116,12 +129,12 @@ class Disk:
 
     def changing(self, path: str, inode: int, file: apsw.VFSFile, offset: int, data: bytes) -> None:
         size = file.xFileSize()
-        self.check(path, offset + len(data) > size)
+        self.check(path, offset + len(data) - size)
         before = apsw.VFSFile.xRead(file, min(len(data), size - offset), offset) if offset < size else b""
         self.remember(inode, _Change(offset, before, data, size))
 
     def truncating(self, path: str, inode: int, file: apsw.VFSFile, to: int) -> None:
-        self.check(path, False)
+        self.check(path)
         size = file.xFileSize()
         before = apsw.VFSFile.xRead(file, size - to, to) if to < size else b""
         self.remember(inode, _Change(to, before, None, size))
@@ -131,7 +144,7 @@ class Disk:
         self._unsynced.setdefault(inode, []).append(change)
 
     def synced(self, path: str, inode: int) -> None:
-        self.check(path, False)
+        self.check(path)
         self._unsynced.pop(inode, None)
 
     def made(self, path: str, inode: int) -> None:
@@ -143,14 +156,14 @@ class Disk:
         """The folder is synced, and with it the names of its files."""
         self._unnamed = {inode: path for inode, path in self._unnamed.items() if path.parent != folder}
 
-    def check(self, path: str, grows: bool) -> None:
-        """Raise what the disk says to a write."""
+    def check(self, path: str, growth: int = 0) -> None:
+        """Raise what the disk says to a write that makes a file ``growth`` bytes longer."""
         if path.endswith("-shm"):
             return
         if self.broken is not None and self.broken in path:
             self.failures += 1
             raise apsw.IOError("the simulated disk failed")
-        if grows and (self.full or (self.cramped and path.endswith("db.sqlite3-wal"))):
+        if growth > 0 and (growth > self.space()[1] or (self.cramped and path.endswith("db.sqlite3-wal"))):
             self.failures += 1
             raise apsw.FullError("the simulated disk is full")
 
@@ -251,7 +264,7 @@ class Calls:
         disk, path = self._disk(descriptor)
         status = os.fstat(descriptor)
         try:
-            disk.check(path, offset + len(data) > status.st_size)
+            disk.check(path, offset + len(data) - status.st_size)
         except apsw.FullError as error:
             raise OSError(errno.ENOSPC, "the simulated disk is full") from error
         except apsw.IOError as error:
@@ -301,6 +314,9 @@ class DiskVFS(apsw.VFS):
 
     def _disk(self, path: str) -> Disk:
         return next(disk for disk in self.disks if path.startswith(f"{disk.folder}{os.sep}"))
+
+    def space(self, folder: Path) -> tuple[int, int]:
+        return self._disk(f"{folder}{os.sep}").space()
 
     def xOpen(self, name: object, flags: list[int]) -> apsw.VFSFile:
         if name is None:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from .simulation import Simulation
 
 
-DEADLY = {"kill", "power", "kill_in_call", "disk_error", "disk_full", "blink_all", "relapse", "cramp"}
+DEADLY = {"kill", "power", "kill_in_call", "disk_error", "disk_full", "blink_all", "relapse", "cramp", "crowd"}
 TRIES = 50
 
 
@@ -49,7 +49,7 @@ class Faults:
         for machine in simulation.machines:
             machine.slow_apply = machine.slow_sync = 0.0
             machine.hindered = machine.dreads = machine.disk.cramped = False
-            machine.disk.broken, machine.disk.full = None, False
+            machine.disk.broken, machine.disk.full, machine.disk.capacity = None, False, None
             if machine.process is not None:
                 machine.process.calls_left = None
                 machine.process.stalled_until = 0.0
@@ -62,7 +62,7 @@ class Faults:
 
         Such a write may stay unnoticed (docs/design.md, edge cases), so it is not for chance.
         """
-        members = self._simulation.machines if kind in {"blink_all", "relapse", "cramp"} else [machine]
+        members = self._simulation.machines if kind in {"blink_all", "relapse", "cramp", "crowd"} else [machine]
         return any(each.touched and (each.host is None or each.host.suspect is None) for each in members)
 
     def _machine(self, who: int) -> Machine | None:
@@ -217,6 +217,12 @@ class Faults:
         machine.excused = True
         machine.disk.full = True
         self._later(fault, lambda: self._mend(machine))
+
+    def _crowd(self, fault: Fault, machine: Machine) -> None:
+        """One disk, or all of them, have at most 3 MB left from now on. Ordinary writes do the rest."""
+        for each in [machine] if fault.other else self._simulation.machines:
+            each.excused = True
+            each.disk.capacity = each.disk.used() + int(fault.amount * 3_000_000)
 
     def _mend(self, machine: Machine) -> None:
         """The disk works again; the node that stopped is started again."""

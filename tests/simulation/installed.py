@@ -25,7 +25,7 @@ from django_raftsqlite.node.integrity import note, suspect
 from django_raftsqlite.node.log import archive, snapshot_source, snapshot_target
 from django_raftsqlite.raft import driver, flatfile, pinned
 from django_raftsqlite.raft import log as raft_log
-from django_raftsqlite.sqlite import clock, connections, copying, wal
+from django_raftsqlite.sqlite import clock, connections, copying, room, wal
 from django_raftsqlite.sqlite import vfs as replay_vfs
 
 from . import disk
@@ -171,6 +171,7 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
         simulated = _files_on(system)
         for each in (clock_file, snapshot_target, copying, wal, note, suspect, raft_log, flatfile):
             put(each, "files", simulated)
+        put(room, "disk_space", vfs.space)
         put(library, "monotonicTime", threads.time.monotonic)
         put(library, "random", chance)
         # Sets of members are gone through in the order of their hashes, which must not be addresses in memory.

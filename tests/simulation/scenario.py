@@ -36,6 +36,7 @@ class Scenario:
     ``services``: clients queue batches, and use keys and the log's clock.
     ``small_cache``: apply writes to the WAL before COMMIT, as it does in a large transaction.
     ``holds_cache``: nothing lingers, and authors wait for receipts.
+    ``bulky``: clients insert and delete rows that are large enough to fill a crowded disk.
     """
 
     seed: int
@@ -70,6 +71,7 @@ class Scenario:
     services: bool = False
     small_cache: bool = False
     holds_cache: bool = False
+    bulky: bool = False
 
     def without(self, faults: set[int]) -> Scenario:
         """The same with fewer faults."""
@@ -201,6 +203,12 @@ def make(seed: int, *, kinds: dict[str, int] | None = None) -> Scenario:
         faults.append(
             Fault(when, "congest", who, amount=round(links.random(), 4), lasts=round(links.random() * 2, 4))
         )
+    # And for disks that ordinary writes fill.
+    disks = random.Random(f"disks {seed}")
+    bulky = not spared and disks.random() < 0.15
+    for _ in range(bulky * disks.choice([1, 1, 2])):
+        when, who = round(disks.uniform(0.0, seconds / 2), 4), disks.randrange(nodes)
+        faults.append(Fault(when, "crowd", who, other=int(disks.random() < 0.25), amount=round(disks.random(), 4)))
     faults.sort(key=lambda fault: fault.at)
     return Scenario(
         seed=seed,
@@ -228,6 +236,7 @@ def make(seed: int, *, kinds: dict[str, int] | None = None) -> Scenario:
         spares=spares,
         restores=restores,
         archive=archive,
+        bulky=bulky,
         fixed_lease_timeout=random.Random(f"lease {seed}").random() < 0.3,
         locks=random.Random(f"locks {seed}").random() < 0.15,
         holds_cache=random.Random(f"cache {seed}").random() < 0.15,

@@ -15,7 +15,7 @@ import apsw
 
 from django_raftsqlite.dbapi.connection import Connection
 from django_raftsqlite.node import exactly_once as settling
-from django_raftsqlite.node import report, startup
+from django_raftsqlite.node import disk_space, report, startup
 from django_raftsqlite.node.apply import applier, attempts, reserve, stuck
 from django_raftsqlite.node.log import archive, compaction, snapshot_source
 from django_raftsqlite.raft import consensus, log, progress
@@ -245,6 +245,8 @@ class Simulation:
     def _set_up(self) -> None:
         def act(connection: Connection) -> None:
             set_up(connection, self.scenario.keys, services=self.scenario.services)
+            if self.scenario.bulky:
+                connection.execute("CREATE TABLE bulk (id INTEGER PRIMARY KEY, data)")
 
         leader = self.leader()
         assert leader is not None
@@ -360,6 +362,10 @@ def _settings(simulation: Simulation) -> list[tuple[Any, str, Any]]:
     ]
     if scenario.log_entries < 1000:
         settings += [(compaction, "LOOK_EVERY", 0.1), (snapshot_source, "PATIENCE", 0.1)]
+    if scenario.bulky:  # the disks are some hundred times smaller than real ones
+        settings += [(disk_space, "MIN_FLOOR_BYTES", 256 * 1024), (disk_space, "MIN_LIMIT_BYTES", 128 * 1024)]
+    if scenario.bulky and scenario.small_parts:
+        settings.append((disk_space, "PART_BYTES", 700))
     if scenario.restores:
         settings.append((restoring, "PART_BYTES", 20_000))
     if scenario.archive:

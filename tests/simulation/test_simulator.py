@@ -338,7 +338,7 @@ def test_the_seeds_hold_faults_of_all_kinds() -> None:
     assert kinds == {
         *scenarios.KINDS,
         *("foreign", "join", "remove", "wipe", "back_up", "restore", "storage_down", "hinder", "dread"),
-        *("poison", "cramp", "relapse", "congest"),
+        *("poison", "cramp", "relapse", "congest", "crowd"),
     }
     assert {scenario.nodes for scenario in made} == {1, 2, 3, 4, 5, 6, 7}
     for drawn in ("spared", "damaged", "reluctant", "links_break", "small_parts"):
