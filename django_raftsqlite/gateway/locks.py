@@ -6,6 +6,7 @@ import contextlib
 import logging
 import os
 import threading
+import time
 from collections.abc import Callable
 from typing import NoReturn
 
@@ -146,8 +147,17 @@ class Held:
             self._node.before_close.remove(self.release)
         if wait and self.lost is None and not _leave(self._node, self._wish, FAREWELL, claim):
             # Another transaction may have the write lease for longer than the caller should wait.
-            arguments = self._node, self._wish, self.lease, None
-            threading.Thread(target=_leave, args=arguments, name=self._thread.name, daemon=True).start()
+            threading.Thread(target=self._release_eventually, name=self._thread.name, daemon=True).start()
+
+    def _release_eventually(self) -> None:
+        """Try to give the lock back for as long as its lease. In a long outage, each attempt fails at once."""
+        deadline, request = monotonic() + self.lease, self._wish._replace(act=LockAction.RELEASE)
+        with contextlib.suppress(Error):
+            while (left := deadline - monotonic()) > 0:
+                with contextlib.suppress(Unavailable):
+                    _ask(self._node, request, left)
+                    return
+                time.sleep(AGAIN)
 
     def _until_due(self) -> float:
         return max(self.renewed + self.lease / RENEWALS - boottime(), 0.0)
@@ -170,7 +180,7 @@ class Held:
                 logger.debug("the lock %r has not been renewed yet: %s", self.fence.name, error)
         if self._release_later:
             flush_fenced(self._node, self.fence)
-            _leave(self._node, self._wish, self.lease, None)
+            self._release_eventually()
 
 
 def take(

@@ -102,6 +102,8 @@ def explain(error: Exception) -> str:
     """The text for the client: SQLite's own for its own statement; all else is in the log, under a number."""
     if is_of_the_statement(error):
         return str(error)
+    if isinstance(error, Unavailable) and error.reason == "full":
+        return logged("not written: database or disk is full", error)
     return logged(next((text for kind, text in _SAID.items() if isinstance(error, kind)), _INTERNAL), error)
 
 
