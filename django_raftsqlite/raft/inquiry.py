@@ -17,6 +17,7 @@ from .handshake import MAGIC, Identity
 from .history import FACT, committed
 
 _PATIENCE = 3.0
+"""Seconds for each step (connection, TLS, hello), so that a distant member is not taken for a lost one."""
 
 
 def who_answers(config: RaftConfig, addresses: Collection[str]) -> dict[str, int | None]:
@@ -41,7 +42,6 @@ def _ask(config: RaftConfig, address: str) -> tuple[int | None] | None:
         tls=config.certificate is not None,
         fresh=True,
     )
-    deadline = monotonic() + _PATIENCE
     try:
         with ExitStack() as stack:
             host, port = split_address(address)
@@ -50,7 +50,7 @@ def _ask(config: RaftConfig, address: str) -> tuple[int | None] | None:
             if context is not None:
                 sock = stack.enter_context(context.wrap_socket(sock, server_hostname=host))
             sock.sendall(FrameEncoder().encode(asks.hello(address).wire()))
-            decoder = FrameDecoder()
+            decoder, deadline = FrameDecoder(), monotonic() + _PATIENCE
             while (message := decoder.read()) is None:
                 sock.settimeout(max(deadline - monotonic(), 0.001))
                 data = sock.recv(4096)
