@@ -57,7 +57,7 @@ class Checkpoints:
         self._applier = applier
         self._file = file
         self._lane = lane
-        self._limit = limit
+        self._configured_limit = limit
         self._name = name
         self._since: float | None = None
         self._interrupted: Turn | None = None
@@ -71,6 +71,10 @@ class Checkpoints:
         self._next = 0.0
         self._held: tuple[int, int] | None = None
         self._warned = False
+
+    @property
+    def _limit(self) -> int:
+        return min(self._configured_limit, self._file.wal_room)
 
     @property
     def above_limit(self) -> bool:
@@ -161,14 +165,14 @@ class Checkpoints:
         now = monotonic()
         self._next = now + self._pause
         self._pause = min(2 * self._pause, max(PAUSES * self._patience, FIRST_PAUSE))
-        if self._warned or size <= self._limit or (problem is None and now - since < WARN_AFTER):
+        if self._warned or size <= self._configured_limit or (problem is None and now - since < WARN_AFTER):
             return
         self._warned = True
         logger.warning(
             'the WAL of %s has grown to %s, above its limit of %s (OPTIONS["wal_limit"]): %s',
             self._name,
             _mebibytes(size),
-            _mebibytes(self._limit),
+            _mebibytes(self._configured_limit),
             problem or self._keeper(),
         )
 
