@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import sys
@@ -119,18 +120,17 @@ def _members(alias: str, node: NodeConfig) -> Messages:
             hint="Use 3 or 5 members.",
             id="raftsqlite.W001",
         )
-    if (
-        known is not None
-        and node.peers
-        and known.voters != set(node.peers)
-        and (len(known.voters) > 1 or len(node.peers) > 1)
-    ):
+    if known is None or not node.peers or (len(known.voters) <= 1 and len(node.peers) == 1):
+        return
+    advised = known.voters | {node.address}  # a newcomer is not a voter yet
+    if advised != set(node.peers):
+        risk = "could start an empty cluster" if len(node.peers) == 1 else "may not find its cluster"
         yield checks.Warning(
             f'DATABASES["{alias}"]["OPTIONS"]["peers"] names {_listed(node.peers)}, but the voters of the cluster '
             f"are {_listed(known.voters)}. The cluster keeps track of its members; this setting is only used to "
             "start a new cluster.",
-            hint="List the cluster's voters there: otherwise this node could start an empty cluster after a disk "
-            "replacement. To change the voters, use manage.py raft add and manage.py raft remove.",
+            hint=f'Write "peers": {json.dumps(sorted(advised))}. Otherwise, after a disk replacement, this node '
+            f"{risk}. To change the voters, use manage.py raft add and manage.py raft remove.",
             id="raftsqlite.W005",
         )
 

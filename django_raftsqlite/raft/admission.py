@@ -108,8 +108,19 @@ class Admission:
                 *msgpack.unpackb(self._log.get_meta(_CONTACTS) or b"\x90"),
             }
         if self.waiting:
-            known |= self.named | ({self.told_leader} if self.told_leader else set())
+            known |= self.named
+        if self.told_leader:
+            known.add(self.told_leader)
         return frozenset(known - {self._config.address})
+
+    def introduce(self, leader: str) -> None:
+        """Accept sessions with a leader that a member has named, if this log does not know it as a member."""
+        self.told_leader = "" if leader in self._log.members else leader
+
+    def review_introduction(self, *, led_by_member: bool) -> None:
+        """Forget the named leader once the log decides about it, so that it gets no session after its removal."""
+        if self.told_leader and not self.waiting and (led_by_member or self.told_leader in self._log.members):
+            self.told_leader = ""
 
     def on_reply(self, message: dict[str, Any]) -> bool:
         """An answer to :meth:`asks`; True when this node is admitted, which is on the disk after the next sync."""

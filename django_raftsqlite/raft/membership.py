@@ -30,8 +30,18 @@ logger = logging.getLogger("django_raftsqlite.raft")
 
 ASK_EVERY = 0.2
 """Seconds between two questions to be admitted."""
+INTRODUCE_SECONDS = 2.0
+"""Seconds between two messages in which a follower names its leader to another follower."""
 REQUESTS_KEPT = 64
 """For how many requests a leader remembers when they came. One that is forgotten counts as new."""
+_NO_ADMISSION: Message = {
+    "type": "join_reply",
+    "index": 0,
+    "leader": "",
+    "refused": "",
+    "cluster": b"",
+    "members": [],
+}
 
 
 class CatchUp:
@@ -146,7 +156,9 @@ class Membership:
         self._round_trips = round_trips
         self._replica = replica
         self._catch_up = CatchUp(config.election_timeout)
+        self._has_secret = bool(config.secret)
         self._noticed: dict[str, int] = {}
+        self._introduced = float("-inf")
         self._requests: dict[bytes, int] = {}
         self._asked = float("-inf")
         self.sessions_stale = False
@@ -209,6 +221,8 @@ class Membership:
         if self._raft.is_leader:
             self._lead(now)
         self._tell_strangers()
+        self._introduce_leader(now)
+        self._admission.review_introduction(led_by_member=self._raft.leader in self._log.members)
         self._look_if_removed()
 
     def _ask_to_be_admitted(self, now: float) -> None:
@@ -280,11 +294,26 @@ class Membership:
                 continue
             if member is not None and not member.id and peer not in peers.strangers:
                 continue  # It is about to be written down.
-            if members.recognises(peer, peers.id_of(peer)):
+            # After `raft add`, a node whose peers are not the founders would wait for them to found a cluster.
+            expected = member is not None and not member.id and not members.founding
+            if members.recognises(peer, peers.id_of(peer)) and not expected:
                 continue  # Its session began as a stranger's, and is about to begin again.
             self._noticed[peer] = members.index
             known_as = b"" if member is None else member.id or bytes(ID_BYTES)
             self._outbox.send(peer, {"type": "not_member", "index": members.index, "id": known_as})
+
+    def _introduce_leader(self, now: float) -> None:
+        """Without a secret, name the leader to the other followers now and then.
+
+        A member that was away may not know the leader as a member. It would refuse the leader's sessions, and so
+        never get the entry that says otherwise.
+        """
+        leader = self._raft.leader
+        if self._has_secret or leader not in self._peers.recognised or now - self._introduced < INTRODUCE_SECONDS:
+            return
+        self._introduced = now
+        for peer in sorted(self._peers.recognised - {leader}):
+            self._outbox.send(peer, {**_NO_ADMISSION, "leader": leader})
 
     def _look_if_removed(self) -> None:
         """The committed configuration may be one that this node does not belong to."""
@@ -331,6 +360,9 @@ class Membership:
         match kind:
             case "join":
                 self._outbox.send(peer, self._answer_join(peer, message))
+            case "join_reply" if not self._admission.waiting:
+                if peer in self._peers.recognised and message["leader"] and not self._has_secret:
+                    self._admission.introduce(message["leader"])
             case "join_reply":
                 if self._admission.on_reply(message):
                     self._raft.forget_members()
@@ -342,7 +374,7 @@ class Membership:
                 self._log.sync()
 
     def _answer_join(self, peer: str, message: Message) -> Message:
-        reply = {"type": "join_reply", "index": 0, "leader": "", "refused": "", "cluster": b"", "members": []}
+        reply = dict(_NO_ADMISSION)
         if self._admission.waiting:
             return reply
         if not self._raft.is_leader:

@@ -60,6 +60,9 @@ class Receiver(Protocol):
     def on_refused(self, peer: str, why: str | None) -> None:
         """Why there can be no session with a peer; None withdraws the reason."""
 
+    def on_not_member(self, peer: str, index: int) -> None:
+        """A peer refused a session, because the committed configuration at ``index`` lacks this node."""
+
     def settle(self) -> None:
         """Follows each batch of messages."""
 
@@ -345,6 +348,8 @@ class Transport:
         await session.done
         if session.timed_out:
             self._dial_timeouts[peer] = min(2 * timeout, self._handshake_timeout)
+        if session.excluded_at:
+            self._receiver.on_not_member(peer, session.excluded_at)
         if session.first_release != first_release:
             self._first_release[peer] = session.first_release
             return logging.INFO, session.failure

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from django_raftsqlite.raft.config import RaftConfig
+from django_raftsqlite.raft.session import Session
 from django_raftsqlite.raft.transport import Transport
 from tests.support.drivers import free_addresses
 from tests.support.endpoints import (
@@ -340,6 +341,53 @@ def test_audit_t3_a_slow_name_server_does_not_stop_the_loop(
         run(main)
     finally:
         release.set()
+
+
+def test_a_member_that_answers_slowly_gets_more_time_for_each_handshake(
+    configs: list[RaftConfig], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its answer takes longer than the dialler's first two attempts wait."""
+    monkeypatch.setattr("django_raftsqlite.raft.transport._FIRST_SHARE", 0.01)
+    received = Session.data_received
+
+    def late(session: Session, data: bytes) -> None:
+        asyncio.get_running_loop().call_later(0.15, received, session, data)
+
+    monkeypatch.setattr(Session, "data_received", late)
+
+    async def main() -> None:
+        async with Endpoint(configs[0]) as one, Endpoint(configs[1]) as two:
+            await joined(one, two)
+
+    run(main)
+
+
+def test_a_slow_name_server_and_a_dead_first_address_keep_no_member_out(
+    configs: list[RaftConfig], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("django_raftsqlite.raft.transport._FIRST_SHARE", 0.02)
+    real = socket.getaddrinfo
+
+    def slow(host: str, *args: Any, **kwargs: Any) -> Any:
+        if host != "0slow.example":
+            return real(host, *args, **kwargs)
+        if listening.is_set():
+            threading.Event().wait(0.4)
+            return real("127.0.0.2", *args, **kwargs) + real("127.0.0.1", *args, **kwargs)
+        return real("127.0.0.1", *args, **kwargs)
+
+    listening = threading.Event()
+    monkeypatch.setattr(socket, "getaddrinfo", slow)
+    peers = (configs[0].address.replace("127.0.0.1", "0slow.example"), configs[1].address)
+    named, dialler = (RaftConfig(address, peers, configs[0].log, secret=SECRET) for address in peers)
+
+    async def main() -> None:
+        async with Endpoint(named) as one:
+            listening.set()
+            async with Endpoint(dialler) as two:
+                await joined(one, two)
+
+    run(main)
 
 
 def test_what_is_sent_while_corked_leaves_together_and_in_order(configs: list[RaftConfig]) -> None:

@@ -130,6 +130,9 @@ def test_settings_that_name_others_than_the_group_has_are_warned_about(tmp_path:
     (message,) = check_alias("default", made)
     assert message.id == "raftsqlite.W005"
     assert "127.0.0.1:7104" in message.msg and "127.0.0.1:7105" not in message.msg
+    assert 'Write "peers": ["127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7104"].' in message.hint
+    roster.write(folder, Members.founders(peers[1:]).add(peers[0], learner=False), 0o600)
+    assert ids(check_alias("default", made)) == [], "a newcomer must name itself"
     (folder / roster.NAME).write_text("{}")
     assert ids(check_alias("default", made)) == []
 

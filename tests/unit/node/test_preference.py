@@ -9,19 +9,28 @@ from typing import Any
 import pytest
 
 from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.group.preference import PATIENCE, PAUSE, SHORT_REIGN, STEADY, Preference, critical_zones
+from django_raftsqlite.node.group.preference import (
+    PATIENCE,
+    PAUSE,
+    SHORT_REIGN,
+    STEADY,
+    Preference,
+    critical_zones,
+    promotable,
+)
 from tests.support.clocks import set_time
 
 
 class Member:
     """The member "a" among the voters a, b and c. ``reports`` is what the others say twice a second."""
 
-    def __init__(self, **options: Any) -> None:
+    def __init__(self, lookup: Any = None, **options: Any) -> None:
         self.now, self.leader, self.term, self.behind = 0.0, "a", 1, 0
         self.asked: list[str] = []
         self.reports: dict[str, dict[str, Any]] = {"b": {"priority": 2}, "c": {}}
         set_time(Preference, monotonic=lambda: self.now)
-        self.preference = Preference(NodeConfig(Path("db"), "a", ("a",), **options), self.asked.append, lambda: None)
+        config = NodeConfig(Path("db"), "a", ("a",), **options)
+        self.preference = Preference(config, self.asked.append, lambda: None, lookup)
 
     def run(self, seconds: float, *, protocol: int = 4, at_work: bool = False) -> list[str]:
         """Let time pass, with an entry in each report. Return who was asked to lead meanwhile."""
@@ -131,6 +140,88 @@ def test_after_a_transfer_priority_0_stays_unless_its_process_will_end_or_it_is_
     assert tiny.heirs(willing, sound=sound) == willing
     tiny.pause()
     assert tiny.heirs(willing, sound=sound) == (frozenset() if stays else willing)
+
+
+def test_a_voter_must_have_reached_every_voter_that_the_leader_reaches_for_the_whole_wait(member: Member) -> None:
+    """The learner d does not count, and makes up for no voter."""
+    member.reports |= {"b": {"priority": 2, "reaches": ["a", "d"]}, "d": {}}
+    assert member.run(5 * STEADY) == []
+    member.reports["b"]["reaches"] = ["a", "c"]
+    assert member.seconds_until_asked() == pytest.approx(STEADY, abs=1)
+
+
+def test_a_voter_that_nobody_reaches_prevents_no_handover(member: Member) -> None:
+    member.reports = {"b": {"priority": 2, "reaches": ["a"]}}
+    assert member.run(STEADY + 1) == ["b"]
+
+
+def test_only_an_unsound_leader_gives_way_to_a_voter_that_reaches_less() -> None:
+    tiny, willing = Member(priority=0), frozenset("bc")
+    tiny.reports = {"b": {"reaches": ["a"]}, "c": {"reaches": ["a"]}}
+    assert tiny.run(2 * STEADY) == []
+    assert tiny.preference.heirs(willing, sound=True) == frozenset()
+    assert tiny.preference.heirs(willing, sound=False) == willing
+
+
+def following(site_leader: str | None, **options: Any) -> Member:
+    """Return the leader of a following cluster in which all reach each other, and b has the highest priority."""
+    member = Member(SimpleNamespace(follows=True, followed_leader=lambda: site_leader), **options)
+    member.reports = {"b": {"priority": 2, "reaches": ["a", "c"]}, "c": {"reaches": ["a", "b"]}}
+    return member
+
+
+@pytest.mark.parametrize("report", [{}, {"priority": 0, "reluctant": True, "short_lived": False}])
+def test_a_following_cluster_goes_to_the_sites_leader_whatever_the_priorities(report: dict[str, Any]) -> None:
+    member = following("c")
+    member.reports["c"] |= report
+    assert member.run(4) == ["c"]
+
+
+@pytest.mark.parametrize("site_leader", ["a", None])
+def test_a_following_cluster_ignores_its_own_priorities(site_leader: str | None) -> None:
+    assert following(site_leader).run(5 * STEADY) == []
+
+
+def test_priority_0_keeps_a_following_cluster_only_while_it_leads_the_site() -> None:
+    for site_leader, heirs in (("a", ""), ("b", "bc")):
+        tiny = following(site_leader, priority=0)
+        tiny.run(0.5)
+        assert tiny.preference.heirs(frozenset("bc"), sound=True) == frozenset(heirs)
+
+
+@pytest.mark.parametrize(
+    "report", [{"stuck": "full"}, {"reluctant": True, "short_lived": True}, {"reaches": ["a"]}, {"reaches": None}]
+)
+def test_a_following_cluster_skips_a_sites_leader_that_is_unfit_or_of_an_older_release(
+    report: dict[str, Any],
+) -> None:
+    member = following("c")
+    member.reports["c"] |= report
+    assert member.run(5 * STEADY) == []
+
+
+@pytest.mark.parametrize(("site_leader", "asked"), [(None, ["b"]), ("c", ["b"]), ("a", [])])
+def test_a_following_leader_that_is_cut_off_from_the_sites_hands_over_also_after_a_transfer(
+    site_leader: str | None, asked: list[str]
+) -> None:
+    member = following(site_leader)
+    member.preference.pause()
+    assert member.run(STEADY) == []
+    del member.reports["c"]
+    assert member.run(2) == []
+    assert member.run(2) == asked
+
+
+def test_only_a_member_that_has_reported_a_lasting_process_may_be_promoted() -> None:
+    heard: dict[str, dict[str, Any]] = {
+        "server": {"reluctant": False, "short_lived": False, "priority": 1},
+        "tie-breaker": {"reluctant": True, "short_lived": False, "priority": 0},
+        "older tie-breaker": {"reluctant": True, "priority": 0},
+        "command": {"reluctant": True, "short_lived": True, "priority": 0},
+        "older command": {"reluctant": True, "priority": 1},
+        "of an earlier session": {"short_lived": False, "priority": 1},
+    }
+    assert promotable(heard) == {"server", "tie-breaker", "older tie-breaker"}
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,15 @@ from typing import Any
 import pytest
 
 from django_raftsqlite.raft.frames import MAX_HELLO
-from django_raftsqlite.raft.handshake import Certificate, Difference, Handshake, HandshakeError, Hello, Identity
+from django_raftsqlite.raft.handshake import (
+    Certificate,
+    Difference,
+    Handshake,
+    HandshakeError,
+    Hello,
+    Identity,
+    NotMember,
+)
 
 LOW, MIDDLE, HIGH = "127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103"
 ALL = frozenset({LOW, MIDDLE, HIGH})
@@ -177,6 +185,51 @@ def test_who_knows_the_secret_may_ask_to_be_a_member_and_who_has_a_certificate_m
     hello = Handshake(identity(stranger, secret=None, tls=True), dial=LOW).start()
     with pytest.raises(HandshakeError, match="not a member"):
         Handshake(identity(LOW, secret=None, tls=True)).receive(hello)
+
+
+LOOPBACK = Certificate(frozenset(), frozenset({"127.0.0.1"}))
+ELSEWHERE = Certificate(frozenset(), frozenset({"127.0.0.9"}))
+
+
+def refusal_of_a_stranger(certificate: Certificate = LOOPBACK, **changes: Any) -> dict[str, Any]:
+    """What a member with certificates alone answers to HIGH, which the configuration at index 7 lacks."""
+    member = identity(LOW, secret=None, tls=True, others=frozenset({MIDDLE}), excluded_at=lambda _address: 7)
+    dialer = Handshake(identity(HIGH, secret=None, tls=True, **changes), dial=LOW, certificate=LOOPBACK)
+    answer = refusal(dialer, Handshake(member, certificate=certificate)).answer
+    assert answer is not None
+    return answer
+
+
+def test_a_former_member_with_a_certificate_hears_of_its_removal_and_nothing_else() -> None:
+    answer = refusal_of_a_stranger()
+    assert answer.keys() == {"refused", "not_member"}
+    with pytest.raises(NotMember) as caught:
+        Handshake(identity(HIGH, secret=None, tls=True), dial=LOW, certificate=LOOPBACK).receive(answer)
+    assert caught.value.index == 7
+
+
+@pytest.mark.parametrize("how", [{"certificate": ELSEWHERE}, {"cluster": b"d" * 16}, {"fresh": True}])
+def test_a_node_that_never_was_a_member_hears_of_no_removal(how: dict[str, Any]) -> None:
+    assert refusal_of_a_stranger(**how).keys() == {"refused"}
+
+
+@pytest.mark.parametrize(
+    ("secret", "dial", "certificate", "index"),
+    [
+        ("s3cret", LOW, LOOPBACK, 7),
+        (None, None, LOOPBACK, 7),
+        (None, LOW, ELSEWHERE, 7),
+        (None, LOW, LOOPBACK, "7"),
+        (None, LOW, LOOPBACK, True),
+    ],
+)
+def test_only_a_dialled_member_that_has_proven_itself_can_announce_a_removal(
+    secret: str | None, dial: str | None, certificate: Certificate, index: object
+) -> None:
+    handshake = Handshake(identity(HIGH, secret=secret, tls=True), dial=dial, certificate=certificate)
+    with pytest.raises(HandshakeError) as caught:
+        handshake.receive({"refused": "no", "not_member": index})
+    assert not isinstance(caught.value, NotMember)
 
 
 def test_a_log_that_knows_of_nothing_meets_a_group_under_another_id() -> None:
