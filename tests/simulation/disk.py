@@ -39,7 +39,8 @@ class Disk:
     """One machine's disk: the files below ``folder``.
 
     ``broken`` makes writes of files whose name contains it fail with an I/O error, ``full`` those that make a file
-    grow. With a ``capacity``, writes fail once the files would exceed that many bytes together. A new file may be lost with its name until its folder was synced.
+    grow. With a ``capacity``, writes fail once the files would exceed that many bytes together.
+    A new file may be lost with its name until its folder was synced.
     """
 
     def __init__(self, world: World, folder: Path) -> None:

@@ -14,8 +14,8 @@ from unittest import mock
 import apsw
 
 from django_raftsqlite.dbapi.connection import Connection
-from django_raftsqlite.node import exactly_once as settling
 from django_raftsqlite.node import disk_space, report, startup
+from django_raftsqlite.node import exactly_once as settling
 from django_raftsqlite.node.apply import applier, attempts, reserve, stuck
 from django_raftsqlite.node.log import archive, compaction, snapshot_source
 from django_raftsqlite.raft import consensus, log, progress
