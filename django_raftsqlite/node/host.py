@@ -47,7 +47,7 @@ from .group.member_changes import PREFIX as MEMBERS
 from .group.member_changes import MemberChangeSender
 from .group.member_lookup import MemberLookup
 from .group.overdue_locks import OverdueLocks
-from .group.preference import Preference
+from .group.preference import Preference, promotable
 from .group.receipts import PREFIX as RECEIPTS
 from .group.receipts import Receipts
 from .group.transactions import PREFIX as TRANSACTIONS
@@ -192,14 +192,14 @@ class HostedNode(Calls):
         self._group_commit = GroupCommit(driver, core, self._turns)
         self._protocol = Protocol(address, config.protocols, self, driver, core)
         self._receipts = Receipts(driver, self._applied)
-        self._preference = Preference(config, driver.transfer, core.announce)
+        self._seeker = None if config.discovery is None else MemberLookup(address, config.discovery, driver)
+        self._preference = Preference(config, driver.transfer, core.announce, self._seeker)
         self._membership = MemberChangeSender(address, driver, self._preference.pause)
         self._endings = EndRequests(address, self._transactions, driver, core)
         self._aborts = Aborts(
             config, driver, core, applier, complete=lambda: self._note.complete, report=self.progress
         )
         self._busy = Busy(self, applier, core)
-        self._seeker = None if config.discovery is None else MemberLookup(address, config.discovery, driver)
         self._missing = EntryFetcher(address, driver, core)
         self._archiver = (
             None
@@ -440,6 +440,7 @@ class HostedNode(Calls):
         self._patience.tick(busy=self._busy.anywhere() is not None)
         self._preference.tick(view, heard, protocol=self._protocol.used, at_work=self._report.at_work() is not None)
         self._name_heirs()
+        self._driver.allow_promotion(promotable(heard))
         self._protocol.tick(view)
         self._aborts.tick(view)
         self._disk_space.tick()

@@ -180,10 +180,15 @@ class Changes:
 
     @property
     def complete(self) -> bool:
-        """The leader's members are the machines that take part, and none of them is on its way."""
+        """The leader's members are the machines that take part, and none of them is on its way.
+
+        A newcomer that a short-lived process hosts has come as far as it may.
+        """
         leader = self._simulation.leader()
         if leader is None:
             return False
         members = leader.replica.members
         there = {machine.address for machine in self._simulation.there}
-        return members.by_address.keys() == there and not any(m.role is Role.NEWCOMER for m in members)
+        lasting = {machine.address for machine in self._simulation.there if not machine.reluctant}
+        on_their_way = lasting & {member.address for member in members if member.role is Role.NEWCOMER}
+        return members.by_address.keys() == there and not on_their_way
