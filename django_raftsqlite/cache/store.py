@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 from ..consistency import AliasUsage
 from ..exceptions import Error, Unavailable
@@ -19,6 +19,8 @@ logger = logging.getLogger("django_raftsqlite.cache")
 
 PAUSE = 1000
 """Milliseconds until a node that could not be read is tried again."""
+
+T = TypeVar("T")
 
 
 class Batches(Protocol):
@@ -90,6 +92,7 @@ class NodeStore:
         self._usage = AliasUsage(alias, LOCAL, node.config)
         self._trouble: tuple[Any, ...] | None = None
         self._again = 0
+        self._has_content = False
         self.batches: Batches = node.batches
 
     @property
@@ -97,27 +100,35 @@ class NodeStore:
         return self._node.closed
 
     def look(self, sql: str, values: tuple[Any, ...]) -> list[Any]:
-        """See Store. While the node cannot be read, nobody waits for it again and again."""
+        """See Store."""
+        try:
+            return self._read(self._node.rows, sql, values)
+        except Error as error:
+            if not ENTRIES.is_missing(error):
+                raise
+            return []
+
+    def time(self) -> int:
+        """See Store."""
+        return self._read(self._node.log_time)
+
+    def _read(self, read: Callable[..., T], *arguments: object) -> T:
+        """Read the node's file. While the node cannot be read, nobody waits for it again and again."""
         if self._trouble is not None and uptime() < self._again:
             raise Unavailable(*self._trouble)
         try:
-            rows = self._node.rows(sql, values)
+            if not self._has_content:
+                self._node.require_content()
+                self._has_content = True
+            result = read(*arguments)
         except Unavailable as error:
             if self._trouble is None:
                 logger.warning("the cache in database %r cannot be read: %s", self._alias, error)
             self._trouble = str(error), error.reason
             self._again = uptime() + PAUSE
             raise
-        except Error as error:
-            if not ENTRIES.is_missing(error):
-                raise
-            rows = []
         self._trouble = None
-        return rows
-
-    def time(self) -> int:
-        """See Store."""
-        return self._node.log_time()
+        return result
 
     def catch_up(self) -> None:
         """See Store."""

@@ -13,7 +13,7 @@ from __future__ import annotations
 from ..dbapi.connection import Connection
 from ..dbapi.errors import from_reader
 from ..dbapi.freshness import LOCAL, Freshness, SeenState
-from ..node.api import Ended, NodeConfig
+from ..node.api import Availability, Ended, NodeConfig
 from ..node.status_types import NodeStatus
 from ..node.telemetry.clocks import uptime
 from ..sqlite.connections import Connection as SQLiteConnection
@@ -21,7 +21,7 @@ from ..sqlite.entry import Fence, Result, Row, SQLiteValue
 from ..sqlite.forking import keep_for_ever
 from ..sqlite.locks import LONGEST_LEASE, LONGEST_NAME
 from ..sqlite.tables import PREFIX
-from .access import Availability, Gateway, Position, gateway
+from .access import Gateway, Position, gateway
 from .files import DatabaseFile
 from .tables import ENTRY_TIME, OwnTable, memory_database
 

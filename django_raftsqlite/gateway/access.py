@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Literal, NamedTuple
+from typing import Any, NamedTuple
 
 import apsw
 from django.db import connections
@@ -19,7 +19,7 @@ from ..dbapi.freshness import Freshness, ensure
 from ..dbapi.reading import Readers
 from ..exceptions import Error, Unavailable
 from ..node import fences
-from ..node.api import NodeConfig
+from ..node.api import Availability, NodeConfig
 from ..node.process import ProcessNode
 from ..node.registry import attach_node, find_node, open_node
 from ..node.status_types import NodeStatus
@@ -32,9 +32,6 @@ from . import batches, locks
 from .connections import require_node
 from .files import DatabaseFile
 from .relay import Relay
-
-Availability = Literal["leader", "election", "down"]
-"""Whether a node can write: it has a leader, it reaches enough voters to get one, or neither."""
 
 
 class Position(NamedTuple):
@@ -115,6 +112,10 @@ class Gateway:
             raise from_reader(error) from error
         finally:
             pool.release(reader)
+
+    def require_content(self) -> None:
+        """Raise Unavailable if the node has never caught up with its cluster. This gives up sooner than a read."""
+        self._node.require_content()
 
     @contextmanager
     def reading(self) -> Iterator[SQLiteConnection]:
@@ -242,19 +243,9 @@ class Gateway:
             if host is None:
                 return "down"
             with closing(host):
-                status = host.status()
+                return host.availability()
         except Error:
             return "down"
-        if status["role"] == "failed" or status["suspect"] or status["stuck"]:
-            return "down"
-        voters = [member["reachable"] for member in status["members"] if member["role"] != "learner"]
-        majority = self.config.closed or 2 * sum(voters) > len(voters)
-        heard = status["leader_reachable"] and not status.get("leader_silent")
-        if status["role"] == "leader":
-            return "leader" if heard and majority else "down"
-        if heard:
-            return "leader"
-        return "election" if majority else "down"
 
     def note(self, what: str, count: int = 1) -> None:
         """Count something for the metrics. This never waits or raises."""

@@ -118,6 +118,7 @@ class Sender:
         self._bytes = 0
         self._at_work: list[Batch] = []
         self._moved = 0.0
+        self._in_outage = False
         self.closed = False
         self._thread: threading.Thread | None = None
 
@@ -285,6 +286,8 @@ class Sender:
             for batch in rest:
                 if batch.limit or batch.fences != rest[0].fences:  # fences belong to the whole request
                     break
+                if self._in_outage and abs(batch.deadline - rest[0].deadline) > GRACE / 4:
+                    break  # each author must hear in time that its batch was not sent
                 statements = [connection.plain_statement(*asked, schema) for asked in batch.statements]
                 plain = [statement for statement in statements if statement is not None]
                 if len(plain) != len(statements):
@@ -320,12 +323,14 @@ class Sender:
                 self._run_alone(batch)
             return True
         except Error as error:
+            self._in_outage = isinstance(error, Unavailable | CommitOutcomeUnknown)
             for batch in batches:
                 if isinstance(error, WriteAborted) and len(batches) > 1 and monotonic() < batch.deadline:
                     self._run_alone(_tried_first(batch))  # nobody knows which of them is to blame
                 else:
                     batch.answers.set_exception(error)
             return True
+        self._in_outage = False
         for batch in batches:
             answers = [answer for _ in batch.groups for answer in next(groups)]
             batch.answers.set_result([from_statement(a) if isinstance(a, StatementError) else a for a in answers])

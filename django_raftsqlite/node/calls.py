@@ -17,7 +17,7 @@ from ..raft.members import ChangeRefused
 from ..sqlite.cleanup import Cleanup, cleanup_in
 from ..sqlite.entry import ItemKind, Outcome, Status
 from ..sqlite.locks import is_renewal
-from .api import NOBODY, UNLIMITED, Allowance, Author, LeaseLost, NodeConfig
+from .api import NOBODY, UNLIMITED, Allowance, Author, Availability, LeaseLost, NodeConfig
 from .apply.applier import Applier
 from .apply.reserve import Reserve
 from .apply.session import LocalSession
@@ -33,8 +33,6 @@ from .group.receipts import LONGEST as LONGEST_FOR_RECEIPTS
 from .group.receipts import Receipts
 from .group.staleness import ASK_AT
 from .group.transactions import ROLLED_BACK, EndRequest, EndRequests, Transactions
-from .integrity.read_gate import ReadGate
-from .integrity.start_gate import StartGate
 from .integrity.suspect import FileHealth
 from .integrity.suspect import unavailable as suspect_node
 from .log.compaction import Cut
@@ -43,7 +41,7 @@ from .messages import Outcomes
 from .protocol import CLAIM_BACKUP, LOCKS, RECEIPTS, RESTORE, VERIFY, Protocol, in_words
 from .report import Report
 from .requests import OriginClosed, PendingRequest, Request, Requests
-from .serving import Availability, Serving
+from .serving import Serving
 from .status_types import NodeStatus
 from .telemetry.clocks import DeadlineClock, LogTime
 from .telemetry.figures import end_of
@@ -56,6 +54,9 @@ ABORT_GRACE = 5.0  # how much longer an author waits whose request the group is 
 RAISE_GRACE = 2.0  # how long a node's first writes wait for the newest protocol
 ASK_AGAIN = 0.05
 STOPPED = -1
+NOT_SENT = "the write was not sent"
+NOT_GRANTED = "the write lease was not granted"
+NOT_CONFIRMED = "the leader did not confirm a read"
 
 T = TypeVar("T")
 
@@ -88,8 +89,6 @@ class Calls:
     _membership: MemberChangeSender
     _transactions: Transactions
     _endings: EndRequests
-    _shown: ReadGate
-    _start_gate: StartGate
     _serving: Serving
     _upkeep: Upkeep
     _report: Report
@@ -124,7 +123,7 @@ class Calls:
         if request.kind is ItemKind.LOCK and not request.sent:
             self._need(LOCKS, "a lock", timeout=timeout)
         attempt = PendingRequest(request, self._patience.now() + timeout)
-        outcome = self._execute(attempt, lambda: self._submit(attempt))
+        outcome = self._execute(attempt, timeout, lambda: self._submit(attempt))
         if self.config.holds_cache and request.kind is ItemKind.TRANSACTION:
             self._await_receipts()
         return outcome
@@ -146,13 +145,13 @@ class Calls:
     def commit(self, request: Request, *, timeout: float, sent: Callable[[], None]) -> Outcome:
         """As :meth:`execute`, for the COMMIT of a session; ``sent`` is called once it is on its way."""
         attempt = PendingRequest(request, self._patience.now() + timeout)
-        return self._execute(attempt, lambda: self._group_commit.send(attempt, sent))
+        return self._execute(attempt, timeout, lambda: self._group_commit.send(attempt, sent))
 
-    def _execute(self, attempt: PendingRequest, send: Callable[[], object]) -> Outcome:
+    def _execute(self, attempt: PendingRequest, timeout: float, send: Callable[[], object]) -> Outcome:
         began = monotonic()
         result: Outcome | BaseException | None = None
         try:
-            result = outcome = self._bring(attempt, send)
+            result = outcome = self._bring(attempt, timeout, send)
         except BaseException as error:
             result = error
             raise
@@ -163,16 +162,22 @@ class Calls:
                 self._measures.figures.ended(how, monotonic() - began)
         return outcome
 
-    def _bring(self, attempt: PendingRequest, send: Callable[[], object]) -> Outcome:
+    def _bring(self, attempt: PendingRequest, timeout: float, send: Callable[[], object]) -> Outcome:
         """Send it, and wait for what becomes of it."""
-        request = attempt.request
+        request, unsent = attempt.request, self._serving.countdown(timeout, grace=ANSWER_GRACE)
         # A renewal does not wait out a long statement: its lock would expire before the next one is sent.
         latest = monotonic() + self._left_for(attempt) if is_renewal(request.kind, request.payload) else inf
+
+        def left() -> float:
+            return min(self._left_for(attempt) if attempt.sent else unsent(), latest - monotonic())
+
         self._requests.add(attempt)
         try:
+            if not request.sent:
+                self._serving.require_leader(NOT_SENT, timeout)
             self._need_room(request)
             send()
-            settlement = attempt.wait(lambda: min(self._left_for(attempt), latest - monotonic()))
+            settlement = attempt.wait(left)
         finally:
             attempt.give_up()
             self._requests.forget(attempt)
@@ -187,7 +192,7 @@ class Calls:
             if attempt.sent == 0 or settlement.reason not in {"failed", "suspect"}:
                 raise self._refused(settlement)
         if settlement is None and attempt.sent == 0:
-            raise self._unavailable("the write was not sent")
+            raise self._unavailable(NOT_SENT)
         why = settlement or self._applier.stuck or "no answer in time"
         raise unknown(why, self._busy.anywhere(), self._core.lacking())
 
@@ -228,10 +233,11 @@ class Calls:
     def begin_turn(self, turn: Turn, pragmas: Mapping[str, int], *, timeout: float) -> LocalSession:
         """:meth:`begin`, also on behalf of an attached process; the ``turn`` was not asked for yet."""
         turn.who = f"node {self.config.address}, {turn.who}"
-        left = self._patience.until(self._patience.now() + timeout)
+        left = self._serving.countdown(timeout)
         began = monotonic()
         try:
             self._transactions.begin(turn)
+            self._serving.require_leader(NOT_GRANTED, timeout)
             granted = take_turn(self._turns, turn, self._applied, left)
             self._measures.figures.waited(monotonic() - began)
             if granted is None:
@@ -262,17 +268,12 @@ class Calls:
         view = self.view
         reachable = view.leader == self.config.address or view.leader in view.connected
         if holder is None or not reachable:
-            return self._unavailable("the write lease was not granted")
+            return self._unavailable(NOT_GRANTED)
         return locked(holder, self._busy.anywhere())
 
     def permit_reads(self, *, timeout: float) -> None:
         """See Backend."""
-        if hasattr(self, "_serving"):
-            self._serving.permit_reads(timeout)
-            return
-        left = self._patience.until(self._patience.now() + timeout)
-        self._await_complete_file(left)
-        self._await_catch_up(left)
+        self._serving.permit_reads(timeout)
 
     def require_content(self, *, timeout: float) -> None:
         """See Backend."""
@@ -282,30 +283,6 @@ class Calls:
         """See Backend."""
         return self._ask(self._serving.availability) or "down"
 
-    def _await_complete_file(self, left: Callable[[], float]) -> None:
-        def stands_still() -> bool:
-            held_up = self._applier.stuck or (self._shown.complete and self._applier.applying())
-            return self.view.role == "failed" or bool(held_up)
-
-        if self._shown.wait(lambda: 0.0 if stands_still() else left()):
-            return
-        if self._shown.complete and stands_still():
-            return
-        raise self._unavailable(
-            "this node cannot serve reads yet: the machine lost power, or its disk is a copy, so the node must first "
-            f"reapply writes that it had already served (it is at log index {self._applied.index})"
-        )
-
-    def _await_catch_up(self, left: Callable[[], float]) -> None:
-        def cannot_apply() -> bool:
-            return self.view.role == "failed" or self._applier.stuck is not None
-
-        if not self._start_gate.wait(left, unless=cannot_apply):
-            raise self._unavailable(
-                "this node cannot serve reads yet: it has just started, and is catching up with the leader (it is at "
-                f"log index {self._applied.index}; `manage.py raft status` shows the progress)"
-            )
-
     def read_barrier(self, *, timeout: float) -> None:
         """See Backend."""
         if self.view.role == "failed":
@@ -314,21 +291,23 @@ class Calls:
             raise suspect_node(self._trust.suspect)
         if self._applier.stuck is not None:
             raise stuck(self._applier.stuck)
+        self._serving.require_leader(NOT_CONFIRMED, timeout)
         began = monotonic()
         # Twice the distance, since a barrier may have to wait for the one that is under way.
-        deadline = self._patience.now() + timeout + 2 * self._driver.distance
+        allowed = timeout + 2 * self._driver.distance
+        deadline = self._patience.now() + allowed
         answer: Latch[int] = Latch()
 
         def done(index: int | None) -> None:
             answer.set(STOPPED if index is None else index)
 
         self._driver.call(self._core.barrier, done)
-        index = answer.wait(self._patience.until(deadline))
+        index = answer.wait(self._serving.countdown(allowed))
         if index == STOPPED:
             raise HostLost(f"process {os.getpid()} no longer hosts this node")
         if index is None:
             self._driver.call(self._core.abandon_barrier, done)
-            raise self._unavailable("the leader did not confirm a read")
+            raise self._unavailable(NOT_CONFIRMED)
         if not self._applied.wait(index, self._patience.until(deadline)):
             raise self._unavailable(
                 f"this node has not applied up to log index {index} within {timeout:g} s; it is at "
@@ -506,7 +485,9 @@ class Calls:
 
     def _need(self, protocol: int, what: str, *, timeout: float) -> None:
         """Wait until the group uses this version of the protocol. Raises NotSupportedError."""
-        lacking = self._await_protocol(protocol, self._patience.until(self._patience.now() + timeout))
+        left = self._serving.countdown(timeout)
+        self._serving.require_content(left, patient=True)  # an empty file has the oldest protocol
+        lacking = self._await_protocol(protocol, left)
         if lacking is not None:
             why = ", ".join(in_words(lacking)) or "the leader has not announced it yet"
             raise NotSupportedError(
@@ -528,8 +509,10 @@ class Calls:
 
     def _order(self, item: PendingItem, send: Callable[[PendingItem], object], failure: str) -> None:
         """Have the loop ``send`` an item, and wait until it is applied. A timeout raises with ``failure``."""
+        timeout = item.deadline - self._patience.now()
+        self._serving.require_leader(failure, timeout)
         self._driver.call(send, item)
-        answer = item.wait(self._patience.until(item.deadline + ANSWER_GRACE))
+        answer = item.wait(self._serving.countdown(timeout, grace=ANSWER_GRACE))
         if isinstance(answer, RequestRefused):
             raise self._refused(answer)
         if answer is None:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from ..common.clock import boottime, monotonic
-from ..exceptions import OperationalError
+from ..exceptions import OperationalError, Unavailable
 from ..sqlite.entry import Answer, Base, Fence, Result, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.locks import LockRequest, SentLockRequest
@@ -17,7 +17,7 @@ from ..sqlite.readers import ReaderPool
 from ..sqlite.restoring import send_file
 from ..sqlite.tables import read_time
 from .api import NOBODY, UNLIMITED, Allowance, Author, Backend, BackendSession, Moved, NodeConfig
-from .backends import Backends
+from .backends import Backends, left
 from .clock_file import host_time
 from .exactly_once import Origin, RequestSender
 from .group.staleness import ASK_AT
@@ -164,6 +164,17 @@ class ProcessNode:
             self._backends.ask(begin, deadline).rollback()
         self.settling.need_origin(deadline)
         return Session(self._backends, self.settling, self._backends.ask(begin, deadline), pragmas)
+
+    def require_content(self) -> None:
+        """See Backend."""
+        deadline = monotonic() + self.config.timeout
+        backend = self.backend(deadline)
+        try:
+            backend.require_content(timeout=left(deadline))
+        except Unavailable:
+            raise
+        except OperationalError:
+            pass  # the host has ended, or is of a release that lacks the call; the read itself will ask again
 
     def read_barrier(self, *, timeout: float) -> None:
         """See Node."""

@@ -4,21 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from math import inf
-from typing import Literal, NamedTuple
+from typing import NamedTuple
 
 from ..exceptions import Unavailable
 from ..raft.config import RaftView
 from ..raft.driver import RaftDriver
-from .api import NodeConfig
+from .api import Availability, NodeConfig
 from .apply.applier import Applier
 from .group.leader_client import LeaderClient
-from .integrity.catch_up import StartGate, election_seconds, is_receiving
 from .integrity.note import FileNote
 from .integrity.read_gate import ReadGate
+from .integrity.start_gate import StartGate, election_seconds, is_receiving
 from .messages import Host
 from .telemetry.clocks import DeadlineClock
-
-Availability = Literal["leader", "election", "down"]
 
 NEW = (
     "this node cannot serve reads yet: it is new or has lost its disk, and has never caught up with its cluster "
@@ -117,7 +115,7 @@ class Serving:
     def availability(self) -> Availability:
         """Return whether a write can expect an answer. Unlike :meth:`countdown`, this notices a silent leader."""
         view = self._driver.view
-        if self._cannot_apply() or self._host.suspect is not None or self.seconds_for_leader(0.0) <= 0:
+        if self._cannot_apply() or self._core.suspect is not None or self.seconds_for_leader(0.0) <= 0:
             return "down"
         heard = self._outage is None and not self._driver.leader_silent
         if view.role == "leader":
@@ -151,7 +149,7 @@ class Serving:
 
     def require_leader(self, what: str, timeout: float) -> None:
         """Raise Unavailable, which says ``what`` did not happen, if it is of no use to wait for a leader."""
-        if self.seconds_for_leader(timeout) <= 0 and self._host.suspect is None:  # that has an error of its own
+        if self.seconds_for_leader(timeout) <= 0 and self._core.suspect is None:  # that has an error of its own
             raise self._unavailable(what)
 
     # ---- local reads

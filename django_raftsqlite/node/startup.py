@@ -62,6 +62,8 @@ def open_machine(
         adoption.adopt(config, note, machine)
     elif note.touched is not None and adoption.is_alone(config):
         adoption.accept(config, note, machine)
+    if machine.applied_index == 0 and not config.closed and not machine.holds_tables():
+        note.set_new(True)
     _warn_of_room(config)
     return machine, suspect
 

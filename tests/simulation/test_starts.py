@@ -57,6 +57,57 @@ def test_once_a_leader_has_answered_a_long_catch_up_raises_instead_of_serving_ol
         assert cluster.do(cluster.second, count).result == 8
 
 
+def refuses(visit):
+    return isinstance(visit.result, Unavailable) and "never caught up" in str(visit.result)
+
+
+def test_a_member_that_lost_its_disk_serves_nothing_until_it_has_caught_up():
+    with scripted() as cluster:
+        miss_writes(cluster)
+        cluster.second.wipe()
+        cluster.silence(cluster.second)
+        assert refuses(first_read(cluster))
+        cluster.let_pass(3.0)
+        read = cluster.end(cluster.begin(cluster.second, count, cluster.guest(cluster.second)))
+        assert refuses(read) and read.seconds < 0.01
+        cluster.network.heal()
+        cluster.wait(lambda: cluster.second.host.view.leader is not None, 30.0, "it is admitted")
+        assert cluster.do(cluster.second, count).result == 3
+
+
+def test_a_restart_does_not_make_half_of_the_database_the_truth():
+    with scripted() as cluster:
+        miss_writes(cluster, rows=8, size=200_000)
+        cluster.second.wipe()
+        cluster.network.rates[cluster.first.address, cluster.second.address] = 500_000
+        cluster.second.boot()
+        cluster.wait(lambda: cluster.second.host and cluster.second.host._applier.state.base.version, 60.0, "a part")
+        assert cluster.second.host._applied.index < cluster.first.host._applied.index
+        cluster.second.kill()
+        cluster.silence(cluster.second)
+        assert refuses(first_read(cluster))
+
+
+def test_a_member_that_has_caught_up_once_serves_its_file_without_a_leader():
+    with scripted() as cluster:
+        miss_writes(cluster)
+        cluster.second.wipe()
+        assert first_read(cluster).result == 3
+        cluster.second.kill()
+        cluster.silence(cluster.second)
+        assert first_read(cluster).result == 3
+
+
+def test_the_cache_waits_no_longer_for_a_new_member_than_for_an_old_one():
+    with scripted() as cluster:
+        cluster.second.wipe()
+        cluster.silence(cluster.second)
+        cluster.second.boot()
+        first, second = (cluster.do(cluster.second, lambda on: on.node.require_content()) for _ in range(2))
+        assert refuses(first) and first.seconds < 2.5
+        assert refuses(second) and second.seconds < 0.01
+
+
 def lose_the_wal(_disk, path, _chance):
     if path.name in {"db.sqlite3-wal", "db.sqlite3-shm"}:
         path.unlink()

@@ -14,9 +14,8 @@ from ...common.clock import monotonic
 from ...exceptions import HostLost, OperationalError
 from ...sqlite.entry import Base, Outcome, Result, Statement, decode_outcome, plain
 from ...sqlite.errors import StatementError
-from ..api import NOBODY, UNLIMITED, Allowance, Author, Backend, LeaseLost, NodeConfig
+from ..api import NOBODY, UNLIMITED, Allowance, Author, Availability, Backend, LeaseLost, NodeConfig
 from ..requests import Request
-from ..serving import Availability
 from ..status_types import NodeStatus
 from . import wire
 
@@ -68,7 +67,7 @@ class AttachedNode:
     open_origin = _remote("open_origin", Backend.open_origin)
     next_to_step_aside = _remote("next_to_step_aside", Backend.next_to_step_aside)
     permit_reads = _remote("permit_reads", Backend.permit_reads)
-    require_content = _remote("require_content", Backend.permit_reads)
+    require_content = _remote("require_content", Backend.require_content)
     read_barrier = _remote("barrier", Backend.read_barrier)
     staleness = _remote("staleness", Backend.staleness)
     reach = _remote("reach", Backend.reach)
