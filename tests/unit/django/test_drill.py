@@ -19,7 +19,7 @@ from django_raftsqlite.backups.drill import last_drill
 from django_raftsqlite.backups.places import Folder
 from django_raftsqlite.backups.times import parse_duration, parse_moment
 from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
-from django_raftsqlite.node.log.archive_segments import parse_name
+from django_raftsqlite.node.log.archive_segments import decode_digests, decode_segment, encode_segment, parse_name
 from django_raftsqlite.node.registry import close_node, open_node
 from tests.support.nodes import eventually, read, write
 
@@ -69,7 +69,7 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Site:
         for step in range(6):
             if step in {0, 3}:
                 command(config, "backup", str(site.kept))
-            write(node, "INSERT INTO t (x) VALUES (randomblob(8)), (random())")
+            write(node, "INSERT INTO t (x) VALUES (randomblob(8)), (abs(random()))")
             write(node, "DELETE FROM t WHERE id = ?", step)
             site.states[node.status()["applied_index"]] = read(node, ROWS)
             eventually(lambda: node.status()["archive"]["behind"] == 0, "everything is archived")
@@ -235,6 +235,63 @@ def test_a_drill_fails_for_damage(site: Site, damage, message: str) -> None:
     assert caught.value.returncode == 1
     assert last_drill(site.config.name, passed=True) is None
     assert last_drill(site.config.name, passed=False) is not None
+
+
+def record_digests(site: Site, change) -> None:
+    """Write the segments again, with ``change(index, digest)`` in the place of each digest."""
+    for path in site.segments():
+        name, archive, data = parse_name(path.name), bytes.fromhex(path.parents[1].name), path.read_bytes()
+        digests = {index: change(index, bytes.fromhex(each)) for index, each in decode_digests(name, data).items()}
+        known = {index: digest for index, digest in digests.items() if digest}
+        name, data = encode_segment(archive, decode_segment(name, archive, data), known)
+        path.unlink()
+        path.with_name(str(name)).write_bytes(data)
+
+
+def test_a_replay_with_another_digest_fails_and_says_where_but_a_file_is_still_written(
+    site: Site, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The difference begins within a segment. A moment before it is restored without a warning."""
+    *_, wrong, last = site.states
+    record_digests(site, lambda index, digest: bytes(4) if index >= wrong else digest)
+    where = f"differs from log index {wrong} on.*The last state that matches is --to-index {wrong - 1}"
+    with pytest.raises(CommandError, match=f"the drill failed: .*{where}"):
+        command(site.config, "drill")
+    try:
+        with pytest.raises(CommandError, match=f"{where}.*--into FILE"):
+            command(site.config, "restore", "--to-index", str(wrong), "--yes")
+        assert read(open_node(site.config), ROWS) == site.states[last]
+    finally:
+        close_node(site.config.name)
+
+    command(site.config, "restore", "--to-index", str(wrong - 1), "--into", str(tmp_path / "before"))
+    assert "Warning" not in capsys.readouterr().err
+    command(site.config, "restore", "--to-index", str(last), "--into", str(tmp_path / "after"))
+    assert f"differs from log index {wrong} on" in capsys.readouterr().err
+    assert rows_of(tmp_path / "after") == site.states[last]
+
+
+def test_a_replay_that_computes_other_rows_fails_the_drill(site: Site) -> None:
+    """Here the archive is sound, and only the newest backup exists, so no backup lies on the way."""
+    site.backups()[0].with_suffix(".sqlite3.json").unlink()
+    site.backups()[0].unlink()
+    assert "The drill passed" in command(site.config, "drill")
+
+    def other_abs(registry) -> None:
+        registry.create_function("abs", 1, lambda _: 4, deterministic=True)
+
+    with pytest.raises(CommandError, match="gives a state that the cluster did not have"):
+        command(replace(site.config, registrars=(other_abs,)), "drill")
+
+
+@pytest.mark.parametrize("fault", ["no digests", "a leader that had diverged"])
+def test_missing_digests_and_wrong_ones_that_later_ones_refute_stop_no_restore(site: Site, fault: str) -> None:
+    *_, wrong, _ = site.states
+    if fault == "no digests":
+        record_digests(site, lambda index, digest: None)
+    else:
+        record_digests(site, lambda index, digest: bytes(4) if index == wrong else digest)
+    assert "The drill passed" in command(site.config, "drill")
 
 
 def test_a_drill_fails_for_an_old_backup(site: Site) -> None:
