@@ -8,6 +8,8 @@ from pathlib import Path
 
 import apsw
 
+from ..common.disks import free_bytes
+from . import wal
 from .connections import Connection, open_writer
 from .digest import MOST_MEMORY, Recorder
 from .entry import COUNTS_SINCE, SINCE, Base, ItemKind, Result, SeenChanges, Statement
@@ -22,6 +24,7 @@ from .text import DDL, DML, traits
 _REFUSED_ON_SCRATCH = frozenset({"BEGIN", "COMMIT", "END", "VACUUM", "ATTACH", "DETACH"})
 _ON_TOP = "_raftsqlite_on_top"
 _BEGIN_TIMEOUT_MS = 2000  # apply ends its own transaction first; this covers another process's last moments
+_FULL_BELOW_BYTES = 1024 * 1024
 
 
 class Scratch:
@@ -164,6 +167,10 @@ class Scratch:
             return run(self._connection, statement)
         except Exception as error:
             converted = convert_error(error)
+            if converted.code == apsw.SQLITE_FULL and free_bytes(self._path.parent) < _FULL_BELOW_BYTES:
+                # Otherwise the message names the folder of the temporary files, which are deleted by now.
+                where = f"no space is left in {self._path.parent}, where the database is"
+                converted = StatementError(converted.code, f"{error} ({where})")
             if verb in DML and not converted.keeps:
                 self._disturbed = True  # COMMIT does not send it
             raise converted from error
@@ -175,13 +182,19 @@ class Scratch:
         return self._connection.status(apsw.SQLITE_DBSTATUS_DEFERRED_FKS)[0]
 
     def rollback(self) -> None:
-        """End the transaction, if there is one, and forget what it taught the planner. Never raises."""
+        """End the transaction, if there is one, free its disk space, and forget what it taught the planner.
+
+        Never raises.
+        """
         connection = self._connection
         self._on_top = False
         self._record_no_more()
         with suppress(apsw.Error):
             if connection.in_transaction:
                 connection.execute("ROLLBACK")
+        with suppress(apsw.Error, OSError):
+            if connection.status(apsw.SQLITE_DBSTATUS_CACHE_SPILL, True)[0]:
+                self._trim_wal()
         self._pragmas.transaction_ended()
         if self._changed_schema:
             # ROLLBACK undoes ANALYZE in the file, not in this connection's memory.
@@ -189,6 +202,18 @@ class Scratch:
                 connection.execute("PRAGMA writable_schema = RESET")
             self._pragmas.forget()
             self._changed_schema = False
+
+    def _trim_wal(self) -> None:
+        """Remove the pages that a large transaction has left behind the WAL's last commit, as SQLite does not."""
+        connection = self._connection
+        before = connection.pragma("data_version")
+        frames, _ = connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_NOOP)
+        connection.execute("BEGIN IMMEDIATE")
+        try:
+            if frames >= 0 and connection.pragma("data_version") == before:  # nobody has committed more frames
+                wal.truncate(connection, frames)
+        finally:
+            connection.execute("ROLLBACK")
 
     def _restart_counters(self) -> None:
         self._connection.counters.restart(marked=self._protocol >= COUNTS_SINCE)

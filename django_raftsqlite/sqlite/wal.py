@@ -63,6 +63,17 @@ def sync(path: Path) -> None:
     files.sync(path.parent)
 
 
+def truncate(connection: Connection, frames: int) -> None:
+    """Truncate the WAL behind so many frames. The connection holds SQLite's write lock. Raises OSError."""
+    size = _HEADER_BYTES + frames * (_FRAME_BYTES + connection.pragma("page_size"))
+    descriptor = os.open(connection.filename_wal, os.O_RDWR | os.O_CLOEXEC)
+    try:
+        if os.fstat(descriptor).st_size > size:
+            os.ftruncate(descriptor, size)
+    finally:
+        os.close(descriptor)
+
+
 def intact(path: Path, frames: int) -> bool:
     """Whether the file still holds the first ``frames`` frames as they were written: each has a checksum of all until
     there. Takes a second for 80 MiB."""
@@ -182,13 +193,7 @@ class WriteAheadLog:
 
     def truncate(self, frames: int) -> None:
         """Cut the file off behind so many frames, under SQLite's write lock. Raises OSError."""
-        size = _HEADER_BYTES + frames * self._frame_bytes
-        descriptor = os.open(self._path, os.O_RDWR | os.O_CLOEXEC)
-        try:
-            if os.fstat(descriptor).st_size > size:
-                os.ftruncate(descriptor, size)
-        finally:
-            os.close(descriptor)
+        truncate(self._connection, frames)
 
     @contextmanager
     def noticing(self) -> Iterator[None]:

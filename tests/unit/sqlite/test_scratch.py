@@ -41,6 +41,24 @@ def test_it_sees_its_own_writes_and_nobody_else_does(replica: Replica, scratch: 
     assert replica.rows("SELECT a FROM t") == [(1,)]
 
 
+@pytest.mark.parametrize("checkpointed", [False, True])
+def test_a_rollback_frees_the_disk_space_of_a_large_transaction(
+    replica: Replica, scratch: Scratch, checkpointed: bool
+) -> None:
+    """The Raft log needs that space next, if the transaction is committed. Earlier commits stay in the WAL."""
+    wal = replica.machine.file.wal
+    if checkpointed:
+        wal.write_back()
+    before = wal.size
+    scratch.begin({})
+    scratch.execute(statement("INSERT INTO t(b) VALUES (zeroblob(5000000))"))
+    assert wal.size > before + 2_000_000
+    scratch.rollback()
+    assert wal.size <= before
+    replica.done("INSERT INTO t(a) VALUES (2)")
+    assert replica.rows("SELECT a FROM t ORDER BY a") == [(1,), (2,)]
+
+
 def test_columns_are_told_for_no_rows_too(scratch: Scratch) -> None:
     """cursor.description of an empty SELECT; none for a statement that returns nothing by nature."""
     scratch.begin({})
