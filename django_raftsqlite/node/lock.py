@@ -64,10 +64,11 @@ class FolderLock:
         return descriptor
 
     def note(self, holder: dict[str, Any]) -> None:
-        """Write down who holds the lock, for people and for error messages."""
+        """Write down who holds the lock, for people and for error messages, if the disk has room for that."""
         assert self._descriptor is not None
-        os.ftruncate(self._descriptor, 0)
-        os.pwrite(self._descriptor, json.dumps(holder).encode(), 0)
+        with contextlib.suppress(OSError):
+            os.ftruncate(self._descriptor, 0)
+            os.pwrite(self._descriptor, json.dumps(holder).encode(), 0)
 
     def release(self) -> None:
         """Give the lock up; idempotent."""

@@ -17,6 +17,10 @@ SIZE = 256 * 1024
 _HEADER = struct.Struct("<8sII")  # salt, length, checksum
 
 
+class SyncFailed(OSError):
+    """A record was written and its sync failed, for whatever reason. Nobody knows what the disk holds."""
+
+
 class FlatFile:
     """Records that follow each other from the beginning of the file, in rounds. Used by one thread.
 
@@ -56,7 +60,10 @@ class FlatFile:
     def _write(self, data: bytes) -> None:
         if os.pwrite(self._descriptor, data, self._end) < len(data):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        self._sync()
+        try:
+            self._sync()
+        except OSError as error:
+            raise SyncFailed(f"a sync failed: {error}") from error
 
     def _sync(self) -> None:
         files.sync_descriptor(self._descriptor, data_only=True)

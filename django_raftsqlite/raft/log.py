@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import os
 import secrets
 import struct
@@ -18,6 +17,7 @@ from pysyncobj.journal import Journal
 
 from ..common import files
 from ..common.clock import monotonic
+from ..common.disks import CONTINUES_WITH_ROOM, NO_SPACE_ERRNOS, free_bytes, waits_for_room
 from ..common.priority import PRIORITY
 from ..common.unhooked import UnhookedConnection
 from . import flatfile
@@ -43,6 +43,8 @@ HEADROOM = 512 * 1024
 """Bytes by which the log's -wal is kept longer than it has to be, so that the log outlasts a disk that the state
 machine fills for a moment."""
 
+_CHECKPOINT_FRAMES = 1000  # SQLite's own default
+
 _APPLICATION_ID = 0x52665371
 _APPLICATION_ID_MOTIONS = 0x52665372
 """That of a log that has held a motion. Older versions would take a motion for an empty entry, and refuse this."""
@@ -57,7 +59,9 @@ _CUT_ENTRIES = 512
 _CUT_BYTES = 1024 * 1024
 """What :meth:`RaftLog.compact` drops at once, so that it keeps no heartbeat waiting."""
 _LOOK_ENTRIES = 20_000
-_FRAME_BYTES = 4096 + 24  # a page in the -wal
+_PAGE_BYTES = 4096
+_FRAME_BYTES = _PAGE_BYTES + 24  # a page in the -wal
+_WAL_HEADER_BYTES = 32
 _ROW_BYTES = 16  # that an entry takes up besides its command
 _COMMITTED = "committed"
 """Key of the index up to which entries were known to be committed; see :meth:`RaftLog.note_commit`."""
@@ -172,6 +176,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         self._block: list[Entry] = []
         self._configurations: list[Members] = []
         self.motions: list[Motion] = []
+        self._wal_path = path.with_name(f"{path.name}-wal")
         self._flat_path = path.with_name(f"{path.name}-flat")
         self._flat: flatfile.FlatFile | None = None
         self._mode = mode
@@ -198,6 +203,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         self._execute("PRAGMA locking_mode=EXCLUSIVE")
         self._execute("PRAGMA journal_mode=" + ("WAL" if durable else "MEMORY"))
         self._execute("PRAGMA synchronous=" + ("FULL" if durable else "OFF"))
+        self._execute("PRAGMA wal_autocheckpoint=0")  # see _tend_wal
         self._execute("BEGIN EXCLUSIVE")
         (application,), (version,) = self._execute("PRAGMA application_id") + self._execute("PRAGMA user_version")
         self.had_motions: bool = application == _APPLICATION_ID_MOTIONS
@@ -416,7 +422,7 @@ class RaftLog(Journal):  # type: ignore[misc]
                 self._flat.rewind()
                 self.set_meta(_SALT, self._flat.salt)
             self._run("COMMIT")
-            self._keep_headroom()
+            self._tend_wal()
         if had_work:
             PRIORITY.begin_work()
         self._unsynced = []
@@ -424,17 +430,27 @@ class RaftLog(Journal):  # type: ignore[misc]
         self.durable_index = self.last_index
         self.synced(monotonic() - began)
 
-    def _keep_headroom(self) -> None:
-        """Append zeros to the -wal, if the disk has room. SQLite ignores what is behind the last valid frame."""
+    def _tend_wal(self) -> None:
+        """Checkpoint a long -wal and append its headroom, as far as the disk has room for that.
+
+        The headroom consists of zeros, since SQLite ignores what is behind the last valid frame.
+        """
+        connection = self._check()
         with suppress(apsw.Error, OSError):
-            frames, _ = self._check().wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_NOOP)
+            frames, _ = connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_NOOP)
+            if frames >= _CHECKPOINT_FRAMES and self._checkpoint_fits(connection):
+                connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_PASSIVE)
             if frames < 0 or not HEADROOM:
                 return
-            path = self.path.with_name(f"{self.path.name}-wal")
-            missing = frames * _FRAME_BYTES + HEADROOM - path.stat().st_size
-            if missing > 0:
-                with path.open("ab") as file:
+            missing = frames * _FRAME_BYTES + HEADROOM - self._wal_path.stat().st_size
+            if missing > 0 and free_bytes(self.path.parent) > missing + HEADROOM:
+                with self._wal_path.open("ab") as file:
                     file.write(bytes(missing + HEADROOM // 4))
+
+    def _checkpoint_fits(self, connection: apsw.Connection) -> bool:
+        """Return whether the file can grow by what its -wal holds. A checkpoint that fails takes the last bytes."""
+        growth: int = connection.pragma("page_count") * _PAGE_BYTES - self.path.stat().st_size
+        return growth <= free_bytes(self.path.parent)
 
     def _append_record(self) -> bool:
         assert self._flat is not None
@@ -660,10 +676,23 @@ class RaftLog(Journal):  # type: ignore[misc]
                 connection.execute("ROLLBACK").fetchall()
         except apsw.Error:
             pass  # The journal or WAL undoes it at the next open.
+        with suppress(apsw.Error, OSError):
+            self._leave_room(connection)
         try:
             connection.close()
         except apsw.Error:
             connection.close(True)
+
+    def _leave_room(self, connection: apsw.Connection) -> None:
+        """Free the space of a write that found the disk full, and let closing take none that the next start needs."""
+        frames, _ = connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_NOOP)
+        if frames < 0:
+            return
+        needed = _WAL_HEADER_BYTES + frames * _FRAME_BYTES + HEADROOM
+        if waits_for_room(self.fault) and self._wal_path.stat().st_size > needed:
+            os.truncate(self._wal_path, needed)
+        if not self._checkpoint_fits(connection):
+            connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
 
     def _close_flat_file(self) -> None:
         """Leave the whole log in one file, if possible; otherwise the next start does that."""
@@ -734,8 +763,11 @@ class RaftLog(Journal):  # type: ignore[misc]
             raise self._unwritable(error) from error
 
     def _unwritable(self, error: Exception) -> LogFault:
-        if isinstance(error, apsw.FullError) or (isinstance(error, OSError) and error.errno == errno.ENOSPC):
-            return self._fail(f"the disk of the Raft log {self.path} is full: {error}")
+        number = error.errno if isinstance(error, OSError) else None  # flatfile.SyncFailed has none
+        if getattr(error, "extendedresult", None) == apsw.SQLITE_IOERR_WRITE:
+            number = self._check().system_errno
+        if isinstance(error, apsw.FullError) or number in NO_SPACE_ERRNOS:
+            return self._fail(f"the disk of the Raft log {self.path} is full: {error}. {CONTINUES_WITH_ROOM}")
         return self._fail(f"the Raft log {self.path} cannot be written: {error}")
 
     def _set(self, key: str, value: bytes) -> None:

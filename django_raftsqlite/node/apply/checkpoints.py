@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import apsw
 
 from ...common.clock import monotonic
+from ...common.disks import free_bytes
 from ...sqlite.database_file import DatabaseFile
 from ...sqlite.errors import ForeignWrite, LostWrite
 from ..group.lease import Turn
@@ -95,9 +96,14 @@ class Checkpoints:
         now = monotonic()
         if frames != self._frames:
             self._frames, self._quiet_since = frames, now
-        elif written < frames and now - self._quiet_since >= QUIET:
+        elif written < frames and now - self._quiet_since >= QUIET and self._write_back_fits():
             with suppress(apsw.Error, LostWrite):  # the next entry will find out
                 self._file.wal.write_back()
+
+    def _write_back_fits(self) -> bool:
+        """Return whether the file can grow by what the WAL holds. A checkpoint that fails takes the last bytes."""
+        size: int = self._file.connection.pragma("page_count") * self._file.layout.page_size
+        return size - self._file.path.stat().st_size <= free_bytes(self._file.path.parent)
 
     def tend(self) -> None:
         """Empty the WAL if it is above its limit, or the file is to shrink, and it is time to try.

@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from django_raftsqlite.common.disks import waits_for_room
 from django_raftsqlite.raft import flatfile
 from django_raftsqlite.raft.log import CONFIGURATION, LogFault, RaftLog
 from django_raftsqlite.raft.members import Member, Members, Role
@@ -122,6 +123,8 @@ def test_a_log_that_lost_synced_records_does_not_open_until_they_are_back(log, h
     [
         (mock.patch("os.pwrite", return_value=3), "is full"),
         (mock.patch.object(flatfile.FlatFile, "_sync", side_effect=OSError(errno.EIO, "I/O")), "cannot be written"),
+        (mock.patch("os.pwrite", side_effect=OSError(errno.EDQUOT, "quota")), "is full"),
+        (mock.patch.object(flatfile.FlatFile, "_sync", side_effect=OSError(errno.ENOSPC, "no")), "a sync failed"),
     ],
 )
 def test_the_first_failure_is_final_and_loses_nothing_that_was_synced(log, failure, said):
@@ -131,6 +134,7 @@ def test_the_first_failure_is_final_and_loses_nothing_that_was_synced(log, failu
     with pytest.raises(LogFault, match=said):
         log.sync()
     assert log.durable_index == 4
+    assert waits_for_room(log.fault) == (said == "is full"), "no node continues by itself after a failed sync"
     log.close()
     assert held(log.path.parent)[0] == b"first"
 
