@@ -282,3 +282,25 @@ def test_after_an_outage_the_rest_of_a_batch_is_not_tried(batches: Sender, monke
     monkeypatch.setattr("django_raftsqlite.gateway.batches.run", run)
     answers = batches.execute([("INSERT INTO t(a) SELECT 1", ())] * 3, atomic=False)
     assert [type(answer) for answer in answers] == [Result, CommitOutcomeUnknown, Unavailable]
+
+
+def test_in_an_outage_no_batch_waits_for_the_deadline_of_a_later_one(
+    batches: Sender, node: DirectNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its author would give up first, and could not know that nothing was sent."""
+    at_work, queued, timeouts = threading.Event(), threading.Event(), []
+
+    def refuse(*_arguments: Any, timeout: float, **_options: Any) -> None:
+        timeouts.append(timeout)
+        at_work.set()
+        assert queued.wait(30)
+        raise Unavailable("the write was not sent", "no quorum")
+
+    monkeypatch.setattr(node, "submit_groups", refuse)
+    write = [("INSERT INTO t(a) VALUES (1)", ())]
+    sent = [batches.send(write)]
+    assert at_work.wait(30)
+    sent += [batches.send(write, timeout=seconds) for seconds in (100.0, 200.0)]
+    queued.set()
+    assert [type(each.exception(30)) for each in sent] == [Unavailable] * 3
+    assert timeouts[1] <= 100 < timeouts[2]

@@ -14,6 +14,7 @@ from django_raftsqlite.gateway.locks import take
 from django_raftsqlite.sqlite import locks
 from django_raftsqlite.sqlite.locks import LockRequest, read_claims
 from tests.support.direct_node import DirectNode
+from tests.support.nodes import eventually
 
 
 def claims(node: DirectNode) -> list[str]:
@@ -56,6 +57,22 @@ def test_an_outage_is_told_as_such(node: DirectNode) -> None:
     node.fail_next = Unavailable("no leader is known", "no leader")
     with pytest.raises(Unavailable):
         take(node, "a", lease=30, wait=10)
+
+
+def test_a_release_outlasts_an_outage_that_refuses_it_at_once(
+    node: DirectNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    held = take(node, "a", lease=30, wait=0)
+    ask, refusals = node.ask_lock, [Unavailable("the write was not sent", "no quorum")] * 3
+
+    def answer(wish: LockRequest, **options: Any) -> tuple[int, str]:
+        if refusals:
+            raise refusals.pop()
+        return ask(wish, **options)
+
+    monkeypatch.setattr(node, "ask_lock", answer)
+    held.release()
+    eventually(lambda: claims(node) == [], "the lock is given back")
 
 
 def test_a_process_that_ends_gives_its_locks_back(node: DirectNode) -> None:

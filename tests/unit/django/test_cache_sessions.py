@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -17,7 +19,7 @@ from django.contrib.sessions.backends import cached_db
 from django.contrib.sessions.backends.base import UpdateError
 from django.contrib.sessions.backends.cache import SessionStore
 from django.core.cache import cache, caches
-from django.db import connections
+from django.db import OperationalError, connections
 from django.http import HttpRequest, HttpResponse
 from django.test import Client, override_settings
 from django.urls import path
@@ -27,7 +29,7 @@ from django_raftsqlite.checks.caches import of_caches
 from django_raftsqlite.configuration import TEST, configure
 from django_raftsqlite.node.registry import close_node, open_node
 from django_raftsqlite.validation import check_settings
-from tests.support.nodes import eventually
+from tests.support.nodes import eventually, read
 from tests.support.ports import free_ports
 
 CACHE = {"BACKEND": "django_raftsqlite.cache.GroupCache", "LOCATION": "cache"}
@@ -111,6 +113,7 @@ class Site:
 def running(folder: Path, timeout: float = 30.0) -> Iterator[Site]:
     site = Site(folder, timeout)
     try:
+        eventually(lambda: all(node.status()["ready"] for node in site.nodes), "the cluster is founded")
         with override_settings(CACHES={"default": CACHE}):
             eventually(lambda: cache.add("ready", 1), "the group takes writes")
         yield site
@@ -217,6 +220,31 @@ def test_a_group_without_a_leader_delays_no_page(tmp_path: Path, wait: str | Non
                 assert client.get("/page/").content in ({b"4 1"} if wait and number < 100 else {b"4 1", b"4"}), number
         assert client.get("/who/").content == b"anna"
         assert site.nodes[0].figures()["counters"]["dropped"]
+
+
+@pytest.mark.slow
+def test_a_machine_that_lost_its_disk_swallows_neither_a_logout_nor_a_deletion(tmp_path: Path) -> None:
+    with running(tmp_path, timeout=5.0) as site:
+        assert cache.add("price", 10)
+        configs = [node.config for node in site.nodes]
+        for config in configs:
+            close_node(config.name)
+        shutil.rmtree(configs[0].folder)
+        for file in tmp_path.glob(f"{configs[0].name.name}*"):
+            file.unlink()
+
+        assert cache.get("price") is None
+        cache.delete("price")
+        for call in (lambda: SessionStore().delete("s" * 32), lambda: cache.incr("price")):
+            with pytest.raises(OperationalError, match="never caught up"):
+                call()
+
+        site.nodes[1:] = [open_node(config) for config in configs[1:]]
+        for node in site.nodes[1:]:
+            node.backend()
+        eventually(lambda: site.nodes[1].status()["ready"], "the others have a leader")
+        keys = partial(read, site.nodes[1], "SELECT key FROM raftsqlite_cache ORDER BY key")
+        eventually(lambda: keys() == [(":1:ready",)], "the deletion is made up for")
 
 
 @pytest.mark.parametrize(
