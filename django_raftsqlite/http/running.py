@@ -213,7 +213,8 @@ class RequestRunner:
         if not self._options.wait:
             answers.add_done_callback(self._count_if_dropped)
         elif why := _why_dropped(answers.result(self._timeout)):
-            raise Refused(logged("not all statements were written: check before you send them again", why))
+            advice = "send them again only if unique keys prevent duplicates"
+            raise Refused(logged(f"not all statements were written, and some may still be: {advice}", why))
 
     def _count_if_dropped(self, answers: Future[list[Answer]]) -> None:
         error = answers.exception() or _why_dropped(answers.result())
