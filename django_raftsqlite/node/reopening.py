@@ -46,7 +46,7 @@ class Reopener:
         due = monotonic() + self._pause
         while not self._closed():
             if monotonic() >= due and has_room_to_continue(self._config.folder):
-                logger.warning("node %s is reopened, since its disk has room again", self._config.address)
+                logger.warning("node %s is reopened, to try its Raft log again", self._config.address)
                 self._reopened = monotonic()
                 self._reopen()
                 return
