@@ -156,7 +156,7 @@ class Membership:
         self._round_trips = round_trips
         self._replica = replica
         self._catch_up = CatchUp(config.election_timeout)
-        self._has_secret = bool(config.secret)
+        self._certificates_only = config.certificate is not None and not config.secret
         self._noticed: dict[str, int] = {}
         self._introduced = float("-inf")
         self._requests: dict[bytes, int] = {}
@@ -309,7 +309,8 @@ class Membership:
         never get the entry that says otherwise.
         """
         leader = self._raft.leader
-        if self._has_secret or leader not in self._peers.recognised or now - self._introduced < INTRODUCE_SECONDS:
+        due = self._certificates_only and now - self._introduced >= INTRODUCE_SECONDS
+        if not due or leader not in self._peers.recognised:
             return
         self._introduced = now
         for peer in sorted(self._peers.recognised - {leader}):
@@ -361,7 +362,7 @@ class Membership:
             case "join":
                 self._outbox.send(peer, self._answer_join(peer, message))
             case "join_reply" if not self._admission.waiting:
-                if peer in self._peers.recognised and message["leader"] and not self._has_secret:
+                if peer in self._peers.recognised and message["leader"] and self._certificates_only:
                     self._admission.introduce(message["leader"])
             case "join_reply":
                 if self._admission.on_reply(message):
