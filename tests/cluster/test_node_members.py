@@ -1,10 +1,14 @@
-"""Nodes that join, are removed and come back without their disks, with real threads, sockets and files."""
+"""Nodes that join, are removed and come back without their disks, with real threads, sockets and files.
+
+They have the credentials that `raft init` sets up, certificates and no secret, unless a test says otherwise.
+"""
 
 from __future__ import annotations
 
 import shutil
 import sqlite3
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -12,26 +16,54 @@ from typing import Any
 import pytest
 
 from django_raftsqlite.exceptions import OperationalError, Unavailable
+from django_raftsqlite.management.certificates import init_authority, issue_certificate
+from django_raftsqlite.management.text import render
 from django_raftsqlite.node import members_file as roster
-from django_raftsqlite.node.api import NodeConfig
+from django_raftsqlite.node.api import NodeConfig, TLSFiles
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.recovery import plan_recovery, readdress
 from tests.support.nodes import Group, eventually, group, read, statement
 from tests.support.ports import free_ports
 
+both_credentials = pytest.mark.parametrize("trio", ["certificates", "secret"], indirect=True)
+
+
+@contextmanager
+def cluster(folder: Path, count: int, credentials: str = "certificates", **settings: Any) -> Iterator[Group]:
+    made = Group(folder, count, **settings)
+    if credentials == "certificates":
+        init_authority(folder, "tests", 1)
+        issue_certificate(folder, ["127.0.0.1"], 1, folder)
+        tls = TLSFiles(folder / "127.0.0.1.pem", folder / "127.0.0.1.key", (folder / "authority.pem",))
+        made.configs = [replace(config, secret=None, tls=tls) for config in made.configs]
+        made.nodes = [ProcessNode(config) for config in made.configs]
+    with closing(made):
+        made.start()
+        yield made
+
+
+def change(trio: Group, verb: str, address: str, *, learner: bool = False) -> str:
+    return trio.open_nodes()[0].backend().change_members(verb, address, learner=learner, timeout=20)
+
+
+def wipe(trio: Group, number: int, **settings: Any) -> None:
+    """Stop a node, delete its files, and change its settings."""
+    config = trio.configs[number]
+    trio.nodes[number].close()
+    shutil.rmtree(config.folder)
+    for path in config.name.parent.glob(f"{config.name.name}*"):
+        path.unlink()
+    trio.configs[number] = replace(config, **settings)
+
 
 def newcomer(trio: Group, **settings: Any) -> int:
-    """Start a node that asks the last member to be admitted; its number."""
+    """Start a node that asks the last member to be admitted; its number. Without a secret, it is announced first."""
     (port,) = free_ports(1)
     address = f"127.0.0.1:{port}"
-    config = replace(
-        trio.configs[0],
-        name=trio.configs[0].name.with_name(f"n{len(trio.nodes)}.sqlite3"),
-        address=address,
-        peers=(),
-        join=(trio.peers[-1],),
-        **settings,
-    )
+    if trio.configs[0].secret is None:
+        change(trio, "add", address, learner=settings.get("learner", False))
+    name = trio.configs[0].name.with_name(f"n{len(trio.nodes)}.sqlite3")
+    config = replace(trio.configs[0], name=name, address=address, peers=(), **{"join": trio.peers[-1:], **settings})
     trio.peers += (address,)
     trio.configs.append(config)
     trio.nodes.append(ProcessNode(config))
@@ -58,8 +90,8 @@ def count(trio: Group, number: int) -> int:
 
 
 @pytest.fixture
-def trio(tmp_path: Path) -> Any:
-    with group(tmp_path, 3) as trio:
+def trio(tmp_path: Path, request: pytest.FixtureRequest) -> Any:
+    with cluster(tmp_path, 3, getattr(request, "param", "certificates")) as trio:
         trio.leader()
         trio.nodes[0].submit(statement("CREATE TABLE t (n)"), {}, solo=False, timeout=10)
         yield trio
@@ -83,6 +115,7 @@ def refuses_reads(node: ProcessNode) -> None:
         eventually(lambda: refused(node) and refused(guest), "it refuses reads")
 
 
+@both_credentials
 def test_a_node_joins_becomes_a_voter_and_is_removed(trio: Group) -> None:
     for value in range(20):
         write(trio, 0, value)
@@ -109,8 +142,84 @@ def test_a_node_joins_becomes_a_voter_and_is_removed(trio: Group) -> None:
     refuses_reads(again)
 
 
+@both_credentials
+def test_a_node_that_was_removed_while_it_was_away_learns_of_it_when_it_comes_back(trio: Group) -> None:
+    """It has the lowest address, so it is not the one that dials."""
+    trio.quiet()
+    away = trio.peers.index(min(trio.peers))
+    stop(trio, away)
+    change(trio, "remove", trio.peers[away])
+    back = trio.restart(away)
+    eventually(lambda: back.status()["removed"], "it learns of its removal")
+    assert "it was removed from the cluster" in str(back.status()["reason"])
+    refuses_reads(back)
+    assert trio.peers[away] not in roles(trio, (away + 1) % 3)
+
+
+def test_a_certificate_alone_admits_nobody_and_raft_add_does(trio: Group) -> None:
+    trio.quiet()
+    stop(trio, 2)
+    change(trio, "remove", trio.peers[2])
+    wipe(trio, 2, peers=(), join=trio.peers[:2])
+    node = trio.restart(2)
+    eventually(lambda: "raft add" in str(node.status()["problem"]), "it says what is missing")
+    assert set(roles(trio)) == set(trio.peers[:2])
+    change(trio, "add", trio.peers[2])
+    eventually(lambda: is_voter(trio, 2), "it votes")
+
+
+def test_a_member_that_was_away_follows_a_leader_that_joined_meanwhile(trio: Group) -> None:
+    """Its log does not know the leader, whose certificate alone gets no session."""
+    trio.quiet()
+    stop(trio, 2)
+    joined = newcomer(trio, join=trio.peers[:1])
+    eventually(lambda: is_voter(trio, joined), "the newcomer votes")
+    change(trio, "transfer", trio.peers[joined])
+    write(trio, joined, 1)
+    back = trio.restart(2)
+    eventually(lambda: back.status()["leader"] == trio.peers[joined], "it follows the new leader")
+    assert count(trio, 2) == 1
+
+
+def test_a_newcomer_is_not_promoted_while_a_command_hosts_it(tmp_path: Path) -> None:
+    """The command ends, and one of two voters could not write."""
+    with cluster(tmp_path, 1) as one:
+        one.nodes[0].submit(statement("CREATE TABLE t (n)"), {}, solo=False, timeout=10)
+        joined = newcomer(one, reluctant=True)
+        waits = f"of {one.peers[joined]} waits, because a management command hosts that node"
+        eventually(lambda: waits in render("default", one.nodes[0].status()), "the status shows it")
+        for value in range(20):
+            write(one, joined, value)
+        stop(one, joined)
+        write(one, 0, 20)
+        assert roles(one)[one.peers[joined]] == "newcomer"
+        one.configs[joined] = replace(one.configs[joined], reluctant=False, priority=0)
+        one.restart(joined)
+        eventually(lambda: is_voter(one, joined), "a lasting process makes it a voter, whatever its priority")
+        assert "promotion" not in render("default", one.nodes[0].status())
+
+
+@both_credentials
+def test_an_empty_node_is_admitted_with_the_present_voters_as_its_peers(trio: Group) -> None:
+    """The check W005 advises these peers, although they are not the founders: on a new machine, and on a new disk."""
+    trio.quiet()
+    stop(trio, 2)
+    change(trio, "remove", trio.peers[2])
+    write(trio, 0, 1)
+    (port,) = free_ports(1)
+    trio.peers = (*trio.peers[:2], f"127.0.0.1:{port}")
+    change(trio, "add", trio.peers[2])
+    for number in (2, 0):
+        wipe(trio, number, address=trio.peers[number], peers=trio.peers)
+        node = trio.restart(number)
+        eventually(lambda node=node: node.status()["ready"], "it is admitted")
+        assert count(trio, number) == 1
+        eventually(lambda number=number: is_voter(trio, number), "it votes")
+        trio.quiet()
+
+
 def test_a_newcomer_gets_a_copy_of_what_the_log_no_longer_has(tmp_path: Path) -> None:
-    with group(tmp_path, 1, log_entries=10) as one:
+    with cluster(tmp_path, 1, log_entries=10) as one:
         one.leader()
         one.nodes[0].submit(statement("CREATE TABLE t (n)"), {}, solo=False, timeout=10)
         for value in range(100):
@@ -134,7 +243,7 @@ def test_a_group_that_took_a_database_over_gives_all_of_it_to_who_joins(tmp_path
     alone.submit(statement("INSERT INTO t VALUES (50)"), {}, solo=False, timeout=10)
     alone.close()
     # Later it gets an address that others can reach.
-    with group(tmp_path, 1) as one:
+    with cluster(tmp_path, 1) as one:
         write(one, 0, 51)
         joined = newcomer(one)
         eventually(lambda: is_voter(one, joined), "the newcomer votes")
@@ -261,10 +370,8 @@ def test_one_node_that_is_left_begins_a_new_group_with_what_it_has(trio: Group) 
         old.submit(statement("INSERT INTO t VALUES (99)"), {}, solo=False, timeout=2)
     stop(trio, 2)
     for number in (1, 2):
-        shutil.rmtree(trio.configs[number].folder)
-        for path in trio.configs[number].name.parent.glob(trio.configs[number].name.name + "*"):
-            path.unlink()
-        trio.configs[number] = replace(trio.configs[number], peers=(), join=(trio.peers[0],))
+        wipe(trio, number, peers=(), join=(trio.peers[0],))
+        change(trio, "add", trio.peers[number])
         trio.restart(number)
         eventually(lambda number=number: is_voter(trio, number), "it votes in the new group")
     write(trio, 2, 11)

@@ -114,6 +114,22 @@ def site(tmp_path: Path):
         print(f"--- {log}\n{log.read_text()}")
 
 
+def test_the_cache_is_led_by_the_machine_that_leads_the_site_whatever_its_own_priorities(site):
+    priorities = (0, 2, 1)
+    one, two, three = site.founders(
+        lambda number: {"OPTIONS": {**FOLLOWS["OPTIONS"], "priority": priorities[number]}}
+    )
+    two.members["priority"] = three.members["priority"] = 0
+    for machine in site.machines:
+        machine.start()
+
+    def leads_both():
+        status = one.serves()
+        return status["role"] == status["followers"]["cache"]["role"] == "leader"
+
+    wait_until("the first machine leads both clusters", leads_both, 2 * PATIENCE, every=2.0)
+
+
 @pytest.mark.timeout(300)
 def test_a_machine_is_replaced_recovered_and_moved_in_all_its_groups(site):
     one, two, three = site.founders(lambda _number: FOLLOWS)

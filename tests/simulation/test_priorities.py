@@ -6,6 +6,8 @@ from itertools import pairwise
 
 import pytest
 
+from django_raftsqlite.node.group import preference
+
 from .priorities import LONGEST_WAIT, STEADY, ranked, run
 from .scenario import Scenario
 
@@ -33,3 +35,25 @@ def test_a_preferred_member_that_keeps_crashing_waits_longer_each_time() -> None
         waits = [min(STEADY * 2**crashes, LONGEST_WAIT) for crashes in range(1, 6)]
         gaps = [later - earlier for earlier, later in pairwise(began)]
         assert all(wait < gap < wait + 4 for wait, gap in zip(waits, gaps, strict=True)), gaps
+
+
+@pytest.mark.parametrize("priority", [0, 1])
+def test_the_only_voter_that_reaches_all_keeps_leading_until_the_link_is_back(
+    priority: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(preference, "PAUSE", 4.0)
+    with ranked(CALM, [2, priority, 1]) as simulation:
+        simulation.run()
+        preferred, middle, third = simulation.machines
+        simulation.settle()
+
+        def transfer(_connection: object) -> None:
+            middle.host.change_members("transfer", middle.address, learner=False, timeout=5.0)
+
+        simulation.task(middle, transfer, "the middle machine leads", 5.0)
+        simulation.network.cut(preferred.address, third.address)
+        elections = simulation.checks.elections
+        simulation.world.run(simulation.world.now + preference.PAUSE + 2 * LONGEST_WAIT)
+        assert simulation.leader() is middle and simulation.checks.elections == elections
+        simulation.network.heal()
+        simulation.wait(lambda: simulation.leader() is preferred, 20.0, "the preferred machine leads")
