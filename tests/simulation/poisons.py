@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import inf
 from typing import TYPE_CHECKING
 
@@ -12,6 +12,7 @@ import apsw
 from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.raft.motions import Motion, Step
 from django_raftsqlite.sqlite.entry import RequestId
+from django_raftsqlite.sqlite.summary import requests_in
 
 from .scenario import Fault
 
@@ -22,19 +23,32 @@ if TYPE_CHECKING:
 MEANWHILE = ("kill", "power", "kill_in_call", "isolate", "halves", "stall", "transfer", "join", "wipe", "restore")
 """Faults that may follow a motion at once."""
 OPERATOR_EVERY = 3.0
+AT_COMMIT = 0.3
+"""The share of poisons that strike at COMMIT."""
+RESTART_SECONDS = 0.3
+"""The longest time after which a process that a request has ended is started again."""
 
 
 @dataclass
 class Poison:
-    """``until`` says by machine when it can apply the request. ``for_good``: no machine ever can."""
+    """``until`` says by machine when it can apply the request. ``for_good``: no machine ever can.
+
+    ``deadly``: the request ends the process, and raises no error. ``spreads``: the other requests of its entry
+    get the same poison. ``place`` is the entry and the position at which the request was executed last.
+    """
 
     until: dict[Machine, float]
     at_commit: bool = False
     for_good: bool = False
+    deadly: bool = False
+    spreads: bool = False
+    place: tuple[int, int] = (0, 0)
 
 
 class Poisons:
     """Each fault of this kind hits the next request that nobody has executed yet.
+
+    Some poisons end the process. Before others, one machine gets stuck at an earlier request.
 
     A poison that is for good outlasts all other faults. So the run ends only if the group aborts its request, or an
     operator does where the status asks for one. That operator is lucky: nobody has applied what is aborted.
@@ -44,14 +58,23 @@ class Poisons:
         self._simulation = simulation
         self._world = simulation.world
         self._random = simulation.chance("poisons")
-        self._waiting: list[Fault] = []
+        self._kinds = simulation.chance("kinds of poisons")
+        self._waiting: list[tuple[Fault, str]] = []
         self._seen: set[RequestId] = set()
         self._poisons: dict[RequestId, Poison] = {}
         self._motions: set[Motion] = set()
+        self.deaths = 0
 
-    def add(self, fault: Fault) -> None:
-        """Poison the next request."""
-        self._waiting.append(fault)
+    def add(self, fault: Fault, kind: str | None = None) -> None:
+        """Poison the next request. ``kind`` is drawn unless it is given:
+
+        - "error": executing or committing the request raises an error.
+        - "deadly": it ends the process.
+        - "twins": so do all requests of the next entry that has several.
+        - "behind": the fault's machine is stuck at the next request for a while, and a later one gets the error.
+        """
+        kind = kind or self._kinds.choices(["error", "deadly", "twins", "behind"], [3, 2, 2, 2])[0]
+        self._waiting.append((fault, kind))
 
     def add_applied(self, fault: Fault) -> None:
         """Poison the request that was decided last, for a while."""
@@ -64,30 +87,73 @@ class Poisons:
         self._poisons = {request: poison for request, poison in self._poisons.items() if poison.for_good}
 
     def check(self, machine: Machine, request: RequestId, *, at_commit: bool) -> None:
-        """Raise if the machine cannot execute the request, or cannot commit it."""
-        if request not in self._seen:
+        """Raise, or end the process, if the machine cannot execute the request or cannot commit it."""
+        place = None if at_commit else _place(machine)
+        if request not in self._seen and place is not None:
             self._seen.add(request)
-            if self._waiting:
-                self._poison(request, self._waiting.pop(0))
+            self._meet(request, place[0])
         poison = self._poisons.get(request)
-        if poison is not None and poison.at_commit == at_commit and self._world.now < poison.until[machine]:
+        if poison is None:
+            return
+        poison.place = place or poison.place
+        if poison.at_commit == at_commit and self._world.now < poison.until[machine]:
             self._simulation.checks.stuck += 1
+            # A kill may hide what another program wrote to the file (docs/design/edge-cases.md).
+            if poison.deadly and not machine.touched:
+                self._end_process(machine)
             raise MemoryError if machine.number % 2 else apsw.FullError("database or disk is full")
+
+    def _meet(self, request: RequestId, entry: int) -> None:
+        """Poison a request that is executed for the first time, if a fault waits for it."""
+        twin = next((each for each in self._poisons.values() if each.spreads and each.place[0] == entry), None)
+        if twin is not None:
+            self._keep(request, replace(twin))
+            return
+        for waiting in self._waiting:
+            if waiting[1] != "twins" or len(requests_in(self._simulation.checks.payloads[entry])) > 1:
+                self._waiting.remove(waiting)
+                self._poison(request, *waiting)
+                return
+
+    def _end_process(self, machine: Machine) -> None:
+        """Kill the process that executes this, as the kernel does, and start it again, as systemd does."""
+        process = self._world.process
+        assert process is not None
+
+        def restart() -> None:
+            if machine.process is None:
+                machine.boot()
+
+        self.deaths += 1
+        self._world.after(self._kinds.uniform(0.01, RESTART_SECONDS), restart)
+        process.calls_left = 0
+        process.system_call()
 
     def _until(self, end) -> Poison:
         return Poison({machine: end() for machine in self._simulation.machines})
 
-    def _poison(self, request: RequestId, fault: Fault) -> None:
-        if fault.amount < 0.5:
+    def _poison(self, request: RequestId, fault: Fault, kind: str) -> None:
+        if kind == "behind":
+            poison = self._until(lambda: 0.0)
+            poison.until[self._simulation.machines[fault.who]] = self._world.now + 2.0 + 2 * fault.lasts
+            self._keep(request, poison)
+            self.add(fault, self._kinds.choice(["error", "error", "error", "deadly"]))
+            return
+        if fault.amount < 0.5 and kind != "twins":
             poison = self._until(lambda: self._world.now + fault.lasts * self._random.uniform(0.5, 2.0))
         else:
             poison = self._until(lambda: inf)
             poison.for_good = fault.amount < 0.9
         if fault.amount >= 0.9:
             poison.until[self._simulation.machines[fault.who]] = 0.0
-        poison.at_commit = self._random.random() < 0.3
+        poison.at_commit = self._random.random() < AT_COMMIT
+        poison.deadly, poison.spreads = kind != "error", kind == "twins"
+        self._keep(request, poison)
+
+    def _keep(self, request: RequestId, poison: Poison) -> None:
         self._poisons[request] = poison
-        self._world.note(f"request {request.sequence} is poisoned{' for good' if poison.for_good else ''}")
+        how = " for good" * poison.for_good + ", and ends the process" * poison.deadly
+        self._world.note(f"request {request.sequence} is poisoned{how}")
         if poison.for_good:
             self._world.after(OPERATOR_EVERY, lambda: self._operate(request))
 
@@ -127,9 +193,16 @@ class Poisons:
 
         def abort() -> None:
             with suppress(OperationalError):
-                told, stuck = host.status()["undecided"], host._applier.stuck
-                if told and told["abortable"] and stuck and stuck.work and stuck.work.request == request:
-                    self._world.note(f"an operator on {machine.address} aborts a request of {told['index']}")
-                    host.abort(told["index"], told["position"], "an operator", timeout=2.0)
+                undecided, place = host.status()["undecided"], self._poisons[request].place
+                blocks = undecided and undecided["index"] == place[0] and not host._aborts.is_aborted(*place)
+                if blocks and undecided["abortable"]:
+                    self._world.note(f"an operator on {machine.address} aborts a request of {place[0]}")
+                    host.abort(undecided["index"], undecided["position"], "an operator", timeout=2.0)
 
         self._world.spawn(process, abort, "operator")
+
+
+def _place(machine: Machine) -> tuple[int, int] | None:
+    """Return the entry and the position of the request that a machine is executing."""
+    working = None if machine.host is None else machine.host._applier.working()
+    return None if working is None else (working[0], working[1].position)
