@@ -61,7 +61,7 @@ class Budget(NamedTuple):
     """One member's room, in bytes, after everything that is on its way there.
 
     ``spare`` is the free space above the ``floor``, and may be negative. ``reusable`` is the size of the database's
-    free pages. Those pages take new data, and also make up for half of the floor. Otherwise deleting rows, which
+    free pages. Those pages take new data, and also make up for most of the floor. Otherwise deleting rows, which
     frees no disk space, would never let a full cluster write again.
     """
 
@@ -75,9 +75,14 @@ class Budget(NamedTuple):
         return Budget(self.spare - passing - (stored - reused), self.reusable - reused, self.floor)
 
     @property
+    def lendable(self) -> int:
+        """The part of the floor that cleanup may use. A smaller cluster on the same disk leaves the rest."""
+        return self.floor - max(self.floor // (2 * SHARE), MIN_FLOOR_BYTES // 2)
+
+    @property
     def margin(self) -> int:
         """The bytes that the WAL and the log may still grow. Writes are refused where this would be negative."""
-        return self.spare + min(self.reusable, self.floor // 2)
+        return self.spare + min(self.reusable, self.lendable)
 
     @property
     def room(self) -> int:
@@ -165,8 +170,8 @@ class DiskSpace:
         if not full or self._is_minority(full):
             return None
         cleanup = cleanup_in(item)
-        if cleanup is Cleanup.PARTLY:  # it may use three quarters of the floor
-            full = {address for address in full if left[address].spare < -left[address].floor * 3 // 4}
+        if cleanup is Cleanup.PARTLY:
+            full = {address for address in full if left[address].spare < -left[address].lendable}
         if cleanup is Cleanup.ONLY or self._is_minority(full):
             return None
         return self._explain(full & self._driver.view.members.voters, stored + passing)
@@ -187,8 +192,8 @@ class DiskSpace:
     def _explain(self, full: set[str], needed: int) -> str:
         reports = self._reports()
         members = ", ".join(
-            f"{address} has {reports.get(address, {}).get('free', 0) / MIB:.0f} MiB free and keeps "
-            f"{self._budgets[address].floor / MIB:.0f} MiB of them for cleaning up"
+            f"{address} has {reports.get(address, {}).get('free', 0) / MIB:.0f} MiB free "
+            f"(the last {self._budgets[address].floor / MIB:.0f} MiB are kept for cleaning up)"
             for address in sorted(full)
         )
         size = f" (at least {needed // MIB} MiB)" if needed >= MIB else ""

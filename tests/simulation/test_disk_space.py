@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from unittest import mock
 
 from django_raftsqlite.exceptions import Unavailable
-from django_raftsqlite.node.disk_space import MIB, DiskSpace
+from django_raftsqlite.node.disk_space import MIB, Budget, DiskSpace
 from django_raftsqlite.sqlite import room
 
 from .scripted import scripted
@@ -20,8 +20,8 @@ def cluster():
     """Yield a cluster whose ``leave(size, *machines)`` sets free space, and waits for the reports."""
     free = {}
     with (
-        mock.patch.object(room, "disk_space", lambda folder: (DISK, free.get(folder, DISK))),
         scripted() as made,
+        mock.patch.object(room, "disk_space", lambda folder: (DISK, free.get(folder, DISK))),
     ):
 
         def leave(size, *machines):
@@ -85,7 +85,8 @@ def test_a_small_site_on_a_large_disk_that_is_nearly_full_keeps_writing():
 
 def test_a_transaction_that_deletes_may_use_the_floor_and_one_that_only_deletes_always_passes():
     with cluster() as made:
-        made.leave(MIB)
+        made.leave(3 * MIB // 2)
+        assert is_full(write(made, INSERT))
         assert write(made, INSERT, "DELETE FROM note") is None
         made.leave(MIB // 8)
         assert is_full(write(made, INSERT, "DELETE FROM note"))
@@ -98,3 +99,10 @@ def test_bytes_that_were_committed_since_the_reports_count():
         with mock.patch.object(DiskSpace, "_measure"):
             errors = [write(made, INSERT, body=bytes(100_000)) for _ in range(5)]
         assert errors[0] is None and is_full(errors[-1])
+
+
+def test_free_pages_let_a_cluster_write_although_a_smaller_one_has_used_most_of_its_floor():
+    floor = 64 * MIB
+    spare = floor // 8 - floor  # the other cluster has grown until it met its own floor
+    assert Budget(spare, 0, floor).room == 0
+    assert Budget(spare, 500 * MIB, floor).after(MIB, 2 * MIB).room > 400 * MIB
