@@ -44,6 +44,7 @@ Other files:
 - ``api`` has the contracts that the layers above and these folders use; ``registry`` the nodes of this process.
 - ``startup``, ``adoption``, ``lock``, ``members_file`` and ``recovery`` are about how a node begins, or begins again.
 - ``serving`` decides whether the file may be read, and for how long a call may wait for a leader.
+- ``reopening`` decides when a node is opened again after its log met a full disk.
 - ``clock_file`` carries the log time from one host to the next.
 - ``disk_space`` accounts for the members' disks, and tells the leader which writes to refuse.
 - ``ownership`` tells whose the files are, where this process may not use them.
