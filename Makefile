@@ -13,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # Two runs of pip must not write to one environment.
 .NOTPARALLEL:
-.PHONY: full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-modes bench-orm bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-backups simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
+.PHONY: test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-modes bench-orm bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-backups simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
 
 # The second is for what newer versions of pip build packages with.
 LOCKED := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
@@ -60,6 +60,10 @@ runbook: $(INSTALLED)  ## docs/runbook.md from top to bottom on loopback, all me
 
 real-deploy: $(INSTALLED)  ## The tutorial and deploy.sh on Debian hosts with real systemd, sshd and pip. Needs root and mmdebstrap.
 	RAFTSQLITE_DEBIAN=$${TMPDIR:-/tmp}/raftsqlite-debian $(BIN)/python -m pytest tests/process/test_real_systemd.py --quiet --capture=no
+
+test-network: $(INSTALLED)  ## Three machines with TLS under faults of the kernel's network: SECONDS=300, SEED=17. Needs root, iproute2 and nftables.
+	unshare --net sh -ec 'nft list ruleset; tc qdisc show'  # fail here, because the tests would be skipped
+	RAFTSQLITE_SOAK_SECONDS=$(or $(SECONDS),300) RAFTSQLITE_SEED=$(or $(SEED),$(RAFTSQLITE_SEED)) $(BIN)/python -m pytest tests/process/test_network.py --quiet --capture=no
 
 pictures: $(INSTALLED)  ## The pictures of the admin page, into docs/images. Needs Chromium.
 	RAFTSQLITE_SCREENSHOTS=1 $(BIN)/python -m pytest tests/process/test_admin_page.py::test_pictures_of_the_page
@@ -118,6 +122,9 @@ bench-memory: $(INSTALLED)  ## Resident memory of three nodes over OPERATIONS=20
 
 bench-distance: $(INSTALLED)  ## Latency of writes with a round trip of 80 ms to one member, with and without a priority.
 	$(BIN)/python -m benchmarks.distance
+
+bench-round-trips: $(INSTALLED)  ## The network round trips of each kind of write, on the leader and on a follower.
+	$(BIN)/python -m benchmarks.round_trips
 
 simulate: $(WITH)test-quick  ## The deterministic simulation: SEEDS=5000 START=0 JOBS=2; SEED=17 TRACE=1 for one of them.
 	$(BIN)/python -m tests.simulation $(if $(SEED),--seed $(SEED) $(if $(TRACE),--trace),\
