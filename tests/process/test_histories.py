@@ -12,7 +12,7 @@ import pytest
 from tests.support.history import Append, Audit, Operation, Read, Transfer, check_bank, check_lists, report
 
 from .chaos import Chaos
-from .cluster import Cluster, Worker, check_files
+from .cluster import Cluster, Worker, check_files, until_accepted
 from .conftest import NewCluster
 from .keys import NOTE, keys_until
 from .namespaces import Namespaces
@@ -56,13 +56,24 @@ def check_history(chaos: Chaos, keys: list[str], state: dict[str, object]) -> No
     assert not record.wrong, record.wrong[:10]
     anomalies = check_lists([*history, *final]) + check_money(chaos.cluster, history)
     assert not anomalies, report(anomalies)
-    check_files(chaos.cluster.nodes)
+    check_files_at_rest(chaos.cluster)
+
+
+def check_files_at_rest(cluster: Cluster) -> None:
+    """Compare the files. They are read one after the other, so an entry in between, as of an election, voids that."""
+    while True:
+        before = cluster.converge()
+        try:
+            return check_files(cluster.nodes)
+        except AssertionError:
+            if cluster.converge() == before:
+                raise
 
 
 def looked(name: str, worker: Worker, keys: list[str]) -> Operation:
     """All lists, read by the test itself."""
     invoked = time.monotonic_ns()
-    found = worker.call("lists", keys=keys, level="leader", wait=60)
+    found = until_accepted(name, lambda: worker.call("lists", keys=keys, level="leader", wait=60), "Unavailable")
     steps = tuple(Read(key, tuple(values)) for key, values in found.items())
     return Operation(name, name, name, invoked, time.monotonic_ns(), "ok", steps)
 
