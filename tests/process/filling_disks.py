@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from django.core.files.storage import default_storage
 from django.db import OperationalError, connections, transaction
 
+from django_raftsqlite.gateway import gateway
 from django_raftsqlite.status import Demands, why_not_ready
 
 from . import uploads
@@ -71,6 +72,7 @@ VERBS = {
     "import_rows": import_rows,
     "delete_rows": delete_rows,
     "delete_files": delete_files,
+    "lock": lambda: gateway("files").lock("cleanup", lease=30, wait=30).release(),
     "not_ready": lambda: why_not_ready("files", Demands()),
 }
 finish = uploads.finish

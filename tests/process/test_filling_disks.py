@@ -49,11 +49,11 @@ def fill(cluster, verb, size):
     """Write on all nodes until next to nothing is accepted. Return the number of writes, and the last errors."""
     total = 0
     while True:
+        wait_until("all members have reported", lambda: all(space.get("pending") == 0 for space in spaces(cluster)))
         results = [each.result(LONG) for each in [node.worker.send(verb, size=size) for node in cluster]]
         errors = [error for _, errors in results for error in errors]
         assert all(FULL in error or error.startswith("NoRoom") for error in errors), errors
         total += sum(count for count, _ in results)
-        wait_until("all members have reported", lambda: all(space.get("pending") == 0 for space in spaces(cluster)))
         if sum(count for count, _ in results) * size < DISK / 200:
             print(f"{total * size / MB:.0f} MB in {total} writes; {errors[0]}; {spaces(cluster)}")
             return total, errors
@@ -78,6 +78,7 @@ def test_small_inserts_are_refused_in_time_and_resume_when_rows_are_deleted(clus
     assert all(error.startswith("Unavailable") and "MiB free" in error for error in errors)
     assert sum(node.address in errors[0] for node in cluster) >= 2
     assert_nobody_suffered(cluster, "note", rows)
+    cluster[2].call("lock")
     for _ in range(10):
         rows -= cluster[1].call("delete_rows", rows=rows // 40)
     for node in cluster:
@@ -89,7 +90,7 @@ def test_small_inserts_are_refused_in_time_and_resume_when_rows_are_deleted(clus
 
 def test_an_import_that_does_not_fit_is_refused_and_leaves_room_for_smaller_ones(cluster):
     author, rows = cluster.followers()[0], 0
-    for share in (0.3, 0.6):
+    for share in (0.3, 0.6, 1.1):
         with pytest.raises(RemoteError, match=FULL):
             author.call("import_rows", rows=int(share * DISK / ROW), size=ROW, wait=LONG)
         until_accepted("writes resume", lambda: author.call("insert", size=ROW), "Unavailable")
