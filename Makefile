@@ -69,7 +69,7 @@ pictures: $(INSTALLED)  ## The pictures of the admin page, into docs/images. Nee
 	RAFTSQLITE_SCREENSHOTS=1 $(BIN)/python -m pytest tests/process/test_admin_page.py::test_pictures_of_the_page
 
 full-disks: $(INSTALLED)  ## Three equal disks of 200 MB fill by inserts, by an import and by uploads. Needs root.
-	DISK_MEGABYTES=200 ROW_BYTES=1000 $(BIN)/python -m pytest tests/process/test_filling_disks.py --quiet --capture=no
+	DISK_MEGABYTES=200 ROW_BYTES=4000 $(BIN)/python -m pytest tests/process/test_filling_disks.py --quiet --capture=no
 
 django-slice: $(INSTALLED)  ## A choice of Django's own tests, three ways, on Django 5.2 and 6.1.
 	$(BIN)/python -m pytest tests/django_suite
