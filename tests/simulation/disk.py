@@ -9,9 +9,10 @@ from __future__ import annotations
 import errno
 import os
 import random
+import shutil
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import apsw
 
@@ -21,6 +22,11 @@ VFS_NAME = "simulated"
 SECTOR = 512
 AMPLE_BYTES = 2**40
 _JULIAN_EPOCH_MS = 210_866_760_000_000
+
+
+class Usage(NamedTuple):
+    total: int
+    free: int
 
 
 class _Change:
@@ -60,11 +66,10 @@ class Disk:
             path.stat().st_size for path in self.folder.rglob("*") if path.is_file() and path.suffix[-4:] != "-shm"
         )
 
-    def space(self) -> tuple[int, int]:
-        """Return the size of the disk, and the free bytes."""
+    def usage(self) -> Usage:
         if self.capacity is None:
-            return AMPLE_BYTES, 0 if self.full else AMPLE_BYTES
-        return self.capacity, 0 if self.full else max(self.capacity - self.used(), 0)
+            return Usage(AMPLE_BYTES, 0 if self.full else AMPLE_BYTES)
+        return Usage(self.capacity, 0 if self.full else max(self.capacity - self.used(), 0))
 
     def unsynced(self, path: str | Path) -> bool:
         """Whether a power failure could change the file, or take it away."""
@@ -164,7 +169,7 @@ class Disk:
         if self.broken is not None and self.broken in path:
             self.failures += 1
             raise apsw.IOError("the simulated disk failed")
-        if growth > 0 and (growth > self.space()[1] or (self.cramped and path.endswith("db.sqlite3-wal"))):
+        if growth > 0 and (growth > self.usage().free or (self.cramped and path.endswith("db.sqlite3-wal"))):
             self.failures += 1
             raise apsw.FullError("the simulated disk is full")
 
@@ -316,8 +321,10 @@ class DiskVFS(apsw.VFS):
     def _disk(self, path: str) -> Disk:
         return next(disk for disk in self.disks if path.startswith(f"{disk.folder}{os.sep}"))
 
-    def space(self, folder: Path) -> tuple[int, int]:
-        return self._disk(f"{folder}{os.sep}").space()
+    def usage(self, folder: Path) -> Usage:
+        """Stand in for ``shutil.disk_usage``. A real node of another test may ask, too, and gets the real answer."""
+        disk = next((disk for disk in self.disks if disk.folder in (folder, *folder.parents)), None)
+        return shutil.disk_usage(folder) if disk is None else disk.usage()
 
     def xOpen(self, name: object, flags: list[int]) -> apsw.VFSFile:
         if name is None:

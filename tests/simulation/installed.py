@@ -17,7 +17,7 @@ from unittest import mock
 import apsw
 import pysyncobj.syncobj as library
 
-from django_raftsqlite.common import files, priority
+from django_raftsqlite.common import disks, files, priority
 from django_raftsqlite.dbapi.connection import Connection
 from django_raftsqlite.gateway import batches
 from django_raftsqlite.node import calls, clock_file, host, process
@@ -171,7 +171,8 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
         simulated = _files_on(system)
         for each in (clock_file, snapshot_target, copying, wal, note, suspect, raft_log, flatfile):
             put(each, "files", simulated)
-        put(room, "disk_space", vfs.space)
+        for each in (disks, room):
+            put(each, "shutil", Substitute(each.shutil, disk_usage=vfs.usage))
         put(library, "monotonicTime", threads.time.monotonic)
         put(library, "random", chance)
         # Sets of members are gone through in the order of their hashes, which must not be addresses in memory.
