@@ -24,6 +24,7 @@ from ..sqlite.readers import ReaderPool
 from . import ownership
 from .api import Backend, NodeConfig
 from .apply.old_readers import SnapshotWatch
+from .apply.reserve import reserve_next_start, room_to_start
 from .attach import wire
 from .attach.client import AttachedNode
 from .attach.server import AttachServer
@@ -31,6 +32,7 @@ from .greenlets import who_replaced_threads
 from .host import HostedNode
 from .integrity.suspect import SuspectMarker
 from .lock import FolderLock
+from .reopening import Reopener
 from .status_types import NodeStatus
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -70,6 +72,7 @@ class Backends:
         self._trouble: str | None = None  # of the thread that opens it, for those that wait for that
         self._notes: Counter[str] = Counter()
         self._notes_mutex = threading.Lock()
+        self.reopener = Reopener(config, reopen=self._reopen, closed=lambda: self.closed)
         _all.add(self)
 
     @property
@@ -179,6 +182,19 @@ class Backends:
                 backend.close()
             if server is not None:
                 server.join(JOIN_TIMEOUT)
+                reserve_next_start(self.config.folder)
+
+    def _reopen(self) -> None:
+        """Close the failed host and open the next backend. Readers stay open, and attached processes reconnect."""
+        with self._mutex:
+            host, server = self._backend, self._server
+            if not isinstance(host, HostedNode) or host.failed is None or server is None:
+                return
+            self._backend = self._server = None
+            server.close()
+            host.close()
+        self._succeed()
+        server.join(JOIN_TIMEOUT)
 
     # To open one -------------------------------------------------------------------------------------------
 
@@ -197,7 +213,8 @@ class Backends:
         while True:
             try:
                 if lock is not None and lock.acquire():
-                    return self._host(lock)
+                    with room_to_start(self.config.folder):
+                        return self._host(lock)
                 return self._attach()
             except (OSError, HostLost) as error:
                 if isinstance(error, PermissionError) and ownership.find_closed(self.config.name) is not None:

@@ -12,6 +12,7 @@ from typing import Any
 import apsw
 
 from ...common import files
+from ...common.disks import NO_SPACE_ERRNOS
 from ...sqlite import wal
 from ...sqlite.whole import Whole, look, look_beneath, sound_beneath
 from ..api import NodeConfig
@@ -161,7 +162,13 @@ class FileNote:
                 if whole is None:
                     wal.sync(database.with_name(f"{database.name}-wal"))
                 files.sync(database.parent)
-            self._put(durable=durable, synced=True, whole=whole)
+            try:
+                self._put(durable=durable, synced=True, whole=whole)
+            except OSError as error:
+                if error.errno not in NO_SPACE_ERRNOS:
+                    raise
+                self._path.unlink(missing_ok=True)  # the new note takes the space of the old one
+                self._put(durable=durable, synced=True, whole=whole)
         except OSError:
             logger.warning("changes to %s while its node is stopped will not be detected", database, exc_info=True)
             with suppress(OSError):
