@@ -358,8 +358,8 @@ class Aborts:
             if not whom:
                 return None
             advice = (
-                f"the cluster does not abort it, because {' or '.join(whom)} may have applied it. Fix the cause, "
-                "start the members that are down, or run `manage.py raft abort`"
+                f"the cluster does not abort it before it knows that {' and '.join(whom)} never applied it. Fix the "
+                "cause, start the members that are down, or run `manage.py raft abort`"
             )
         text = f"log entry {entry} cannot be applied ({standing.reason}): {advice}"
         position, later = standing.position, self._later
