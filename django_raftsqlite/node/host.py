@@ -12,6 +12,7 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from ..common.clock import monotonic
+from ..common.disks import waits_for_room
 from ..exceptions import OperationalError
 from ..raft.clock import until_multiple
 from ..raft.config import RaftView
@@ -112,8 +113,8 @@ class HostedNode(Calls):
     stuck    it cannot apply the next entry  stores and votes, leads if nobody else can  local reads only
     suspect  its file is not to be relied    stores and votes, leaves leading to others  neither
              on (:class:`FileHealth`)
-    failed   its log or disk has lost        keeps its lock                              local reads only
-             something
+    failed   its log cannot be written, or   keeps its lock; after a full disk, it is    local reads only
+             has lost something              reopened (:mod:`.reopening`)
     =======  ==============================  ==========================================  =====================
 
     A refused write raises :class:`Unavailable`. A stuck node tries the entry again and again. A suspect one is sound
@@ -287,7 +288,7 @@ class HostedNode(Calls):
         self._agreement.tick()
         self._clock_file.close()
         self._events.close(OBSERVER_TIMEOUT)
-        if self.failed is None and self.suspect is None:
+        if (self.failed is None or waits_for_room(self.failed)) and self.suspect is None:
             self._note.keep(self._applier.whole)
         self._lock.release()
 
@@ -596,6 +597,8 @@ class HostedNode(Calls):
             )
             self._driver.call(self._core.fail, reason)
             self._driver.call(self._driver.fail, reason)
+            if self._backends is not None and waits_for_room(reason):
+                self._backends.reopener.schedule()
 
     def distrust(self, reason: str, index: int | None = None) -> None:
         if self.failed is None:
