@@ -13,6 +13,7 @@ from django.db import connections
 
 from ..checks.following import wrong_offset
 from ..common.clock import monotonic
+from ..common.disks import waits_for_room
 from ..configuration import configure
 from ..configuration.following import followed_by
 from ..exceptions import OperationalError
@@ -106,7 +107,8 @@ class Hosting:
         """Open the nodes, take over those whose host has ended, and reopen a follower's node that has failed.
 
         Raises CommandError if the node of a first group fails, with the exit status :data:`REMOVED` if it was
-        removed, and if any node cannot be opened at the first call.
+        removed, and if any node cannot be opened at the first call. A node that only lacks disk space is left to
+        reopen itself.
         """
         for each in self._hosted:
             if monotonic() >= each.due:
@@ -139,6 +141,8 @@ class Hosting:
             self._tell(each, f"hosting {address} ({each.config.name})")
             if monotonic() > each.due + LONGEST_PAUSE:
                 each.pause = FIRST_PAUSE
+        elif waits_for_room(status["reason"]):
+            self._tell(each, f"the node of {each.alias!r} is waiting for room: {status['reason']}")
         elif each.essential:
             self._tell(each, f"hosting {address} ({each.config.name})")
             code = REMOVED if status.get("removed") else 1

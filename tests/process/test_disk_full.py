@@ -1,12 +1,14 @@
-"""A disk that refuses the Raft log stops that node's acknowledgements, and nothing else."""
+"""A disk that refuses the Raft log stops that node's acknowledgements until it has room again."""
 
 from __future__ import annotations
 
 import os
 import random
+import shutil
 import subprocess
 import time
 from collections.abc import Iterator
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
@@ -15,7 +17,7 @@ import pytest
 from tests.support.history import check_lists, report
 
 from .chaos import Chaos
-from .cluster import Cluster, ClusterNode, RemoteError, check_files, wait_until
+from .cluster import Cluster, ClusterNode, RemoteError, check_files, until_accepted, wait_until
 from .conftest import NewCluster
 from .keys import keys_until
 from .test_histories import ACCOUNTS, check_money, looked, print_figures
@@ -26,10 +28,10 @@ SIZE = "3m"
 class SmallDisk:
     """A tmpfs of a few MiB where a node has its log."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, size: str = SIZE) -> None:
         self.folder = folder
         folder.mkdir(mode=0o700)
-        command = ["mount", "-t", "tmpfs", "-o", f"size={SIZE},mode=0700", "tmpfs", str(folder)]
+        command = ["mount", "-t", "tmpfs", "-o", f"size={size},mode=0700", "tmpfs", str(folder)]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         if done.returncode:
             pytest.skip(f"no tmpfs can be mounted here (root and CAP_SYS_ADMIN are needed): {done.stderr.strip()}")
@@ -49,6 +51,10 @@ class SmallDisk:
                     return
         finally:
             os.close(descriptor)
+
+    @property
+    def free(self) -> int:
+        return shutil.disk_usage(self.folder).free
 
     def make_room(self, size: str = "64m") -> None:
         """Give it much more space."""
@@ -76,10 +82,11 @@ def prepared(new_cluster: NewCluster) -> Iterator[tuple[Cluster, ClusterNode, Sm
 def test_a_node_whose_log_is_full_stops_and_says_why_while_the_others_go_on(
     prepared: tuple[Cluster, ClusterNode, SmallDisk], place: str
 ) -> None:
-    """What is not on its disk it does not acknowledge; after space is back and a restart it catches up."""
+    """What is not on its disk it does not acknowledge; when space is back, it catches up by itself."""
     cluster, victim, disk = prepared
     make(cluster, victim, place)
     others = [node for node in cluster if node is not victim]
+    (disk.folder / "reserve").unlink()  # else the node would go on with that for a moment
     disk.fill()
     texts = [f"{number} " + "x" * 5000 for number in range(400)]
 
@@ -93,15 +100,16 @@ def test_a_node_whose_log_is_full_stops_and_says_why_while_the_others_go_on(
         else:
             acknowledged.append(text)
         status = victim.status()
+        disk.fill()  # also what the log gives back when it fails
         return status["reason"] if status and status["role"] == "failed" else None
 
     acknowledged: list[str] = []
     reason = wait_until("the node says that it stopped", failed, 30)
     assert "full" in reason.lower() or "space" in reason.lower(), reason
     assert reason in victim.log.read_text(), "its log says why"
-    with pytest.raises(RemoteError, match="stopped itself") as refused:
+    with pytest.raises(RemoteError, match="is full") as refused:
         victim.call("create", text="on the full node")
-    assert (refused.value.kind, refused.value.reason) == ("Unavailable", "failed")
+    assert refused.value.kind == "Unavailable"
     assert isinstance(victim.call("texts"), list), "local reads go on"
 
     for number, node in enumerate(others * 5):
@@ -109,10 +117,9 @@ def test_a_node_whose_log_is_full_stops_and_says_why_while_the_others_go_on(
         wait_until(f"{node} writes", partial(written, node, text, acknowledged), 15)
     assert not {"on the full node"} & set(others[0].call("texts"))
 
-    victim.stop()
     disk.filler.unlink()
     disk.make_room()
-    victim.start()
+    wait_until("it takes part again", lambda: (found := victim.status()) and found["leader"], 60)
     cluster.converge()
     texts_there = victim.call("texts")
     assert sorted(set(acknowledged)) == sorted(text for text in texts_there if text in set(acknowledged))
@@ -124,7 +131,7 @@ def test_a_node_whose_log_is_full_stops_and_says_why_while_the_others_go_on(
 def test_a_node_whose_whole_disk_is_full_stops_and_ends_cleanly(new_cluster: NewCluster) -> None:
     """The file and its WAL too: nothing is acknowledged any more, and its process ends without a traceback."""
     node = new_cluster(1)[0]
-    disk = SmallDisk(node.folder / "small")
+    disk = SmallDisk(node.folder / "small", "8m")
     node.keep_in(disk.folder)
     acknowledged = 0
     try:
@@ -145,6 +152,59 @@ def test_a_node_whose_whole_disk_is_full_stops_and_ends_cleanly(new_cluster: New
     finally:
         node.destroy()
         disk.unmount()
+
+
+@pytest.fixture
+def alone(new_cluster: NewCluster) -> Iterator[tuple[ClusterNode, SmallDisk, SmallDisk]]:
+    """A running node with one row, the small disk that has its files, and the one for its temporary files."""
+    node = new_cluster(1)[0]
+    with ExitStack() as stack:
+        disk = SmallDisk(node.folder / "small", "16m")
+        stack.callback(disk.unmount)
+        temporary = SmallDisk(node.folder / "temporary", "80m")
+        stack.callback(temporary.unmount)
+        stack.callback(node.destroy)
+        node.keep_in(disk.folder)
+        node.environment["SQLITE_TMPDIR"] = str(temporary.folder)
+        node.start()
+        node.call("sql", query="CREATE TABLE t AS SELECT 'first' AS a")
+        yield node, disk, temporary
+
+
+def test_a_failed_transaction_names_the_full_disk_and_gives_its_room_back(
+    alone: tuple[ClusterNode, SmallDisk, SmallDisk],
+) -> None:
+    node, disk, temporary = alone
+    rows = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 30000) "
+    for full, other, query in [
+        (disk, temporary, rows + "INSERT INTO t SELECT zeroblob(1000) FROM n"),
+        (temporary, disk, rows + "INSERT INTO t SELECT zeroblob(4000) || i FROM n ORDER BY 1"),
+    ]:
+        before = disk.free, temporary.free
+        node.call("begin")
+        with pytest.raises(RemoteError, match=f"disk is full .* in {full.folder}") as refused:
+            node.call("sql", query=query)
+        node.call("undo")
+        assert str(other.folder) not in str(refused.value)
+        assert disk.free > before[0] - 2**19 and temporary.free == before[1]
+    until_accepted("it writes again", partial(node.call, "sql", query="UPDATE t SET a = 'second'"), "Unavailable")
+
+
+def test_a_node_starts_again_and_again_on_a_disk_that_another_program_keeps_full(
+    alone: tuple[ClusterNode, SmallDisk, SmallDisk],
+) -> None:
+    """Also after it has used its reserve up. It serves reads, and writes as soon as there is room."""
+    node, disk, _ = alone
+    (disk.folder / "db.sqlite3.raft" / "reserve").unlink()
+    for end in (node.kill, node.stop, node.kill):
+        disk.fill()
+        end()
+        disk.fill()
+        node.start()
+        assert node.call("sql", query="SELECT a FROM t") == [["first"]]
+    disk.filler.unlink()
+    insert = partial(node.call, "sql", query="INSERT INTO t VALUES ('second')")
+    until_accepted("it writes again", insert, "Unavailable", "OperationalError")
 
 
 def make(cluster: Cluster, victim: ClusterNode, place: str) -> None:
@@ -182,11 +242,8 @@ def test_transactions_fit_one_order_while_a_disk_fills_up_and_is_emptied(
         disk.fill()
         wait_until("the node stops", lambda: (found := victim.status()) and found["role"] == "failed", 60)
         fills += 1
-        victim.stop()
         disk.filler.unlink()
         disk.make_room()
-        victim.start()
-        chaos.load(victim)
         wait_until("it takes part again", lambda: (found := victim.status()) and found["leader"], 60)
         time.sleep(rng.uniform(0.5, 2.0))
     chaos.stop()

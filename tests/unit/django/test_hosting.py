@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from unittest.mock import Mock
 
+import apsw
 import pytest
 from django.core.management import CommandError
 from django.db import connections
 
 from django_raftsqlite.management import hosting
+from django_raftsqlite.raft.log import RaftLog
 
 
 @pytest.fixture
@@ -39,6 +41,18 @@ def test_a_failed_follower_is_reopened_alone_and_after_a_pause(opened):
         assert cache.config.host
     assert site.close.called
     assert opened[2].close.called
+
+
+def test_a_node_whose_log_only_lacks_room_is_left_to_reopen_itself(opened, tmp_path):
+    log = RaftLog(tmp_path / "log")
+    reason = str(log._unwritable(apsw.FullError("database or disk is full")))
+    log.close()
+    with hosting.Hosting(["site", "cache"], lambda _line: None) as machine:
+        for node in opened:
+            node.status.return_value = {"role": "failed", "reason": reason}
+        machine.check()
+        assert machine.summary.count("is waiting for room") == 2
+        assert not any(node.close.called for node in opened)
 
 
 def test_a_failed_first_group_ends_the_hosting(opened):
