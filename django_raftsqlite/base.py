@@ -117,10 +117,13 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         )
         # What passed a TestCase's transaction would outlast the test's rollback.
         connection.keep_turn_while(partial(begun_by_test_case, self.atomic_blocks))
+        setup = ["PRAGMA foreign_keys = ON", *configuration.init_commands]
         try:
-            connection.execute("PRAGMA foreign_keys = ON")
-            for command in configuration.init_commands:
-                connection.execute(command)
+            if _has_content(configuration.node):
+                for command in setup:
+                    connection.execute(command)
+            else:  # a process may connect only to host its node, without which the cluster cannot be founded
+                connection.defer(setup)
         except BaseException:
             connection.close()
             raise
@@ -262,3 +265,12 @@ class CursorWrapper(dbapi.Cursor):
         convert: Callable[[str], str] = partial(_named, names=list(first)) if isinstance(first, Mapping) else _qmark
         super().executemany(convert(query), chain((first,), remaining))
         return self
+
+
+def _has_content(config: NodeConfig) -> bool:
+    """Return whether a node has ever caught up with its cluster."""
+    try:
+        open_node(config).require_content()
+    except dbapi.Unavailable:
+        return False
+    return True

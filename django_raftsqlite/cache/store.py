@@ -117,7 +117,7 @@ class NodeStore:
         if self._trouble is not None and uptime() < self._again:
             raise Unavailable(*self._trouble)
         try:
-            if not self._has_content:
+            if not self._has_content:  # which spares each hit two calls
                 self._node.require_content()
                 self._has_content = True
             result = read(*arguments)

@@ -23,6 +23,7 @@ from .reading import Readers
 from .slow import WatchedExecutor
 
 _Cursor = TypeVar("_Cursor", bound=Cursor)
+_Result = TypeVar("_Result")
 _ISOLATION_LEVELS = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE")
 
 _connections: weakref.WeakSet[Connection] = weakref.WeakSet()
@@ -84,6 +85,18 @@ class Connection:
         self.forget_schema = self._readers.forget_schema
         self.isolation_level = isolation_level
         _connections.add(self)
+
+    def defer(self, statements: Sequence[str]) -> None:
+        """Run statements that set the connection up before the first one of its user, and again until they pass."""
+        executor = self._executor
+
+        def after_setup(run: Callable[..., _Result], *arguments: Any) -> _Result:
+            for sql in statements:
+                executor.run(sql, ())
+            self.run, self.run_many = executor.run, executor.run_many
+            return run(*arguments)
+
+        self.run, self.run_many = partial(after_setup, executor.run), partial(after_setup, executor.run_many)
 
     # ---- PEP 249
 

@@ -166,7 +166,9 @@ class ProcessNode:
         return Session(self._backends, self.settling, self._backends.ask(begin, deadline), pragmas)
 
     def require_content(self) -> None:
-        """See Backend."""
+        """See Backend. A process that has read need not ask."""
+        if self._backends.may_read:
+            return
         deadline = monotonic() + self.config.timeout
         backend = self.backend(deadline)
         try:

@@ -162,6 +162,7 @@ def test_a_node_with_a_wrong_secret_stays_outside_and_is_told_why(new_cluster: N
     for node in cluster:
         node.start()
     cluster.wait_leader()
+    wait_until("it has caught up, and so may serve its file", lambda: (outsider.status() or {}).get("ready"))
     outsider.stop()
     outsider.settings["OPTIONS"]["secret"] = "another secret, long enough as well"
     outsider.start()

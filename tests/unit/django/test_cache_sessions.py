@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -238,6 +238,10 @@ def test_a_machine_that_lost_its_disk_swallows_neither_a_logout_nor_a_deletion(t
         for call in (lambda: SessionStore().delete("s" * 32), lambda: cache.incr("price")):
             with pytest.raises(OperationalError, match="never caught up"):
                 call()
+        connection = connections["cache"]
+        connection.ensure_connection()
+        with pytest.raises(OperationalError, match="never caught up"):
+            connection.cursor().execute("SELECT count(*) FROM raftsqlite_cache")
 
         site.nodes[1:] = [open_node(config) for config in configs[1:]]
         for node in site.nodes[1:]:
@@ -245,6 +249,8 @@ def test_a_machine_that_lost_its_disk_swallows_neither_a_logout_nor_a_deletion(t
         eventually(lambda: site.nodes[1].status()["ready"], "the others have a leader")
         keys = partial(read, site.nodes[1], "SELECT key FROM raftsqlite_cache ORDER BY key")
         eventually(lambda: keys() == [(":1:ready",)], "the deletion is made up for")
+        with closing(connection):
+            assert connection.cursor().execute("PRAGMA foreign_keys").fetchall() == [(1,)]
 
 
 @pytest.mark.parametrize(
