@@ -86,7 +86,7 @@ def heard(group: str) -> dict[str, Any]:
 
 
 def open_node() -> None:
-    connection.cursor().execute("SELECT 1")
+    connection.ensure_connection()
 
 
 def finish() -> None:
