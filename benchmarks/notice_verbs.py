@@ -44,7 +44,7 @@ def hear(channel: str) -> float:
 
 
 def open_node() -> None:
-    connection.cursor().execute("SELECT 1")
+    connection.ensure_connection()
 
 
 VERBS = {"open": open_node, "subscribe": subscribe, "send": send, "hear": hear}

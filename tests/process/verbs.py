@@ -35,8 +35,7 @@ _blocks = threading.local()
 
 def open_node() -> None:
     """Open the node, and so host it if nobody does."""
-    with connection.cursor() as cursor:
-        cursor.execute("select 1")
+    connection.ensure_connection()
 
 
 def status() -> dict[str, Any]:
