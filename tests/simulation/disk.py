@@ -55,6 +55,7 @@ class Disk:
         self.broken: str | None = None
         self.full = False
         self.capacity: int | None = None
+        self.was_crowded = False
         self.cramped = False  # only the WAL of the database cannot grow
         self.failures = 0
         self._unsynced: dict[int, list[_Change]] = {}  # by inode: another file may be put at a path

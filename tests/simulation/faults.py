@@ -221,7 +221,7 @@ class Faults:
     def _crowd(self, fault: Fault, machine: Machine) -> None:
         """One disk, or all of them, have at most 3 MB left from now on. Ordinary writes do the rest."""
         for each in [machine] if fault.other else self._simulation.machines:
-            each.excused = True
+            each.excused = each.disk.was_crowded = True
             each.disk.capacity = each.disk.used() + int(fault.amount * 3_000_000)
 
     def _mend(self, machine: Machine) -> None:

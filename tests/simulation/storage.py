@@ -52,6 +52,7 @@ class Storage:
         self.files: dict[str, bytes] = {}
         self.down = False
         self.gaps: set[int] = set()
+        self._gaps_on_crowded_disks: set[int] = set()
 
     def __str__(self) -> str:
         return "the simulated storage"
@@ -115,6 +116,8 @@ class Storage:
         if gap in self.gaps:
             return
         self.gaps.add(gap)
+        if machine.disk.was_crowded:
+            self._gaps_on_crowded_disks.add(gap)
         assert machine.host is not None and machine.host._archiver is not None
         archived = machine.host._archiver.archived
         assert archived is not None
@@ -131,8 +134,8 @@ class Storage:
     def check(self) -> None:
         """All that was committed since the archive was begun is in it, once.
 
-        But for what a leader never had, since its log begins with a copy that it took as a follower, and what nobody
-        in its reach had either: it says so.
+        The leader may report a gap that no reachable member could fill, for two reasons: its log begins with a copy
+        that it took as a follower, or its disk had no space for a longer log.
         """
         leader = self._simulation.leader()
         assert leader is not None and leader.host is not None
@@ -160,8 +163,8 @@ class Storage:
         archived = leader.host._archiver.archived if leader.host._archiver is not None else None
         assert archived is not None
         lacking = set(range(archive.begun, archived + 1)) - covered
-        copies = self._simulation.checks.copies
-        if lacking and not any(max(lacking) == gap - 1 and gap - 1 in copies for gap in self.gaps):
+        explained = {gap for gap in self.gaps if gap - 1 in self._simulation.checks.copies}
+        if lacking and max(lacking) + 1 not in explained | self._gaps_on_crowded_disks:
             raise Violation(f"the archive lacks the entries {sorted(lacking)}; gaps were told before {self.gaps}")
         self._simulation.archived += len(covered)
         self._replay(archive.name, lacking, archive.begun, archived)
