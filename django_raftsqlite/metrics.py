@@ -42,6 +42,14 @@ class Sample:
     status: NodeStatus
     figures: NodeFigures
 
+    def members(self, read: Callable[[MemberStatus], Any]) -> Values:
+        """Return one figure of each member, labelled with the member's address."""
+        return [((member["address"],), read(member)) for member in self.status["members"]]
+
+
+Seen = Sample
+"""The name of :class:`Sample` in 0.1.0."""
+
 
 @dataclass(frozen=True, slots=True)
 class Figure:
@@ -68,10 +76,7 @@ def _gauge(name: str, text: str, read: Callable[[NodeStatus], float | None]) -> 
 
 
 def _member_gauge(name: str, text: str, read: Callable[[MemberStatus], float | None]) -> Figure:
-    def values(seen: Sample) -> Values:
-        return [((member["address"],), read(member)) for member in seen.status["members"]]
-
-    return Figure(GaugeMetricFamily, name, text, values, ("member",))
+    return Figure(GaugeMetricFamily, name, text, lambda sample: sample.members(read), ("member",))
 
 
 def _status_counter(name: str, text: str, read: Callable[[NodeStatus], int]) -> Figure:

@@ -291,6 +291,20 @@ class Notifier:
                 continue
 
 
+class Bell(Notifier):
+    """A :class:`Notifier` with the names of 0.1.0, in which ``wakeups`` was called ``rung``."""
+
+    @property
+    def rung(self) -> int:
+        return self.wakeups
+
+    def wait(self, rung: int, deadline: float) -> bool:
+        return super().wait(rung, deadline)
+
+    async def wait_async(self, rung: int) -> None:
+        await super().wait_async(rung)
+
+
 _notifiers: dict[str, Notifier] = {}
 
 

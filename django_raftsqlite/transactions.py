@@ -11,7 +11,7 @@ from .gateway.connections import has_node
 
 __all__ = ["concurrent"]
 
-F = TypeVar("F", bound=Callable[..., Any])
+_F = TypeVar("_F", bound=Callable[..., Any])
 
 
 class _Concurrent(transaction.Atomic):
@@ -28,7 +28,7 @@ class _Concurrent(transaction.Atomic):
 
 
 @overload
-def concurrent(using: F) -> F: ...
+def concurrent(using: _F) -> _F: ...
 @overload
 def concurrent(using: str | None = None, savepoint: bool = True, durable: bool = False) -> transaction.Atomic: ...
 def concurrent(using: Any = None, savepoint: bool = True, durable: bool = False) -> Any:

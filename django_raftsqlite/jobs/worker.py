@@ -47,7 +47,7 @@ class WorkerLost(Exception):
     """The recorded error of a task whose workers died in all of its attempts."""
 
 
-_WORKER_LOST = f"{__name__}.{WorkerLost.__name__}"
+_WORKER_LOST = "django_raftsqlite.jobs.worker.WorkerLost"  # stored in the rows of tasks
 _UNFINISHED = Q(status__in=["READY", "RUNNING"]) | Q(status="FAILED", exception_class_path=_WORKER_LOST)
 """Tasks for which no worker has stored a result."""
 

@@ -9,13 +9,14 @@ import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from importlib.resources import files
 from pathlib import Path
 from typing import IO
 
 from ..common.clock import monotonic
 from . import process_group
 
-GUARD = Path(__file__).with_name("guard.py")
+GUARD = Path(str(files("django_raftsqlite.management") / "guard.py"))
 
 WATCHDOG = 'read -r _; kill -s TERM "$1"; sleep 5; kill -s KILL -- "-$1"'
 """Ends the process ``$1`` and its group when standard input closes, as it does when the parent is killed."""

@@ -7,6 +7,7 @@ import inspect
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
+from importlib.resources import files
 from pathlib import Path
 from typing import Any
 
@@ -21,7 +22,7 @@ from ..sqlite.functions import FunctionRegistry, Registrar
 from ..status import aliases
 from .context import configuration_of
 
-PACKAGE = Path(__file__).parents[1]
+PACKAGE = Path(str(files("django_raftsqlite")))
 """Its files are compared, since two installations from git can have the same version number."""
 
 

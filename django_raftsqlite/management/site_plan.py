@@ -8,6 +8,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from importlib.resources import files
 from pathlib import Path
 
 from django.core.management.base import CommandError
@@ -19,7 +20,7 @@ from .certificates import file_stem
 from .served import CHECK_TIMEOUT, GRACE, NODE_STOP
 
 TEMPLATES = Path(__file__).with_name("init_templates")
-STEPS = Path(__file__).with_name("deploy_steps")
+STEPS = Path(str(files("django_raftsqlite.management") / "deploy_steps"))
 RAFT_PORT = 7100
 WEB_PORT = 8000
 BODY_LIMIT = 101 * 2**20

@@ -11,7 +11,7 @@ import tomllib
 from dataclasses import fields
 from importlib import import_module
 from importlib.util import find_spec
-from inspect import signature
+from inspect import Parameter, signature
 from pathlib import Path
 
 import pytest
@@ -24,8 +24,9 @@ from django_raftsqlite.http.api import ROUTES
 from django_raftsqlite.management.commands import raft, runcluster
 from django_raftsqlite.signals import SIGNALS, send_backup_finished
 from django_raftsqlite.web import access
+from tests.support.public_names import PINNED, defined_publicly, lines_of, public_modules
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 
 NAMES = """
     django_raftsqlite: CommitOutcomeUnknown HostLost LeaseTimeout TransactionConflict Unavailable __version__
@@ -291,9 +292,40 @@ def test_a_documented_name_can_be_imported(module: str, names: list[str]) -> Non
     assert [name for name in names if not hasattr(imported, name)] == []
 
 
-def test_the_admin_finds_its_page() -> None:
-    """Not imported here: it needs installed apps."""
-    assert find_spec("django_raftsqlite.admin") is not None
+@pytest.mark.parametrize("module", public_modules())
+def test_a_public_module_states_its_names(module: str) -> None:
+    assert set(defined_publicly(public_modules()[module])) <= set(import_module(module).__all__)
+
+
+def test_every_stated_name_is_pinned() -> None:
+    """``python -m tests.support.public_names`` pins new names."""
+    assert lines_of() <= set(PINNED.read_text().splitlines())
+
+
+def is_kept(line: str) -> bool:
+    """Return whether a pinned name is still stated, and takes the same parameters in the same positions."""
+    module, path, *parameters = line.split()
+    found = import_module(module)
+    if path.partition(".")[0] not in found.__all__:
+        return False
+    for part in path.split("."):
+        found = getattr(found, part)
+    if not parameters:
+        return True
+    accepted = [each for each in signature(found).parameters.values() if each.name not in {"self", "cls"}]
+    positional = [each.name for each in accepted if each.kind <= Parameter.POSITIONAL_OR_KEYWORD]
+    count = [*parameters, "*"].index("*")
+    return positional[:count] == parameters[:count] and set(parameters[count + 1 :]) <= {e.name for e in accepted}
+
+
+def test_the_names_of_all_releases_are_kept_with_their_parameters() -> None:
+    assert [line for line in PINNED.read_text().splitlines() if not is_kept(line)] == []
+
+
+@pytest.mark.parametrize("line", ["locks _held", "locks lock lease name", "locks lock name * gone"])
+def test_a_lost_name_or_parameter_is_noticed(line: str) -> None:
+    assert is_kept("django_raftsqlite.locks lock name")
+    assert not is_kept(f"django_raftsqlite.{line}")
 
 
 @pytest.mark.parametrize(("path", "names"), listed(ARGUMENTS))
