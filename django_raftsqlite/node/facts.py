@@ -15,14 +15,12 @@ from pathlib import Path
 
 import apsw
 
-from ..raft.handshake import FIRST_FUNCTIONS, LONGEST_FACT
+from ..raft.handshake import LONGEST_FACT
 from ..sqlite import computing
 from ..sqlite.functions import Registrar
 
-# What the registrar of Django's functions is called between members, and by the first release. These texts are part
-# of the protocol, not paths to import: they stay as they are wherever the function lives.
 _OUR_REGISTRAR = "django_raftsqlite.configuration.sql.register_django_functions"
-_OUR_FIRST_REGISTRAR = "django_raftsqlite.functions.register_django_functions"
+"""The name by which members know this package's registrar. It is part of the protocol, and not an import path."""
 
 EXTENSIONS, READ_EXTENSIONS = "extensions", "extensions for reads"
 """The facts about the extensions that writes may use, and about the others. A node without any omits the fact."""
@@ -49,8 +47,7 @@ def handshake_facts(registrars: Sequence[Registrar]) -> dict[str, str]:
         "tz": os.environ.get("TZ") or "/".join(time.tzname),
         "local time": computing.local_time(),
         "tzdata": _time_zone_data(),
-        "functions": _functions(registrars, _OUR_REGISTRAR),
-        FIRST_FUNCTIONS: _functions(registrars, _OUR_FIRST_REGISTRAR),
+        "functions": _functions(registrars),
         **_extensions(registrars),
     }
 
@@ -64,10 +61,10 @@ def _extensions(registrars: Sequence[Registrar]) -> dict[str, str]:
     return {fact: _fitting(words) for fact, words in found.items() if words}
 
 
-def _functions(registrars: Sequence[Registrar], ours: str) -> str:
-    """Return a digest of the registrars' names, in which the registrar of this package is called ``ours``."""
+def _functions(registrars: Sequence[Registrar]) -> str:
+    """Return a digest of the registrars' names."""
     paths = (f"{each.__module__}.{getattr(each, '__qualname__', each)}" for each in registrars)
-    names = sorted(ours if path.startswith("django_raftsqlite.") else path for path in paths)
+    names = sorted(_OUR_REGISTRAR if path.startswith("django_raftsqlite.") else path for path in paths)
     return hashlib.sha256("\n".join(names).encode()).hexdigest()[:16]
 
 

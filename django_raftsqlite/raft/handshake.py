@@ -23,9 +23,8 @@ A hello names the oldest and the newest protocol version that its node speaks; t
 in common. Hellos and proofs have the same form in all versions, so that a refused node learns the reason. Anything
 new goes into the facts.
 
-The first release warns of every fact that it does not know, and expects another value of ``functions``. It gets a
-hello with its own facts only. A dialer learns from the answer which release it has reached, and dials again if its
-hello was meant for another one.
+The first release expects another value of ``functions``. Its hello is recognized by its facts, and the refusal says
+that the member is too old. A protocol number cannot tell: every new cluster begins at protocol 1.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ import hmac
 import ipaddress
 import secrets
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 import msgpack
@@ -48,9 +47,6 @@ MAGIC = "django-raftsqlite"
 
 LONGEST_FACT = 512
 """Characters of the longest one that a hello may have."""
-
-FIRST_FUNCTIONS = "functions in the first release"
-"""The name of the fact that the first release is told as ``functions``. No hello has it under this name."""
 
 _FIRST_FACTS = frozenset({"sqlite", "sqlite source", "architecture", "python", "django", "tz", "tzdata", "functions"})
 _FIRST_PROTOCOL = 2
@@ -74,14 +70,6 @@ class HandshakeError(Exception):
 
 class OutOfTurn(HandshakeError):
     """A member that this node dials has dialled it, to see whether this node still knows it."""
-
-
-class Redial(HandshakeError):
-    """The dialer's hello was meant for another release. ``first_release`` says which one the next hello is for."""
-
-    def __init__(self, *, first_release: bool) -> None:
-        super().__init__("this is normal during an upgrade: the node dials again, with the right hello", tell=True)
-        self.first_release = first_release
 
 
 class Unfit(HandshakeError):
@@ -217,14 +205,8 @@ class Identity:
         first = (self.secret or "").encode()
         return (first,) if self.second_secret is None else (first, self.second_secret.encode())
 
-    def hello(self, to: str, *, first_release: bool = False) -> Hello:
-        """Return a new hello with a nonce of its own, and with the facts that the receiver's release is told."""
-        facts = dict(self.facts)
-        first_functions = facts.pop(FIRST_FUNCTIONS, None)
-        if first_release:
-            facts = {name: value for name, value in facts.items() if name in _FIRST_FACTS}
-            if first_functions is not None:
-                facts["functions"] = first_functions
+    def hello(self, to: str) -> Hello:
+        """Return a new hello with a nonce of its own."""
         return Hello(
             cluster=self.cluster,
             source=self.address,
@@ -232,7 +214,7 @@ class Identity:
             nonce=secrets.token_bytes(_NONCE),
             protocols=self.protocols,
             package=__version__,
-            facts=facts,
+            facts=dict(self.facts),
             member=self.member,
             fresh=self.fresh,
         )
@@ -311,7 +293,7 @@ class Handshake:
     ``dial`` is the member dialled, None on the accepting side. Feed :meth:`receive` what arrives and send what it
     returns, until ``done``; then ``peer`` is the proven identity and ``warnings`` tells harmless differences. After
     HandshakeError the connection is to be closed. Invariant: ``peer`` is None until the other side's proof
-    was right. ``first_release`` says that the member dialled is thought to run the first release.
+    was right.
     """
 
     def __init__(
@@ -320,9 +302,7 @@ class Handshake:
         *,
         dial: str | None = None,
         certificate: Certificate | None = None,
-        first_release: bool = False,
     ) -> None:
-        self._first_release = first_release
         self._identity = identity
         self._dial = dial
         self._certificate = certificate
@@ -360,7 +340,7 @@ class Handshake:
     def start(self) -> dict[str, Any]:
         """The dialer's first message."""
         assert self._dial is not None
-        self._mine = self._identity.hello(self._dial, first_release=self._first_release)
+        self._mine = self._identity.hello(self._dial)
         return self._mine.wire()
 
     def receive(self, message: dict[str, Any]) -> dict[str, Any] | None:
@@ -370,13 +350,10 @@ class Handshake:
         if self._theirs is None:
             self._theirs = Hello.parse(message, self._identity)
             self._check(self._theirs)
-            first_release = self._theirs.of_first_release
             if self._dial is not None:
-                if first_release != self._first_release:
-                    raise Redial(first_release=first_release)
                 first, *others = (self._proof("dialer", key) for key in self._identity.keys)
                 return {"proof": first, "also": others[0]} if others else {"proof": first}
-            self._mine = self._identity.hello(self._theirs.source, first_release=first_release)
+            self._mine = self._identity.hello(self._theirs.source)
             return self._mine.wire()
         key = self._key_of(message)
         if key is None:
@@ -412,6 +389,12 @@ class Handshake:
 
     def _check(self, hello: Hello) -> None:
         identity = self._identity
+        if hello.of_first_release:
+            raise HandshakeError(
+                f"{_short(hello.source)} runs the first release, which is too old for {__version__}. Upgrade all "
+                "nodes to 0.2.0 first, or stop all nodes and upgrade them together",
+                tell=True,
+            )
         if hello.cluster != identity.cluster and hello.fresh == identity.fresh:
             if not hello.cluster or not identity.cluster:
                 raise HandshakeError(
@@ -457,12 +440,8 @@ class Handshake:
     def _compare_facts(self, theirs: Hello) -> None:
         # Only after the proof: a stranger's claims are neither believed nor answered in detail.
         assert self._mine is not None
-        here = self._mine
-        if theirs.of_first_release:
-            # What that release was not told, such as the group's name, still counts on this side.
-            here = replace(here, facts={**self._identity.facts, **here.facts})
         differences = []
-        for text, fatal in self._identity.compare(here, theirs):
+        for text, fatal in self._identity.compare(self._mine, theirs):
             if fatal:
                 raise Unfit(text, tell=True)
             differences.append(text)

@@ -20,7 +20,6 @@ from .handshake import (
     NotMember,
     NotYetKnown,
     OutOfTurn,
-    Redial,
     Unfit,
 )
 
@@ -89,12 +88,11 @@ class Session(asyncio.Protocol):
     exactly one log line when it ends, and none for a dialled one that failed (``failure`` tells its dialler, who
     knows whether it is news; ``refused``, whether one side did not want the other). Belongs to the loop's thread.
 
-    ``first_release`` says whether the member dialled is thought to run the first release. Its answer corrects that.
     ``timeout`` is the seconds that the handshake may take, and ``timed_out`` says that they did not suffice.
     ``excluded_at`` is the index of :class:`~.handshake.NotMember` if the dialled member answered so, or else 0.
     """
 
-    def __init__(self, hub: Hub, timeout: float, *, dial: str | None = None, first_release: bool = False) -> None:
+    def __init__(self, hub: Hub, timeout: float, *, dial: str | None = None) -> None:
         self._hub = hub
         self._timeout = timeout
         self._dial = dial
@@ -112,7 +110,6 @@ class Session(asyncio.Protocol):
         self.failure: str | None = None
         self.refused = self.timed_out = False
         self.excluded_at = 0
-        self.first_release = first_release
         self.done: asyncio.Future[None] = self._loop.create_future()
         self.heard = self.sent = self._loop.time()
         self.heard_part = -inf  # when the latest bytes arrived that did not complete a message
@@ -269,9 +266,7 @@ class Session(asyncio.Protocol):
             self._greet(Certificate.from_ssl(transport.get_extra_info("peercert")))
 
     def _greet(self, certificate: Certificate | None) -> None:
-        self._handshake = Handshake(
-            self._hub.identity, dial=self._dial, certificate=certificate, first_release=self.first_release
-        )
+        self._handshake = Handshake(self._hub.identity, dial=self._dial, certificate=certificate)
         if self._dial is not None:
             self.send(self._handshake.start())
         self._read(self._handshake)
@@ -286,9 +281,6 @@ class Session(asyncio.Protocol):
                     self._hub.deliver(self, message)
                 else:
                     self._shake(handshake, message)
-        except Redial as error:
-            self.first_release = error.first_release
-            self.close(str(error), answer=error.answer)
         except HandshakeError as error:
             self.refused = True
             if isinstance(error, NotMember):

@@ -99,7 +99,6 @@ class Transport:
         self._listening = False
         self._told: set[tuple[str, str]] = set()
         self._unfit: dict[str, tuple[str, float]] = {}  # members that were refused: why, and when they last tried
-        self._first_release: dict[str, bool] = {}  # whether a member ran that when it was last dialled
         self._interval = max(0.1, config.election_timeout)
         self._handshake_timeout = handshake_timeout(config.election_timeout)
         self._dial_timeouts: dict[str, float] = {}  # of the members whose last handshake timed out
@@ -336,9 +335,8 @@ class Transport:
 
         After a handshake that timed out, the next one gets twice the time, up to the handshake timeout.
         """
-        first_release = self._first_release.get(peer, False)
         timeout = self._dial_timeouts.pop(peer, _FIRST_SHARE * self._handshake_timeout)
-        session = Session(self, timeout, dial=peer, first_release=first_release)
+        session = Session(self, timeout, dial=peer)
         try:
             await self._open_connection(session, peer, timeout)
         except (OSError, TimeoutError) as error:
@@ -350,9 +348,6 @@ class Transport:
             self._dial_timeouts[peer] = min(2 * timeout, self._handshake_timeout)
         if session.excluded_at:
             self._receiver.on_not_member(peer, session.excluded_at)
-        if session.first_release != first_release:
-            self._first_release[peer] = session.first_release
-            return logging.INFO, session.failure
         # The peer may have dialled meanwhile. Nothing would withdraw a refusal that is reported during its session.
         if session.refused and report and peer not in self._open:
             self._receiver.on_refused(peer, session.failure)

@@ -1,4 +1,4 @@
-"""What older releases have left on a disk opens, whole; and nodes of the first one are upgraded one by one."""
+"""What older releases have left on a disk opens, whole; and nodes of the previous one are upgraded one by one."""
 
 from __future__ import annotations
 
@@ -8,18 +8,16 @@ import subprocess
 import sys
 import tarfile
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.apply.attempts import last_attempt
 from django_raftsqlite.node.log.archive_segments import decode_digests, decode_segment, encode_segment, parse_name
 from django_raftsqlite.node.recovery import plan_recovery
-from django_raftsqlite.node.registry import attach_node
 from django_raftsqlite.sqlite.entry import NEWEST
 from tests.fixtures.make import PEERS, SECRET, TABLES
 from tests.support.nodes import eventually
@@ -253,15 +251,15 @@ def test_a_group_of_three_is_upgraded_node_by_node_while_it_writes(
     unpack: Callable[[str, str], Path], start: Callable[..., Node]
 ) -> None:
     """Nodes of both releases lead and follow each other; in the end all hold the same."""
-    folder = unpack("format1", "three")
+    folder = unpack("format4", "three")
 
     def node(number: int, release: Path) -> Node:
         return start(release, folder / f"n{number}", PEERS[number], " ".join(PEERS), SECRET)
 
-    nodes = [node(number, FIRST) for number in range(3)]
+    nodes = [node(number, FOURTH) for number in range(3)]
     for each in nodes:
         each.ready()
-    expected = EXPECTED["format1"]["three"]
+    expected = EXPECTED["format4"]["three"]
     wanted = len(expected["book"])
     for number in range(3):
         nodes[number].stop()
@@ -270,12 +268,6 @@ def test_a_group_of_three_is_upgraded_node_by_node_while_it_writes(
         for writer, each in enumerate(nodes):
             each.run("INSERT INTO book (title) VALUES (?)", f"{writer} with {number}")
         wanted += 4
-        if number == 0:
-            config = NodeConfig(name=folder / "n0" / "db.sqlite3", address=PEERS[0], peers=tuple(PEERS))
-            guest = attach_node(config)
-            assert guest is not None
-            with closing(guest), pytest.raises(OperationalError, match=f"no answer from {PEERS[1]}, {PEERS[2]}"):
-                guest.end_transaction("12345678", "somebody", timeout=20)
     for each in nodes:
         eventually(lambda each=each: len(each.run(TABLES["book"])) == wanted, "all have all of it")
     found = [each.tables() for each in nodes]
@@ -286,21 +278,19 @@ def test_a_group_of_three_is_upgraded_node_by_node_while_it_writes(
         eventually(lambda each=each: each.run(version) == [[NEWEST]], "the group uses the new protocol")
 
 
-def test_nodes_go_back_to_the_first_release_under_writes_until_the_new_protocol_is_used(
-    tmp_path: Path, start: Callable[..., Node]
-) -> None:
-    """After that, the first release refuses a node's files and leaves them whole."""
+def test_nodes_go_back_to_the_previous_release_under_writes(tmp_path: Path, start: Callable[..., Node]) -> None:
+    """The first release, however, refuses a node's files and leaves them whole."""
     peers = [f"127.0.0.1:{port}" for port in free_ports(3)]
 
     def node(number: int, release: Path) -> Node:
         (tmp_path / str(number)).mkdir(exist_ok=True)
         return start(release, tmp_path / str(number), peers[number], " ".join(peers), SECRET)
 
-    nodes = [node(number, FIRST) for number in range(3)]
+    nodes = [node(number, FOURTH) for number in range(3)]
     for each in nodes:
         each.ready().run("CREATE TABLE IF NOT EXISTS t (n)")
     written: list[list[int]] = []
-    for number, release in [(0, PRESENT), (1, PRESENT), (0, FIRST), (1, FIRST), *((n, PRESENT) for n in range(3))]:
+    for number, release in [(0, PRESENT), (1, PRESENT), (0, FOURTH), (1, FOURTH), *((n, PRESENT) for n in range(3))]:
         writer = nodes[number - 1]
         for _ in range(100):
             written.append([len(written)])

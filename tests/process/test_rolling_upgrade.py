@@ -1,4 +1,4 @@
-"""A Django project is upgraded from each release as docs/upgrading.md says: with pip, node by node, under writes."""
+"""A Django project is upgraded from the previous release as docs/upgrading.md says: node by node, under writes."""
 
 from __future__ import annotations
 
@@ -20,21 +20,13 @@ from tests.support.ports import free_ports
 from .upgraded_site import DEADLINE, Machine, pip
 
 ROOT = Path(__file__).parents[2]
-RELEASES = {
-    "341efd3": ROOT / "tests/fixtures/format1/django_raftsqlite-0.1.0-py3-none-any.whl",
-    "d77e0b4": ROOT / "tests/fixtures/format3/django_raftsqlite-0.1.0-py3-none-any.whl",
-    "f75aaad": ROOT / "tests/fixtures/format4/django_raftsqlite-0.2.0-py3-none-any.whl",
-}
-FIRST_TWO = ["341efd3", "d77e0b4"]
+FIRST = ROOT / "tests/fixtures/format1/django_raftsqlite-0.1.0-py3-none-any.whl"
+PREVIOUS = ROOT / "tests/fixtures/format4/django_raftsqlite-0.2.0-py3-none-any.whl"
 REGISTRAR = "shop.sql.register"
 
-NewMachines = Callable[[str, list[str | None]], list[Machine]]
+NewMachines = Callable[[Path, list[str | None]], list[Machine]]
 
 pytestmark = pytest.mark.timeout(600)
-
-
-def has_this_version(release: str) -> bool:
-    return RELEASES[release].name.split("-")[1] == __version__
 
 
 def code_in(folder: Path) -> dict[Path, bytes]:
@@ -50,10 +42,9 @@ def dist(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture
-def upgrade(release: str, dist: Path) -> list[str | Path]:
-    """The words after ``pip install`` that upgrade from the release to the code of this checkout."""
-    flags = ["--force-reinstall", "--no-deps"] if has_this_version(release) else ["--upgrade"]
-    return [*flags, "--find-links", dist, "django-raftsqlite"]
+def upgrade(dist: Path) -> list[str | Path]:
+    """The words after ``pip install`` that upgrade to the code of this checkout."""
+    return ["--upgrade", "--find-links", dist, "django-raftsqlite"]
 
 
 @pytest.fixture
@@ -61,12 +52,12 @@ def new_machines(tmp_path: Path) -> Iterator[NewMachines]:
     """Makes three machines with a release and a registrar each. Of two machines, the later one dials."""
     made: list[Machine] = []
 
-    def make(release: str, registrars: list[str | None]) -> list[Machine]:
+    def make(release: Path, registrars: list[str | None]) -> list[Machine]:
         peers = sorted(f"127.0.0.1:{port}" for port in free_ports(3))
         for number, (address, registrar) in enumerate(zip(peers, registrars, strict=True)):
             options = {"node": address, "peers": peers, "secret": "s" * 32, "timeout": 60}
             functions = {"functions": registrar} if registrar else {}
-            made.append(Machine(tmp_path / str(number), RELEASES[release], options | functions))
+            made.append(Machine(tmp_path / str(number), release, options | functions))
         return made
 
     yield make
@@ -105,13 +96,11 @@ def see_writes(acknowledged: dict[Machine, list[str]], machines: list[Machine]) 
     eventually(lambda: all(len(acknowledged[each]) >= wanted[each] for each in machines), "they write", DEADLINE)
 
 
-@pytest.mark.parametrize(
-    ("release", "registrar"), [*itertools.product(FIRST_TWO, [None, REGISTRAR]), ("f75aaad", REGISTRAR)]
-)
+@pytest.mark.parametrize("registrar", [None, REGISTRAR])
 def test_a_project_is_upgraded_node_by_node_and_keeps_every_acknowledged_write_once(
-    release: str, registrar: str | None, new_machines: NewMachines, upgrade: list[str | Path]
+    registrar: str | None, new_machines: NewMachines, upgrade: list[str | Path]
 ) -> None:
-    machines = low, middle, high = new_machines(release, [registrar] * 3)
+    machines = low, middle, high = new_machines(PREVIOUS, [registrar] * 3)
     for machine in machines:
         machine.start()
     low.run("migrate")
@@ -149,16 +138,15 @@ def test_a_project_is_upgraded_node_by_node_and_keeps_every_acknowledged_write_o
     assert set(names) >= set(itertools.chain(*acknowledged.values()))
     assert all(label == name[::-1].upper() for _, name, label in orders)
     differences = [line for machine in machines for line in machine.log().splitlines() if " differs: " in line]
-    assert bool(differences) != has_this_version(release)
+    assert differences
     assert [line for line in differences if "django-raftsqlite differs: " not in line] == []
 
 
-@pytest.mark.parametrize("release", FIRST_TWO)
 def test_an_upgraded_node_with_another_registrar_is_refused_whichever_side_dials(
-    release: str, new_machines: NewMachines, upgrade: list[str | Path]
+    new_machines: NewMachines, upgrade: list[str | Path]
 ) -> None:
     registrars: list[str | None] = [REGISTRAR, "shop.sql.register_others", REGISTRAR]
-    machines = low, middle, high = new_machines(release, registrars)
+    machines = low, middle, high = new_machines(PREVIOUS, registrars)
     middle.install(*upgrade)
     for machine in machines:
         machine.start_node()
@@ -167,3 +155,14 @@ def test_an_upgraded_node_with_another_registrar_is_refused_whichever_side_dials
     eventually(lambda: 'set the same OPTIONS["functions"]' in middle.log(), "it says what to do", DEADLINE)
     members = json.loads(middle.run("raft", "status", "--format", "json", exit_status=1))["members"]
     assert [member["address"] for member in members if member["reachable"]] == [middle.address]
+
+
+def test_the_first_release_reads_that_it_is_too_old_whichever_side_dials(
+    new_machines: NewMachines, upgrade: list[str | Path]
+) -> None:
+    machines = _, middle, _ = new_machines(FIRST, [None] * 3)
+    middle.install(*upgrade)
+    for machine in machines:
+        machine.start_node()
+    for machine in machines:
+        eventually(lambda machine=machine: "which is too old for" in machine.log(), "it is told", DEADLINE)

@@ -11,7 +11,7 @@ import pytest
 from django_raftsqlite.configuration.sql import register_django_functions
 from django_raftsqlite.node import facts
 from django_raftsqlite.node.facts import handshake_facts
-from django_raftsqlite.raft.handshake import FIRST_FUNCTIONS, LONGEST_FACT, Identity
+from django_raftsqlite.raft.handshake import LONGEST_FACT, Identity
 from django_raftsqlite.sqlite import computing
 
 
@@ -24,7 +24,7 @@ def test_all_that_a_replay_may_depend_on_is_told() -> None:
     told = handshake_facts([])
     assert told.keys() == {
         *("sqlite", "sqlite source", "sqlite build", "sqlite limits", "sqlite settings", "architecture", "functions"),
-        *("python", "django", "tz", "tzdata", "local time", "mathematics", FIRST_FUNCTIONS),
+        *("python", "django", "tz", "tzdata", "local time", "mathematics"),
     }
     assert told["django"] == django.__version__
     assert all(told.values())
@@ -50,11 +50,11 @@ def test_other_functions_are_another_fact() -> None:
 
 
 def test_our_registrar_is_told_as_the_releases_know_it_wherever_it_lives(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The digests are those that d77e0b4 and 341efd3 send."""
+    """The digest is the one that 0.2.0 sends."""
     monkeypatch.setattr(register_django_functions, "__module__", "django_raftsqlite.elsewhere")
     monkeypatch.setattr(register_django_functions, "__qualname__", "renamed")
     told = handshake_facts([register_django_functions])
-    assert (told["functions"], told[FIRST_FUNCTIONS]) == ("8a4040a366465eb5", "305081a56e87fb33")
+    assert told["functions"] == "8a4040a366465eb5"
 
 
 def test_the_time_zone_data_is_what_zoneinfo_reads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
