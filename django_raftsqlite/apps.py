@@ -6,6 +6,8 @@ from __future__ import annotations
 from django.apps import AppConfig
 from django.core import checks
 
+__all__ = ["RaftSQLiteConfig"]
+
 
 class RaftSQLiteConfig(AppConfig):
     """Optional: the ENGINE works without it."""

@@ -39,6 +39,8 @@ from .schema import DatabaseSchemaEditor
 from .sqlite import forking
 from .validation import DatabaseValidation
 
+__all__ = ["CursorWrapper", "Database", "DatabaseWrapper", "driver_style"]
+
 Database = dbapi
 
 # Django's parsers, which take a little more than ISO 8601; the tables are the driver's own.

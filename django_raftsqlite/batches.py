@@ -23,9 +23,24 @@ from .base import driver_style
 from .configuration import configure
 from .consistency import AliasUsage
 from .gateway import Fence, Gateway, Result, batches, gateway
-from .gateway.batches import OUTAGES, TOLD_EVERY, count_dropped  # noqa: F401 - earlier releases had them here
+from .gateway.batches import OUTAGES, TOLD_EVERY, count_dropped
 from .gateway.connections import fences_of, has_node, in_own_transaction
 from .retrying import note_commit
+
+__all__ = [
+    "OUTAGES",
+    "SHOWN",
+    "TOLD_EVERY",
+    "Answer",
+    "Failed",
+    "Result",
+    "Statement",
+    "code_of",
+    "count_dropped",
+    "execute",
+    "flush",
+    "send",
+]
 
 logger = logging.getLogger("django_raftsqlite.batches")
 

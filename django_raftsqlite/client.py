@@ -10,6 +10,8 @@ from urllib.parse import quote
 
 from django.db.backends.base.client import BaseDatabaseClient
 
+__all__ = ["DatabaseClient"]
+
 _WITH_VALUE = frozenset({"init", "separator", "nullvalue", "encoding"})
 
 

@@ -7,6 +7,8 @@ from typing import Any
 from django.db.models.sql import compiler
 from django.db.transaction import TransactionManagementError
 
+__all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInsertCompiler", "SQLUpdateCompiler"]
+
 SQLAggregateCompiler = compiler.SQLAggregateCompiler
 SQLDeleteCompiler = compiler.SQLDeleteCompiler
 SQLInsertCompiler = compiler.SQLInsertCompiler

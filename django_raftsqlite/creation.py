@@ -20,6 +20,8 @@ from .configuration import TEST
 from .node.registry import close_node
 from .sqlite.tables import PREFIX
 
+__all__ = ["DatabaseCreation"]
+
 _VARIABLE = "_RAFTSQLITE_TEST_NAME"
 """Holds the path of the default test database, for processes that are spawned and so read the settings anew."""
 

@@ -22,6 +22,19 @@ from django.db.utils import DatabaseErrorWrapper, OperationalError
 
 from . import exceptions
 
+__all__ = [
+    "DJANGO_CLASS",
+    "CommitOutcomeUnknown",
+    "ErrorWrapper",
+    "HostLost",
+    "LeaseTimeout",
+    "LockLost",
+    "LockTimeout",
+    "TransactionConflict",
+    "Unavailable",
+    "WriteAborted",
+]
+
 
 class Unavailable(OperationalError):
     """The cluster could not take the request before its deadline, and certainly did not execute it.

@@ -29,6 +29,27 @@ from __future__ import annotations
 
 from typing import Literal
 
+__all__ = [
+    "CommitOutcomeUnknown",
+    "DataError",
+    "DatabaseError",
+    "Error",
+    "HostLost",
+    "IntegrityError",
+    "InterfaceError",
+    "InternalError",
+    "LeaseTimeout",
+    "LockLost",
+    "LockTimeout",
+    "NotSupportedError",
+    "OperationalError",
+    "ProgrammingError",
+    "TransactionConflict",
+    "Unavailable",
+    "Warning",
+    "WriteAborted",
+]
+
 
 class Warning(Exception):  # noqa: A001, N818, RUF100 - the name is PEP 249's
     """Something the caller should know, such as truncated data."""

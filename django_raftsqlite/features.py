@@ -9,6 +9,8 @@ import django
 from django.db.backends.sqlite3.features import DatabaseFeatures as SQLiteDatabaseFeatures
 from django.utils.functional import cached_property
 
+__all__ = ["DatabaseFeatures"]
+
 
 class DatabaseFeatures(SQLiteDatabaseFeatures):
     """Flags where a replicated SQLite differs from Django's, or this SQLite from the standard library's."""

@@ -11,6 +11,8 @@ from health_check.exceptions import ServiceUnavailable
 
 from .status import Demands, why_not_ready
 
+__all__ = ["RaftNode"]
+
 
 @dataclass
 class RaftNode(HealthCheck):

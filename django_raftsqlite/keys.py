@@ -30,6 +30,20 @@ from .consistency import reads
 from .gateway import Gateway, OwnTable
 from .gateway.connections import in_tests, knows_entry_time
 
+__all__ = [
+    "AT_ONCE",
+    "BURIED",
+    "LARGEST_VALUE",
+    "LONGEST_KEY",
+    "LONGEST_NAMESPACE",
+    "LONGEST_TTL",
+    "Entry",
+    "Namespace",
+    "T",
+    "from_json",
+    "to_json",
+]
+
 T = TypeVar("T")
 
 LONGEST_NAMESPACE: Final = 100

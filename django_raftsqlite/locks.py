@@ -29,6 +29,8 @@ from .gateway.connections import (
 )
 from .transactions import concurrent as concurrent_atomic
 
+__all__ = ["SHORTEST_LEASE", "F", "Held", "T", "lock"]
+
 F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")
 

@@ -12,6 +12,8 @@ from .node.api import Backend
 from .node.status_types import NodeStatus
 from .status import has_begun, has_leader, votes
 
+__all__ = ["POLL", "change_machine", "follower_address"]
+
 POLL = 0.05
 """Seconds between two looks at groups that have no leader."""
 

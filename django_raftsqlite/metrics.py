@@ -29,6 +29,8 @@ from .backups.drill import last_drill
 from .node.status_types import MemberStatus, NodeFigures, NodeStatus
 from .status import aliases, has_leader, node_figures, node_status, votes
 
+__all__ = ["FIGURES", "PREFIX", "UP", "UP_HELP", "Collector", "Figure", "Sample", "Seen", "Values", "exposition"]
+
 PREFIX = "raftsqlite_"
 
 Values = Iterable[tuple[tuple[str, ...], Any]]

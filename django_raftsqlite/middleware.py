@@ -21,6 +21,8 @@ from .exceptions import Error
 from .status import aliases
 from .tokens import committed, decode, encode
 
+__all__ = ["OF_THIS_NODE", "SAFE_METHODS", "SessionConsistencyMiddleware"]
+
 logger = logging.getLogger("django_raftsqlite.middleware")
 
 OF_THIS_NODE = frozenset({"failed", "stuck", "suspect"})

@@ -8,6 +8,8 @@ from django.db import models
 
 from .web.access import PERMISSIONS
 
+__all__ = ["Raft"]
+
 
 class _Nothing(models.Manager[Any]):
     """Returns no rows, and asks no table for them, for programs that go through all models, as dumpdata does."""

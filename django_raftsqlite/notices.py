@@ -26,6 +26,22 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from .common.clock import monotonic
 from .gateway import Gateway, OwnTable, SQLiteConnection, gateway
 
+__all__ = [
+    "LARGEST",
+    "LONGEST_CHANNEL",
+    "MOST_KEPT",
+    "PAGE",
+    "PATIENCE",
+    "PAUSE",
+    "Bell",
+    "Listener",
+    "Notice",
+    "Notifier",
+    "anotify",
+    "listen",
+    "notify",
+]
+
 logger = logging.getLogger("django_raftsqlite.notices")
 
 MOST_KEPT = 10_000

@@ -17,6 +17,8 @@ from .dbapi.types import adapt
 from .sqlite.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED
 from .sqlite.entry import SQLiteValue
 
+__all__ = ["DatabaseOperations"]
+
 _WITH_CHILDREN = """
 WITH RECURSIVE
     keys AS MATERIALIZED (

@@ -20,6 +20,8 @@ from django.utils.asyncio import async_unsafe
 from .errors import CommitOutcomeUnknown, TransactionConflict
 from .gateway.connections import in_test_transaction
 
+__all__ = ["FIRST_PAUSE", "LONGEST_PAUSE", "Attempt", "Errors", "F", "note_commit", "retry"]
+
 F = TypeVar("F", bound=Callable[..., Any])
 Errors = type[BaseException] | tuple[type[BaseException], ...]
 

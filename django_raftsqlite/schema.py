@@ -13,6 +13,8 @@ from django.db.backends.sqlite3.schema import DatabaseSchemaEditor as SQLiteData
 from .migrating.foreign_keys import WrittenTables
 from .migrating.in_place import InPlace
 
+__all__ = ["DatabaseSchemaEditor"]
+
 _RECORDED_TWICE = """
 SELECT app, name FROM django_migrations AS newest
 WHERE id = (SELECT max(id) FROM django_migrations)

@@ -25,6 +25,21 @@ from .node.integrity.suspect import Difference
 if TYPE_CHECKING:
     from django.db.models import Model
 
+__all__ = [
+    "GRACE",
+    "SIGNALS",
+    "LaterFailed",
+    "Sender",
+    "backup_finished",
+    "divergence_detected",
+    "later_failed",
+    "leader_changed",
+    "member_changed",
+    "node_ready",
+    "send_backup_finished",
+    "send_later_failed",
+]
+
 divergence_detected = Signal()
 """Sent when a node's content is found to differ from what the cluster decided.
 

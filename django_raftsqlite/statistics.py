@@ -11,6 +11,8 @@ from .gateway import gateway
 from .sqlite.tables import PREFIX, read_protocol
 from .sqlite.text import quoted
 
+__all__ = ["DRAINED", "FEWEST_ROWS", "SAFE_SINCE", "analyze"]
+
 logger = logging.getLogger("django_raftsqlite.statistics")
 
 FEWEST_ROWS = 1000

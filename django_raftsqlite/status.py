@@ -17,6 +17,21 @@ from .node.process import ProcessNode
 from .node.registry import open_node
 from .node.status_types import MemberStatus, NodeFigures, NodeStatus
 
+__all__ = [
+    "Demands",
+    "Obstacle",
+    "aliases",
+    "awaits_founders",
+    "has_begun",
+    "has_leader",
+    "node_figures",
+    "node_of",
+    "node_status",
+    "obstacles",
+    "votes",
+    "why_not_ready",
+]
+
 Obstacle = Literal["failed", "suspect", "stuck", "no leader", "catching up", "lagging"]
 """A reason why a node may not count as ready."""
 

@@ -15,6 +15,8 @@ from .node.registry import open_node
 from .sqlite.tables import read_base
 from .status import node_of
 
+__all__ = ["SALT", "committed", "decode", "encode", "session_token"]
+
 SALT = "django_raftsqlite.session"
 
 

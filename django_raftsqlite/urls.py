@@ -6,6 +6,8 @@ from django.urls import path
 
 from . import views
 
+__all__ = ["app_name", "urlpatterns"]
+
 app_name = "django_raftsqlite"
 
 urlpatterns = [

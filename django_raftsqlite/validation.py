@@ -18,6 +18,8 @@ from .checks import storages as storage_checks
 from .configuration import Configuration, configure, find_problems
 from .status import aliases
 
+__all__ = ["DatabaseValidation", "Messages", "check_alias", "check_deployment", "check_group", "check_settings"]
+
 Messages = list[checks.CheckMessage]
 
 

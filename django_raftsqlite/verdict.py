@@ -18,6 +18,19 @@ from .configuration.purposes import only_caches
 from .node.status_types import ArchiveStatus, BackupStatus, MemberStatus, NodeStatus
 from .status import has_begun, has_leader, votes
 
+__all__ = [
+    "ABORT_SHOWN",
+    "DRILL_AGE",
+    "FULL_BYTES",
+    "LARGE_WAL",
+    "LOW_ROOM_BYTES",
+    "OLD_READER",
+    "Finding",
+    "Verdict",
+    "findings_of",
+    "judge",
+]
+
 FULL_BYTES = 2**20
 LOW_ROOM_BYTES = 2**30
 """A member is full with less room than the first figure, and low with less than this or a quarter of its disk."""

@@ -13,6 +13,8 @@ from .node.status_types import NodeStatus
 from .status import Demands, aliases, node_status, why_not_ready
 from .web.access import guarded
 
+__all__ = ["PLAIN", "BadQuery", "livez", "metrics", "readyz", "status"]
+
 PLAIN = "text/plain; charset=utf-8"
 
 

@@ -28,6 +28,8 @@ from .actions import ACTIONS, Action, ActionFailed, find
 from .leaderless import seen_without_a_leader
 from .picture import Picture, broken, picture
 
+__all__ = ["Raft", "RaftAdmin"]
+
 
 class RaftAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
     """The page and its buttons. Each action is confirmed first, and recorded in the admin's log."""

@@ -22,3 +22,5 @@ A request goes through these files::
 
 ``limits`` has the sizes above which a request is refused.
 """
+
+__all__: list[str] = []

@@ -17,13 +17,13 @@ from types import ModuleType
 import pytest
 from django.conf import settings
 from django.core.management.base import CommandError
-from tests.unit.django.test_public_names import NAMES, listed
 
 from django_raftsqlite.configuration import archive, given
 from django_raftsqlite.configuration.values import DEFAULTS
 from django_raftsqlite.management.commands import raft, runcluster
 from django_raftsqlite.node.api import TLSFiles
 from django_raftsqlite.sqlite import pragmas
+from tests.unit.django.test_public_names import NAMES, listed
 
 ROOT = Path(__file__).parents[2]
 TESTS = ROOT / "tests"
