@@ -19,7 +19,7 @@ from pathlib import Path
 
 from rich.console import Console
 
-from django_raftsqlite.node.host import SETTLES
+from django_raftsqlite.node.host import SETTLE_SECONDS
 from tests.process.cluster import ROOT
 
 from . import site_results
@@ -111,7 +111,7 @@ def idle(folder: Path, seconds: float) -> Verdict:
     (folder / "idle").mkdir()
     with closing(Deployment("serve, leader", folder / "idle")) as deployment:
         deployment.start(followers=("cache", "files"))
-        time.sleep(SETTLES)
+        time.sleep(SETTLE_SECONDS)
         before = deployment.used()[0]
         time.sleep(seconds)
         share = 100 * (deployment.used()[0] - before) / seconds

@@ -17,7 +17,7 @@ from asgiref.sync import iscoroutinefunction, sync_to_async
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.transaction import TransactionManagementError
 
-from .gateway import LONGEST_LEASE, LONGEST_NAME, gateway, locks
+from .gateway import LONGEST_NAME, MAX_LEASE_MS, gateway, locks
 from .gateway.connections import (
     check_at_commit,
     fenced,
@@ -102,8 +102,8 @@ class lock:
             raise ValueError(f"lock(): the name must have 1 to {LONGEST_NAME} characters, not {len(name)}.")
         if not name.isprintable():
             raise ValueError(f"lock({name!r}): the name must consist of printable characters.")
-        if not SHORTEST_LEASE <= lease <= LONGEST_LEASE / 1000:
-            longest = LONGEST_LEASE // 1000
+        if not SHORTEST_LEASE <= lease <= MAX_LEASE_MS / 1000:
+            longest = MAX_LEASE_MS // 1000
             raise ValueError(f"lock(lease={lease!r}): the lease must be {SHORTEST_LEASE:g} to {longest} seconds.")
         if not 0 <= wait <= threading.TIMEOUT_MAX:
             raise ValueError(f"lock(wait={wait!r}): wait must be a finite number of seconds, 0 or more.")

@@ -139,7 +139,7 @@ GRACE = 1.0
 
 def send_later_failed(using: str, model: type[Model], code: str) -> None:
     """Send ``later_failed`` from a separate thread: the batches' thread must not wait for what receivers write."""
-    _later_events(using).tell(LaterFailed(model, code))
+    _later_events(using).emit(LaterFailed(model, code))
 
 
 @cache

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from .checks.certificates import SOON
 from .checks.coverage import uncovered
-from .checks.node import BACKUP_AGE, CLOCKS_APART
+from .checks.node import BACKUP_AGE_SECONDS, CLOCKS_APART_SECONDS
 from .common.wording import catching_up, left_archive, seconds, size
 from .configuration.following import followed_by, port_offset, shifted
 from .configuration.purposes import only_caches
@@ -88,7 +88,7 @@ def judge(
 
 def _has_recent_backup(status: NodeStatus | str | None, now: float) -> bool:
     last = status.get("last_backup") if isinstance(status, dict) else None
-    return last is not None and now - last["time"] <= BACKUP_AGE
+    return last is not None and now - last["time"] <= BACKUP_AGE_SECONDS
 
 
 def _brief(status: NodeStatus | str) -> str:
@@ -171,7 +171,7 @@ def _of_backup(last: BackupStatus | None, now: float) -> Iterator[Finding]:
         yield Finding(
             "No backup has been taken, as far as the members know. If raft serve should take one, its log says why."
         )
-    elif now - last["time"] > BACKUP_AGE:
+    elif now - last["time"] > BACKUP_AGE_SECONDS:
         yield Finding(f"The last backup is {seconds(now - last['time'])} old. Take one with `manage.py raft backup`.")
 
 
@@ -274,7 +274,7 @@ def _of_member(member: MemberStatus, *, own: bool) -> Iterator[Finding]:
     if (behind := member.get("catching_up")) is not None:
         yield Finding(f"{address} is catching up: {catching_up(behind)}.")
     offset = member.get("clock_offset") or 0.0
-    if abs(offset) > CLOCKS_APART:
+    if abs(offset) > CLOCKS_APART_SECONDS:
         yield Finding(f"The clock of {address} is {seconds(abs(offset))} {'ahead' if offset > 0 else 'behind'}.")
     space = member.get("space") or {}
     if "room" in space and space["room"] < min(space["size"] // 4, LOW_ROOM_BYTES):

@@ -26,9 +26,9 @@ from .manifest import Manifest
 from .ownership import Left, Owner, OwnerDescription
 from .places import Place
 
-UPLOAD = 2.0
+UPLOAD_SECONDS = 2.0
 """Seconds that an upload may take, on top of the archive's two intervals."""
-LOOK_EVERY = 0.5
+POLL_SECONDS = 0.5
 
 _BEGINNINGS = frozenset({ItemKind.BEGIN_ARCHIVE, ItemKind.LINEAGE})
 _WRITES = frozenset({ItemKind.TRANSACTION, ItemKind.PARTED_TRANSACTION, ItemKind.SEEN, ItemKind.RESTORE})
@@ -100,7 +100,7 @@ class Log:
         """Return where the archive ends, as soon as that is ``enough`` or ``timeout`` seconds have passed."""
         deadline = monotonic() + timeout
         while not enough(end := self.end()) and monotonic() < deadline:
-            time.sleep(LOOK_EVERY)
+            time.sleep(POLL_SECONDS)
         return end
 
     def is_unwritten(self, limit: int) -> bool:
@@ -229,7 +229,7 @@ class Log:
 
 def upload_seconds(config: ArchiveConfig | None) -> float:
     """Return the time within which a working archive receives a committed entry."""
-    return UPLOAD + (0 if config is None else 2 * config.interval)
+    return UPLOAD_SECONDS + (0 if config is None else 2 * config.interval)
 
 
 def _clock(payload: bytes) -> int:

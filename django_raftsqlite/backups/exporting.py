@@ -14,7 +14,7 @@ import apsw
 from ..common import files
 from ..common.unhooked import UnhookedConnection
 from ..node.api import NodeConfig
-from ..sqlite.connections import open_plainly
+from ..sqlite.connections import open_for_inspection
 from ..sqlite.copying import layout_of, need_space
 from ..sqlite.restoring import prepare
 from ..sqlite.tables import PREFIX
@@ -50,7 +50,7 @@ def export(config: NodeConfig, get: Callable[[Path], T], target: Path, progress:
         result = get(fetched)
         need_space(Path(folder), fetched.stat().st_size)
         progress.say("checking it (PRAGMA integrity_check)")
-        with closing(open_plainly(fetched)) as reader:
+        with closing(open_for_inspection(fetched)) as reader:
             layout = layout_of(reader)
         prepare(fetched, prepared, layout, config.registrars, MODE)
         with closing(UnhookedConnection(str(prepared))) as writer:  # it notes the lock tokens for a restore
@@ -66,7 +66,7 @@ def export(config: NodeConfig, get: Callable[[Path], T], target: Path, progress:
 def latest_migrations(path: Path) -> list[str]:
     """Return the last applied migration of each application in a database file, such as "shop.0007_stock"."""
     query = "SELECT app, name, max(id) FROM django_migrations GROUP BY app ORDER BY app"
-    with closing(open_plainly(path)) as reader:
+    with closing(open_for_inspection(path)) as reader:
         try:
             rows: Any = reader.execute(query).fetchall()
         except apsw.SQLError:  # it was never migrated

@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from ..node.api import NodeConfig
 from ..node.registry import open_node
-from ..sqlite.connections import open_plainly
+from ..sqlite.connections import open_for_inspection
 from ..sqlite.tables import (
     NO_LINEAGE,
     PREFIX,
@@ -146,7 +146,7 @@ def owner_of(config: NodeConfig, alias: str) -> Owner:
     """Read this from the node's file, whether a process hosts the node or not. Raises apsw.Error."""
     if not config.name.exists():
         return Owner(alias)
-    connection = open_plainly(config.name)
+    connection = open_for_inspection(config.name)
     try:
         tables = {name for (name,) in connection.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")}
         empty = all(str(name).startswith((PREFIX, "sqlite_")) for name in tables)

@@ -29,7 +29,7 @@ from .taking import scratch_folder
 
 T = TypeVar("T")
 
-TIMEOUT = 600.0
+TIMEOUT_SECONDS = 600.0
 """Seconds that any one step of a restore may take: a part of it on its way, or its application."""
 
 
@@ -53,7 +53,7 @@ class Ready:
     def size(self) -> int:
         return self.path.stat().st_size
 
-    def restore(self, timeout: float = TIMEOUT) -> str:
+    def restore(self, timeout: float = TIMEOUT_SECONDS) -> str:
         """Replace the whole group's content, and return the new lineage (hexadecimal). Raises RestoreFailed."""
         node = open_node(self.config)
         seen = 0
@@ -171,7 +171,7 @@ def catch_up(config: NodeConfig, timeout: float) -> None:
         raise RestoreFailed(f"{config.name.name} was not changed, since its content is not known: {error}") from error
 
 
-def is_empty(config: NodeConfig, timeout: float = TIMEOUT) -> bool:
+def is_empty(config: NodeConfig, timeout: float = TIMEOUT_SECONDS) -> bool:
     """Return whether the cluster holds no tables but the package's own. Raises RestoreFailed.
 
     The file of a machine that has just joined is empty whatever its cluster holds, so the node catches up first.

@@ -23,9 +23,9 @@ from .store import Store
 
 logger = logging.getLogger("django_raftsqlite.cache")
 
-CATCH_UP = 1.0
+CATCH_UP_SECONDS = 1.0
 """Seconds that a read of the site's database waits for the mark."""
-PAUSE = 5000
+PAUSE_MS = 5000
 """Milliseconds until a read waits again after one has given up."""
 
 _missed: ContextVar[frozenset[Marks]] = ContextVar("django_raftsqlite.cache.missed", default=frozenset())
@@ -122,7 +122,7 @@ class Marks:
                     return True
             return False
 
-        return self._store.alone or self._outage.wait(confirmed, CATCH_UP)
+        return self._store.alone or self._outage.wait(confirmed, CATCH_UP_SECONDS)
 
     def _is_old(self, alias: str, base: tuple[bytes, int]) -> bool:
         mark = None if self._site(alias) is None else self._mark(alias)
@@ -141,12 +141,12 @@ class Marks:
                 elif not self._is_obsolete(alias, mark):
                     if not wait or uptime() < self._behind.get(alias, 0):
                         return False
-                    if not site.reach(mark, timeout=CATCH_UP):
+                    if not site.reach(mark, timeout=CATCH_UP_SECONDS):
                         self._empty(alias, mark, site.position())
             except Error as error:
                 if alias not in self._behind:
                     logger.warning("the cache stores nothing until database %r has caught up here: %s", alias, error)
-                self._behind[alias] = uptime() + PAUSE
+                self._behind[alias] = uptime() + PAUSE_MS
                 return False
         self._behind.pop(alias, None)
         return True
@@ -158,7 +158,7 @@ class Marks:
     def _empty(self, alias: str, mark: Position, position: Position) -> None:
         """Empty the cache, because its values come from a state that the database no longer has."""
         logger.warning("the cache is emptied, except for sessions and locks: database %r was replaced", alias)
-        self._obsolete[alias] = mark, uptime() + PAUSE
+        self._obsolete[alias] = mark, uptime() + PAUSE_MS
         self._send([(CLEAR_ALL_PASSING, ()), (REPLACE_MARK, (*position, alias, *mark))])
 
     def _mark(self, alias: str) -> Position | None:

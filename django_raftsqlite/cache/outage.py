@@ -7,11 +7,11 @@ from collections.abc import Callable
 from ..gateway import uptime
 from .store import Store
 
-BRIEF = 0.2
+BRIEF_SECONDS = 0.2
 """Seconds that a caller waits before it asks whether there is a leader."""
-SILENT = 0.42
+SILENT_SECONDS = 0.42
 """Seconds after which it asks again: by then, the node has noticed a leader that went silent."""
-ASK_EVERY = 50
+CHECK_INTERVAL_MS = 50
 """Milliseconds, at least, between two such questions during an outage."""
 
 
@@ -44,7 +44,7 @@ class Outage:
             return done(0.0)
         began = uptime()
         deadline = began + limit * 1000
-        seconds = BRIEF
+        seconds = BRIEF_SECONDS
         while not done(seconds):
             left = (deadline - uptime()) / 1000
             if left <= 0:
@@ -54,7 +54,7 @@ class Outage:
             if not self._expects_answer():
                 return done(0.0)
             waited = (uptime() - began) / 1000
-            seconds = min(SILENT - waited if waited < SILENT else waited, 1.0, left)
+            seconds = min(SILENT_SECONDS - waited if waited < SILENT_SECONDS else waited, 1.0, left)
         return True
 
     def _expects_answer(self) -> bool:
@@ -64,5 +64,5 @@ class Outage:
         if availability == "leader" or (availability == "election" and not self._has_answered):
             return True
         ended = uptime()
-        self._ask_at = ended + max(ASK_EVERY, 5 * (ended - began))
+        self._ask_at = ended + max(CHECK_INTERVAL_MS, 5 * (ended - began))
         return False

@@ -29,19 +29,19 @@ from .upkeep import Upkeep
 
 logger = logging.getLogger("django_raftsqlite.cache")
 
-PAUSE = 1.0
+PAUSE_SECONDS = 1.0
 """Seconds until what was dropped is tried again."""
-BEGINNING = 5.0
+STARTUP_SECONDS = 5.0
 """Seconds that a new group of one may take until it uses the newest protocol."""
 MOST_OWED = 10_000
 """Keys that are hidden one by one because the group does not know yet that they are gone."""
-LONGEST = 10.0
+MAX_WAIT_SECONDS = 10.0
 """Seconds that a thread waits for another one that computes a value, or for the answer to what was sent before."""
 NOTED_AT_ONCE = 100
 """Reads that are counted together."""
-FOLLOW_EVERY = 250
+FOLLOW_INTERVAL_MS = 250
 """Milliseconds between two looks at the node's clock."""
-LOGGED_EVERY = 10_000
+LOG_INTERVAL_MS = 10_000
 """Milliseconds between two lines in the log about dropped writes."""
 KEYS_AT_ONCE = 1000
 
@@ -216,7 +216,7 @@ class ProcessCache:
         else:
             # That thread may need what this one's transaction has locked.
             if whose != thread and not any(each.in_atomic_block for each in connections.all(initialized_only=True)):
-                other.wait(LONGEST)
+                other.wait(MAX_WAIT_SECONDS)
             yield
 
     def _changed(self, space: str, key: str) -> Change | None:
@@ -236,7 +236,7 @@ class ProcessCache:
         elapsed = uptime()
         if elapsed >= self._follow_at:
             self._ahead = max(self._ahead, self.store.time() - uptime())
-            self._follow_at = elapsed + FOLLOW_EVERY
+            self._follow_at = elapsed + FOLLOW_INTERVAL_MS
         return max(elapsed + self._ahead, self._newest)
 
     # ---- writes
@@ -400,7 +400,7 @@ class ProcessCache:
                 break
             change = self._changes.get(key)
             with self._settling:
-                self._settling.wait_for(lambda change=change: self._changes.get(key) is not change, LONGEST)  # type: ignore[misc]
+                self._settling.wait_for(lambda change=change: self._changes.get(key) is not change, MAX_WAIT_SECONDS)  # type: ignore[misc]
             if key not in self._owed:
                 return
         raise Unavailable(
@@ -409,7 +409,7 @@ class ProcessCache:
 
     def _prepare(self) -> bool:
         """Whether the group takes writes. The first one makes the table."""
-        deadline = uptime() + BEGINNING * 1000
+        deadline = uptime() + STARTUP_SECONDS * 1000
         while not self._ready:
             missing = [table for table in (ENTRIES, MARKS) if not self.store.look(table.lookup, ())]
             if self.store.has_protocol():
@@ -471,7 +471,7 @@ class ProcessCache:
             return
         self.store.note("dropped")
         if (moment := uptime()) >= self._log_at:
-            self._log_at = moment + LOGGED_EVERY
+            self._log_at = moment + LOG_INTERVAL_MS
             logger.warning(
                 "writes to the cache in database %r are dropped, and their keys will be deleted: %s", self._alias, why
             )
@@ -486,7 +486,7 @@ class ProcessCache:
             adopt_orphans(self.store.folder, self._adopt)
             if self._owed and not self._closed:
                 self._delete_dropped()
-            self._wake.wait(PAUSE)
+            self._wake.wait(PAUSE_SECONDS)
             self._wake.clear()
 
     def _delete_dropped(self) -> bool:

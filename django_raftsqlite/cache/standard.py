@@ -47,7 +47,7 @@ logger = logging.getLogger("django_raftsqlite.cache")
 
 MOST_MISSES = 10_000
 """Misses that a cache object remembers until their keys are set."""
-_LONGEST = 2**53
+_MAX_TIMEOUT_MS = 2**53
 """Milliseconds."""
 
 P = ParamSpec("P")
@@ -445,7 +445,7 @@ class StandardCache(BaseCache):
 
     def _milliseconds(self, timeout: Any) -> int | None:
         seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
-        return None if seconds is None else int(max(min(seconds * 1000, _LONGEST), 0))
+        return None if seconds is None else int(max(min(seconds * 1000, _MAX_TIMEOUT_MS), 0))
 
     def _keep(self, key: Any, name: str, value: Any, *, lasting: bool = False) -> Kept | None:
         """Return the value as it is written; None if it is too large, or may come from old rows."""

@@ -17,7 +17,7 @@ from .statements import ENTRIES, Asked
 
 logger = logging.getLogger("django_raftsqlite.cache")
 
-PAUSE = 1000
+PAUSE_MS = 1000
 """Milliseconds until a node that could not be read is tried again."""
 
 T = TypeVar("T")
@@ -125,7 +125,7 @@ class NodeStore:
             if self._trouble is None:
                 logger.warning("the cache in database %r cannot be read: %s", self._alias, error)
             self._trouble = str(error), error.reason
-            self._again = uptime() + PAUSE
+            self._again = uptime() + PAUSE_MS
             raise
         self._trouble = None
         return result

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from ..gateway import uptime
 from .statements import BURY, EXPIRED, FILLED, OLDEST, Asked, deletes
 
-LOOK_EVERY = 1000
+CHECK_INTERVAL_MS = 1000
 """Milliseconds, at least, between two looks at what others wrote."""
 AT_ONCE = 1000
 """Entries that one write removes, and more if it is large itself."""
@@ -69,7 +69,7 @@ class Upkeep:
         room.entries = limits.entries - count + len(gone) - entries
         room.size = min(limits.size - total + sum(gone.values()) - size, limits.size / SHARE)
         ended = uptime()
-        room.until = ended if expired == most else ended + max(LOOK_EVERY, 100 * (ended - began))
+        room.until = ended if expired == most else ended + max(CHECK_INTERVAL_MS, 100 * (ended - began))
         return statements + deletes(space, list(gone))
 
     def _oldest(

@@ -19,9 +19,9 @@ from .table import AFTER, NEWEST, TABLE, Kind, Row
 
 logger = logging.getLogger("django_raftsqlite.channels")
 
-PAUSE = 0.002
+PAUSE_SECONDS = 0.002
 """Seconds between two looks at the table, however much is written."""
-LOOK = 1.0
+SWEEP_INTERVAL_SECONDS = 1.0
 """Seconds between two sweeps, and for which a queue counts as being read."""
 BURST = 10
 """How many times its capacity a queue takes while it is being read: one log entry can bring hundreds of messages."""
@@ -42,7 +42,7 @@ class _Queue:
 
     def is_full(self, now: float) -> bool:
         self.expire(now)
-        being_read = self.waiters or now - self.read < LOOK
+        being_read = self.waiters or now - self.read < SWEEP_INTERVAL_SECONDS
         return len(self.messages) >= self.capacity * (BURST if being_read else 1)
 
 
@@ -233,13 +233,13 @@ class Inbox:
         while not self._node.closed:
             try:
                 self.catch_up(start=True)
-                time.sleep(PAUSE)
-                index = self._node.wait_for_entry(index, timeout=LOOK)
+                time.sleep(PAUSE_SECONDS)
+                index = self._node.wait_for_entry(index, timeout=SWEEP_INTERVAL_SECONDS)
             except Exception as error:  # without this thread, consumers would never wake up
                 if not self._node.closed:
                     logger.warning("cannot read the channel layer's messages, retrying: %s", error)
-                    time.sleep(LOOK)
-            if monotonic() - swept >= LOOK:
+                    time.sleep(SWEEP_INTERVAL_SECONDS)
+            if monotonic() - swept >= SWEEP_INTERVAL_SECONDS:
                 swept = monotonic()
                 if not self._sweep(swept):
                     return
@@ -249,7 +249,7 @@ class Inbox:
         with self._mutex:
             for channel, queue in list(self._queues.items()):
                 queue.expire(now)
-                if not queue.messages and not queue.waiters and now - queue.read >= LOOK:
+                if not queue.messages and not queue.waiters and now - queue.read >= SWEEP_INTERVAL_SECONDS:
                     del self._queues[channel]
                     self._named.discard(channel)
             for group, members in list(self._groups.items()):

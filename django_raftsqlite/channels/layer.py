@@ -22,11 +22,11 @@ from django.db import DEFAULT_DB_ALIAS, OperationalError, connections
 from ..common.clock import monotonic
 from ..exceptions import Error, Unavailable
 from ..gateway import Gateway, gateway
-from ..gateway.batches import STALLED, count_dropped
+from ..gateway.batches import STALLED_SECONDS, count_dropped
 from ..gateway.connections import has_node
 from ..gateway.relay import Relayed
 from . import table
-from .inbox import LOOK, Inbox
+from .inbox import SWEEP_INTERVAL_SECONDS, Inbox
 from .outbox import Outbox
 from .table import TABLE, Kind
 
@@ -126,7 +126,7 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
                     await process.inbox.wait(channel, position)
             except OperationalError as error:  # `runworker` would end
                 logger.warning("cannot receive from the channel %s, retrying: %s", channel, error)
-                await asyncio.sleep(LOOK)
+                await asyncio.sleep(SWEEP_INTERVAL_SECONDS)
         message: Message = msgpack.unpackb(body, strict_map_key=False, unicode_errors="surrogatepass")
         return message
 
@@ -204,7 +204,7 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
                     raise ChannelFull(channel)
                 batch = outbox.write(sql, values)
             # Senders keep to the pace of the log, so that they cannot overrun the queues on the way.
-            if outbox.drain(int(min(self.capacity, 1000)) // 4, STALLED):
+            if outbox.drain(int(min(self.capacity, 1000)) // 4, STALLED_SECONDS):
                 with suppress(Error):  # the write must not look as if it had failed
                     process.inbox.catch_up()
             return batch
@@ -214,7 +214,7 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
             # This may be a job, and nobody else would have the write if the process ended now.
             await self._run(process.threads, outbox.wait, batch, process.node.config.timeout)
         elif wait:
-            await self._run(process.threads, outbox.wait, batch, STALLED)
+            await self._run(process.threads, outbox.wait, batch, STALLED_SECONDS)
 
     def _is_full(self, process: _Process, channel: str) -> bool:
         if "!" in channel:
@@ -229,7 +229,7 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
 
         if not has_no_room():
             return False
-        outbox.drain(0, STALLED)  # a worker may already have taken what still counts as under way
+        outbox.drain(0, STALLED_SECONDS)  # a worker may already have taken what still counts as under way
         return has_no_room()
 
     def _take(self, process: _Process, channel: str) -> bool:

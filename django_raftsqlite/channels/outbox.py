@@ -17,10 +17,10 @@ from ..gateway.batches import Asked
 from ..gateway.relay import Relayed
 from .table import ONCE, PRUNE, TABLE
 
-PRUNE_EVERY = 1.0
-USUAL_COMMIT = 0.005
+PRUNE_INTERVAL_SECONDS = 1.0
+USUAL_COMMIT_SECONDS = 0.005
 """Seconds after which a wait checks that it is not held up by its own process."""
-REMEMBERED = 60
+REMEMBERED_SECONDS = 60
 """Seconds beyond the timeout for which the table recognizes a write that arrives again."""
 
 
@@ -60,11 +60,11 @@ class Outbox:
         statements: list[Asked] = []
         if not self._node.rows(TABLE.lookup):
             self._relay.send(TABLE.statements)
-        elif monotonic() - self._pruned >= PRUNE_EVERY:
+        elif monotonic() - self._pruned >= PRUNE_INTERVAL_SECONDS:
             self._pruned = monotonic()
             statements.append((PRUNE, ()))
         if not self._node.hosting:
-            remembered = round((self._node.config.timeout + REMEMBERED) * 1000)
+            remembered = round((self._node.config.timeout + REMEMBERED_SECONDS) * 1000)
             statements.append((ONCE, (f"{self.prefix}!", remembered, next(self._writes))))
         return self._relay.send([*statements, (sql, values)])
 
@@ -96,7 +96,7 @@ class Outbox:
         The wait also ends if this process is in a transaction, which may be the caller's and holds all writes up.
         """
         oldest = next(iter(self._relay.unsettled()), batch).since
-        if futures.wait([batch.settled], max(oldest + USUAL_COMMIT - monotonic(), 0)).done:
+        if futures.wait([batch.settled], max(oldest + USUAL_COMMIT_SECONDS - monotonic(), 0)).done:
             return True
         with suppress(Error):
             if monotonic() < oldest + stalled and not self._node.is_in_transaction():

@@ -13,10 +13,10 @@ from ..node.api import NodeConfig
 from ..node.registry import attach_node
 from ..node.status_types import NodeStatus
 
-CLOCKS_APART = 5.0
+CLOCKS_APART_SECONDS = 5.0
 """Seconds."""
-BACKUP_AGE = 7 * 24 * 3600.0
-ASK_TIMEOUT = 2.0
+BACKUP_AGE_SECONDS = 7 * 24 * 3600.0
+ASK_TIMEOUT_SECONDS = 2.0
 
 
 def status_of(node: NodeConfig) -> NodeStatus | None:
@@ -24,7 +24,7 @@ def status_of(node: NodeConfig) -> NodeStatus | None:
     if not node.folder.is_dir():
         return None
     try:
-        attached = attach_node(replace(node, timeout=ASK_TIMEOUT))
+        attached = attach_node(replace(node, timeout=ASK_TIMEOUT_SECONDS))
         if attached is None:
             return None
         try:
@@ -40,7 +40,7 @@ def of_group(alias: str, status: NodeStatus) -> Iterator[checks.CheckMessage]:
     members = status["members"]
     for member in members:
         offset = member.get("clock_offset")
-        if offset is not None and abs(offset) > CLOCKS_APART:
+        if offset is not None and abs(offset) > CLOCKS_APART_SECONDS:
             yield checks.Warning(
                 f"{alias}: the clock of {member['address']} is {abs(offset):.0f} s "
                 f"{'ahead of' if offset > 0 else 'behind'} that of {status['node']}.",
@@ -65,7 +65,7 @@ def of_backups(alias: str, status: NodeStatus) -> Iterator[checks.CheckMessage]:
     last = status.get("last_backup")
     if last is None:
         text = "no backup has been taken, as far as its members know."
-    elif (age := time.time() - last["time"]) > BACKUP_AGE:
+    elif (age := time.time() - last["time"]) > BACKUP_AGE_SECONDS:
         text = f"the last backup that its members know of is {age / 86400:.0f} days old."
     else:
         return

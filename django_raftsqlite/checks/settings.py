@@ -28,7 +28,7 @@ from ..node.ownership import find_closed
 from ..sqlite.classify import Kind, classify
 from ..sqlite.computing import extensions_of
 from ..sqlite.pragmas import IGNORED
-from ..sqlite.room import lacking, temporary_folder
+from ..sqlite.room import temporary_folder, temporary_space_warning
 from ..web.access import TOKEN_MINIMUM
 from . import certificates
 from .following import wrong_offset
@@ -183,7 +183,7 @@ def _file_system(alias: str, node: NodeConfig) -> Messages:
 
 def _temporary_files(alias: str, node: NodeConfig) -> Messages:
     with suppress(OSError):  # there is no database yet, say
-        problem = lacking(node.name)
+        problem = temporary_space_warning(node.name)
         if problem is not None:
             yield checks.Warning(
                 f'DATABASES["{alias}"]["NAME"]: {problem}; a node that runs out of space there is stuck until you '

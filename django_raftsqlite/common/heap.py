@@ -11,9 +11,9 @@ from functools import cache
 
 from .clock import monotonic
 
-PAUSE = 5.0
+PAUSE_SECONDS = 5.0
 """The fewest seconds between two trims."""
-SHARE = 0.001
+TIME_SHARE = 0.001
 """The part of the time that trims may take, since they hold up allocations."""
 
 
@@ -33,7 +33,7 @@ class HeapTrimmer:
     """Trims the heap now and then, while work is being done. Owned by one thread."""
 
     def __init__(self) -> None:
-        self._due = monotonic() + PAUSE
+        self._due = monotonic() + PAUSE_SECONDS
         self._done = 0
 
     def after(self, done: int) -> None:
@@ -41,4 +41,4 @@ class HeapTrimmer:
         if done != self._done and monotonic() >= self._due and (trim := _malloc_trim()) is not None:
             began = monotonic()
             trim(0)
-            self._done, self._due = done, began + max(PAUSE, (monotonic() - began) / SHARE)
+            self._done, self._due = done, began + max(PAUSE_SECONDS, (monotonic() - began) / TIME_SHARE)

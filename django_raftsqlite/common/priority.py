@@ -20,14 +20,14 @@ from math import inf
 
 from .clock import monotonic
 
-LONGEST_WAIT = 0.01
+MAX_WAIT_SECONDS = 0.01
 """Seconds that one read waits at most."""
-PAUSE = 0.05
+PAUSE_SECONDS = 0.05
 """Seconds between two reads after which a connection no longer counts as reading without a pause."""
-NAP_EVERY = 0.002
-NAP = 0.00001
+NAP_INTERVAL_SECONDS = 0.002
+NAP_SECONDS = 0.00001
 """Seconds asked of the system, whose timer slack adds enough for another thread to wake up."""
-WRITES_LAST = 0.25
+WRITES_LAST_SECONDS = 0.25
 """Seconds after a write to a Raft log for which more writes are expected."""
 
 
@@ -65,9 +65,9 @@ class Priority:
 
     def hold_back(self, now: float, seconds: float) -> bool:
         """Let the nodes' threads run, for ``seconds`` at most. Returns whether the calling thread has waited."""
-        naps = now - self._written < WRITES_LAST and min(seconds, now - self._napped) >= NAP_EVERY
+        naps = now - self._written < WRITES_LAST_SECONDS and min(seconds, now - self._napped) >= NAP_INTERVAL_SECONDS
         if naps:
-            time.sleep(NAP)
+            time.sleep(NAP_SECONDS)
             self._napped = monotonic()
         if not self._working:
             return naps
@@ -107,7 +107,7 @@ class ReadThrottle:
         """Wait before a read, if a node's thread may need the interpreter lock."""
         now = monotonic()
         ran, self._last_read = now - self._last_read, now
-        self._credit = min(self._credit + ran, LONGEST_WAIT) if ran < PAUSE else 0.0
+        self._credit = min(self._credit + ran, MAX_WAIT_SECONDS) if ran < PAUSE_SECONDS else 0.0
         if self._credit > 0 and PRIORITY.hold_back(now, self._credit):
             self._last_read = monotonic()
             self._credit -= self._last_read - now

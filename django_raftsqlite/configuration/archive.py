@@ -12,7 +12,7 @@ from ..node.api import ArchiveConfig
 from .given import Given
 
 KEYS = ("storage", "interval", "hold")
-INTERVAL = 10.0
+INTERVAL_SECONDS = 10.0
 INTERVALS = (0.1, 3600.0)
 """Seconds."""
 HOLD = 1024 * 1024 * 1024
@@ -33,7 +33,7 @@ def read_archive(given: Given) -> ArchiveConfig | None:
         return None
     unknown = [key for key in archive if key not in KEYS]
     storage = archive.get("storage")
-    interval, hold = archive.get("interval", INTERVAL), archive.get("hold", HOLD)
+    interval, hold = archive.get("interval", INTERVAL_SECONDS), archive.get("hold", HOLD)
     least, most = INTERVALS
     if unknown:
         given.problem(
@@ -49,7 +49,7 @@ def read_archive(given: Given) -> ArchiveConfig | None:
             "E005",
             '["OPTIONS"]["archive"]["interval"]',
             f"is {interval!r}.",
-            f"Write a number of seconds from {least:g} to {most:g}, such as {INTERVAL:g}.",
+            f"Write a number of seconds from {least:g} to {most:g}, such as {INTERVAL_SECONDS:g}.",
         )
     elif isinstance(hold, bool) or not isinstance(hold, int) or hold < 0:
         given.problem(

@@ -8,7 +8,7 @@ import stat
 from pathlib import Path
 
 from ..common.wording import kind
-from ..node.ownership import find_closed_way
+from ..node.ownership import find_inaccessible_folder
 from .given import Given
 from .values import DEFAULTS
 
@@ -22,7 +22,7 @@ def read_name(given: Given) -> Path:
         return _read_name(given)
     except PermissionError as error:
         # Where the folder may be entered, the file itself is looked at when it is opened.
-        what, advice = find_closed_way(Path(given.database["NAME"]).absolute()) or (f"{error}.", "")
+        what, advice = find_inaccessible_folder(Path(given.database["NAME"]).absolute()) or (f"{error}.", "")
         given.problem("E002", '["NAME"]', f"cannot be reached: {what}", advice)
     return UNNAMED
 

@@ -12,17 +12,17 @@ from ..node.api import Node
 from ..node.status_types import NodeStatus
 from ..sqlite.computing import LOCAL_TIME
 
-CONNECTING: Final = 2.0
+CONNECT_TIMEOUT_SECONDS: Final = 2.0
 """Seconds that a running member may need to connect."""
-_LOOK_EVERY: Final = 0.05
-_VALID: Final = 1.0
+_POLL_SECONDS: Final = 0.05
+_VALID_SECONDS: Final = 1.0
 """Seconds for which a comparison with all members holds for what the schema computes."""
 
 # Any thread. Where threads race for an entry, the loser only compares once more.
 _valid_until: weakref.WeakKeyDictionary[Node, float] = weakref.WeakKeyDictionary()
 
 
-def refuse_unlike(node: Node, names: frozenset[str], timeout: float, *, in_schema: bool = False) -> None:
+def refuse_if_members_differ(node: Node, names: frozenset[str], timeout: float, *, in_schema: bool = False) -> None:
     """Raise NotSupportedError if a member computes one of these names differently than this node.
 
     ``in_schema`` says that the names are in the definitions of a statement's tables, not in its text. Members compare
@@ -36,7 +36,7 @@ def refuse_unlike(node: Node, names: frozenset[str], timeout: float, *, in_schem
         return
     status = node.status() if until is not None else _status_when_connected(node, timeout)
     unlike = status.get("unlike") or {}
-    _valid_until[node] = monotonic() + (_VALID if not unlike and _all_connected(status) else 0.0)
+    _valid_until[node] = monotonic() + (_VALID_SECONDS if not unlike and _all_connected(status) else 0.0)
     for name in sorted(names & unlike.keys()):
         what = "'localtime'" if name == LOCAL_TIME else f"{name}()"
         where = " (the schema uses it for this write)" if in_schema else ""
@@ -50,9 +50,9 @@ def _status_when_connected(node: Node, timeout: float) -> NodeStatus:
     status = node.status()
     if not _all_connected(status):
         node.read_barrier(timeout=timeout)  # without a majority, the write would wait as well
-        deadline = monotonic() + min(CONNECTING, timeout)
+        deadline = monotonic() + min(CONNECT_TIMEOUT_SECONDS, timeout)
         while not _all_connected(status := node.status()) and monotonic() < deadline:
-            time.sleep(_LOOK_EVERY)
+            time.sleep(_POLL_SECONDS)
     return status
 
 

@@ -32,7 +32,7 @@ _connections: weakref.WeakSet[Connection] = weakref.WeakSet()
 def _after_fork() -> None:
     """In a forked child: the parent's SQLite handles and its node are not to be touched, not even to close them."""
     for connection in list(_connections):
-        connection._leave_to_parent()
+        connection._abandon_after_fork()
     _connections.clear()
 
 
@@ -79,7 +79,7 @@ class Connection:
         self.unusable: Exception | None = None  # from here on; what was made in part closes nothing
         self.run = self._executor.run
         self.run_many = self._executor.run_many
-        self.plain_statement = self._executor.plain_statement
+        self.batchable_statement = self._executor.batchable_statement
         self.write_observers = self._executor.write_observers  # each is called with the SQL of every write
         self.schema = self._readers.schema
         self.forget_schema = self._readers.forget_schema
@@ -132,11 +132,11 @@ class Connection:
     def __del__(self) -> None:
         if getattr(self, "unusable", self) is None:
             if forking.inherited():
-                self._leave_to_parent()
+                self._abandon_after_fork()
             else:
                 self.close()
 
-    def _leave_to_parent(self) -> None:
+    def _abandon_after_fork(self) -> None:
         """Close nothing, not even when this is collected, which would close the handles."""
         # Not an InterfaceError: Django's atomic() closes the connection after a DatabaseError at COMMIT only.
         self.unusable = OperationalError(

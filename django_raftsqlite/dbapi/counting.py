@@ -20,7 +20,7 @@ class Inserted:
         self._rowid = rowid
         self._seen = False
 
-    def look(self) -> int:
+    def observe(self) -> int:
         """The rowid, which stays the same from now on, or the transaction fails."""
         self._seen = True
         return self._rowid
@@ -53,4 +53,4 @@ class Counting:
 
     def counts(self) -> Counts:
         """Return the numbers for a statement that asks now."""
-        return Counts(0 if self.inserted is None else self.inserted.look(), self.changes, self.total)
+        return Counts(0 if self.inserted is None else self.inserted.observe(), self.changes, self.total)

@@ -41,7 +41,7 @@ class Cursor:
     @property
     def lastrowid(self) -> int | None:
         """The rowid of the last row that :meth:`execute` inserted."""
-        return None if self._inserted is None else self._inserted.look()
+        return None if self._inserted is None else self._inserted.observe()
 
     def execute(self, sql: str, parameters: Any = (), /) -> Cursor:
         """Run one statement, with qmark or named parameters.

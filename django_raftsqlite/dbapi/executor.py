@@ -23,13 +23,13 @@ from ..exceptions import (
 from ..node.api import Allowance, LeaseLost, Node
 from ..sqlite import pragmas
 from ..sqlite.classify import Classified, Kind, classify, may_count, names_private
-from ..sqlite.computing import borrowed_by
+from ..sqlite.computing import c_functions_of_statement
 from ..sqlite.entry import COUNTS_SINCE, Counts, Fence, Parameters, Result, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.plain import Schema
 from ..sqlite.tables import read_protocol
 from ..sqlite.text import DEFINING, DML, has_from, statements, traits
-from .alike import refuse_unlike
+from .alike import refuse_if_members_differ
 from .concurrent import ConcurrentTransaction
 from .counting import Counting, Inserted
 from .errors import from_reader, from_statement, operational
@@ -70,7 +70,7 @@ class Executor:
         self.counting = Counting()
         self._node = node
         self._readers = readers
-        self._courtesy = ReadThrottle()
+        self._read_throttle = ReadThrottle()
         self._reads = reads
         self._committed = committed or (lambda: None)
         self._transaction_mode = transaction_mode or ""
@@ -125,12 +125,12 @@ class Executor:
 
     def _read_alone(self, reader: Reader, sql: str, parameters: Any, classified: Classified) -> Answer:
         """A read in autocommit."""
-        self._courtesy.give_way()
+        self._read_throttle.give_way()
         self._freshen()
         if reader.open or not self._readers.serves(reader):
             reader = self._readers.idle()
         if classified.counting:
-            reader.connection.counters.go_on_from(self.counting.counts())
+            reader.connection.counters.continue_from(self.counting.counts())
         answer = self.functions.select(reader, sql, parameters)
         if "defer_foreign_keys" in self._pragmas and has_from(sql):  # without a table, nothing was begun
             self._end_deferral()
@@ -148,7 +148,7 @@ class Executor:
             total += max(answer.rowcount, 0)
         return total
 
-    def plain_statement(self, sql: str, parameters: Any, schema: Schema) -> Statement | None:
+    def batchable_statement(self, sql: str, parameters: Any, schema: Schema) -> Statement | None:
         """Return an INSERT, UPDATE, DELETE or REPLACE that may share a log entry's transaction; None for all else."""
         if type(parameters) in (tuple, list) and len(parameters) > MOST:
             sql, parameters = with_literals(sql, parameters)
@@ -156,12 +156,17 @@ class Executor:
         try:
             found = classify(reader.connection, sql)
             self.functions.check_write(sql)
-            plain = found.kind is Kind.WRITE and found.dml and not found.counting and not borrowed_by(sql, parameters)
+            plain = (
+                found.kind is Kind.WRITE
+                and found.dml
+                and not found.counting
+                and not c_functions_of_statement(sql, parameters)
+            )
             if (
                 plain
                 and schema.definitions is not None
-                and not schema.borrowed_for(found)
-                and schema.is_plain(sql, found, parameters)
+                and not schema.c_functions_for(found)
+                and schema.is_direct(sql, found, parameters)
             ):
                 return Statement(sql, bind(reader, sql, parameters), *moment())
         except Exception:  # noqa: S110 - whoever runs it alone finds that out, and says it
@@ -189,7 +194,7 @@ class Executor:
         return self._read_snapshot(transaction, sql, parameters, classified)
 
     def _read_snapshot(self, transaction: Transaction, sql: str, parameters: Any, classified: Classified) -> Answer:
-        self._courtesy.give_way()
+        self._read_throttle.give_way()
         reader = transaction.reader
         if reader is None:
             reader = self._open_snapshot(transaction)
@@ -199,7 +204,7 @@ class Executor:
             )
         counts = self.counting.counts() if classified.counting else None
         if counts is not None:
-            reader.connection.counters.go_on_from(counts)
+            reader.connection.counters.continue_from(counts)
         if reader.private and names_private(reader.connection, sql):
             transaction.record_unrepeatable(sql, "used temporary or attached tables")
             return self.functions.select(reader, sql, parameters)
@@ -222,7 +227,7 @@ class Executor:
         self._freshen()
         reader, counts = self._readers.idle(), self._counts(classified, writes=False)
         if counts is not None:
-            reader.connection.counters.go_on_from(counts)
+            reader.connection.counters.continue_from(counts)
         found = self.functions.select(reader, sql, parameters)
         if found.stream is not None:
             found.stream.close()
@@ -253,14 +258,16 @@ class Executor:
         self.functions.check_write(sql)
         for observer in self.write_observers:
             observer(sql)
-        refuse_unlike(self._node, borrowed_by(sql, parameters), self.timeout)
+        refuse_if_members_differ(self._node, c_functions_of_statement(sql, parameters), self.timeout)
         if self.transaction is None and self.isolation_level is not None and classified.dml:
             self._begin(self.isolation_level or self._transaction_mode)
         transaction = self.transaction
         if transaction is None:
             return self._submit(sql, parameters, classified)
         transaction.write(self._pragmas, reason=sql)
-        refuse_unlike(self._node, self._readers.schema().borrowed_for(classified), self.timeout, in_schema=True)
+        refuse_if_members_differ(
+            self._node, self._readers.schema().c_functions_for(classified), self.timeout, in_schema=True
+        )
         result = self._execute_in(transaction, sql, parameters, classified, writes=True)
         transaction.defines = transaction.defines or classified.keyword in DEFINING
         return self._written(result, classified, transaction.inserted)
@@ -272,9 +279,9 @@ class Executor:
         deadline = monotonic() + self.timeout
         while True:
             schema = self._readers.schema()
-            refuse_unlike(self._node, schema.borrowed_for(classified), self.timeout, in_schema=True)
+            refuse_if_members_differ(self._node, schema.c_functions_for(classified), self.timeout, in_schema=True)
             try:
-                if schema.is_plain(sql, classified, parameters):
+                if schema.is_direct(sql, classified, parameters):
                     result = self._send(sql, parameters, classified, pragmas, schema.definitions)
                 else:
                     result = self._try(sql, parameters, classified, pragmas)
@@ -378,7 +385,7 @@ class Executor:
         if classified.pragma is not None and classified.pragma[1] is None and not classified.private:
             sql = f"PRAGMA {classified.pragma[0]}"
         if classified.counting:
-            reader.connection.counters.go_on_from(self.counting.counts())
+            reader.connection.counters.continue_from(self.counting.counts())
         answer = self.functions.select(reader, sql, parameters)
         if answer.stream is not None:
             answer.stream.drain()

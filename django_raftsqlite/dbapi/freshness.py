@@ -12,7 +12,7 @@ from .reading import Readers
 
 Level = Literal["local", "session", "bounded", "leader"]
 LEVELS: tuple[Level, ...] = get_args(Level)
-SHORTEST_WAIT = 0.05
+MIN_WAIT_SECONDS = 0.05
 
 
 class SeenState:
@@ -76,7 +76,7 @@ def ensure(freshness: Freshness, node: Node, readers: Readers, timeout: float) -
         seen.reached = False
     else:
         try:
-            left = max(deadline - monotonic(), SHORTEST_WAIT)
+            left = max(deadline - monotonic(), MIN_WAIT_SECONDS)
             seen.reached = node.reach(seen.lineage, seen.version, timeout=left)
         except OperationalError:
             seen.missed = True

@@ -487,7 +487,7 @@ class Readers:
         transaction.give_up(why)
         return [snapshot]
 
-    def let_go(self) -> None:
+    def release_idle_reader(self) -> None:
         """See Borrower. The next statement gets another reader."""
         if not self.lock.acquire(blocking=False):
             return

@@ -54,7 +54,7 @@ class WatchedExecutor(Executor):
             answer = super().run(sql, parameters)
             if answer.stream is not None:
                 watched.goes_on = True
-                answer.stream = cast("Stream", _Fetching(answer.stream, watched, self._tell))
+                answer.stream = cast("Stream", _Fetching(answer.stream, watched, self._log_if_slow))
         return answer
 
     def finish(self, action: Callable[[], None]) -> None:
@@ -74,13 +74,13 @@ class WatchedExecutor(Executor):
         finally:
             self._watched = None
             if not watched.goes_on:
-                self._tell(watched)
+                self._log_if_slow(watched)
 
     def _waited(self, what: str, seconds: float) -> None:
         if self._watched is not None:
             self._watched.waits[what] += seconds
 
-    def _tell(self, watched: _Watched) -> None:
+    def _log_if_slow(self, watched: _Watched) -> None:
         if watched.seconds < self._limit:
             return
         waits = [f"{seconds:.2f} s {what}" for what, seconds in watched.waits.items() if seconds >= 0.01]
@@ -149,7 +149,7 @@ class _Fetching:
     def __init__(self, stream: Stream, watched: _Watched, tell: Callable[[_Watched], None]) -> None:
         self._stream = stream
         self._watched = watched
-        self._tell = tell
+        self._log_if_slow = tell
 
     def __iter__(self) -> Iterator[list[Row]]:
         batches = iter(self._stream)
@@ -169,4 +169,4 @@ class _Fetching:
     def _end(self) -> None:
         if self._watched.goes_on:
             self._watched.goes_on = False
-            self._tell(self._watched)
+            self._log_if_slow(self._watched)

@@ -19,7 +19,7 @@ from ..node.telemetry.clocks import uptime
 from ..sqlite.connections import Connection as SQLiteConnection
 from ..sqlite.entry import Fence, Result, Row, SQLiteValue
 from ..sqlite.forking import keep_for_ever
-from ..sqlite.locks import LONGEST_LEASE, LONGEST_NAME
+from ..sqlite.locks import LONGEST_NAME, MAX_LEASE_MS
 from ..sqlite.tables import PREFIX
 from .access import Gateway, Position, gateway
 from .files import DatabaseFile
@@ -28,8 +28,8 @@ from .tables import ENTRY_TIME, OwnTable, memory_database
 __all__ = [
     "ENTRY_TIME",
     "LOCAL",
-    "LONGEST_LEASE",
     "LONGEST_NAME",
+    "MAX_LEASE_MS",
     "PREFIX",
     "Availability",
     "Connection",

@@ -49,9 +49,9 @@ TOGETHER = 1000
 TOGETHER_BYTES = 256 * 1024
 """What one request takes of it: statements, and bytes."""
 
-GRACE = 0.5
-SHORTEST = 0.1
-STALLED = 0.5
+GRACE_SECONDS = 0.5
+MIN_WAIT_SECONDS = 0.1
+STALLED_SECONDS = 0.5
 """Seconds after which a request counts as stalled: there is no leader, or a transaction is in its way."""
 TOLD_EVERY = 10.0
 """Seconds from one line in the log about writes that were dropped to the next."""
@@ -145,7 +145,7 @@ class Sender:
         deadline = monotonic() + seconds
         batch = Batch(tuple(statements), atomic, deadline, _size(statements), Future(), limit, fences)
         with self._changed:
-            while paced and not self._has_room(batch) and (left := self._moved + STALLED - monotonic()) > 0:
+            while paced and not self._has_room(batch) and (left := self._moved + STALLED_SECONDS - monotonic()) > 0:
                 self._changed.wait(left)
             if not self._has_room(batch) and not (
                 patient and self._changed.wait_for(lambda: self._has_room(batch), seconds)
@@ -179,7 +179,7 @@ class Sender:
         seconds = self._timeout if timeout is None else timeout
         answers = self.send(statements, atomic=atomic, timeout=seconds, fences=fences)
         try:
-            return answers.result(seconds + GRACE)
+            return answers.result(seconds + GRACE_SECONDS)
         except TimeoutError:
             if answers.cancel():
                 raise _too_late() from None
@@ -204,7 +204,7 @@ class Sender:
             fenced = [batch for batch in (*self._at_work, *self._waiting) if fence in batch.fences]
         if fenced:
             left = max(batch.deadline for batch in fenced) - monotonic()
-            wait([batch.answers for batch in fenced], max(left, 0.0) + GRACE)
+            wait([batch.answers for batch in fenced], max(left, 0.0) + GRACE_SECONDS)
 
     @property
     def waiting(self) -> int:
@@ -286,9 +286,9 @@ class Sender:
             for batch in rest:
                 if batch.limit or batch.fences != rest[0].fences:  # fences belong to the whole request
                     break
-                if self._in_outage and abs(batch.deadline - rest[0].deadline) > GRACE / 4:
+                if self._in_outage and abs(batch.deadline - rest[0].deadline) > GRACE_SECONDS / 4:
                     break  # each author must hear in time that its batch was not sent
-                statements = [connection.plain_statement(*asked, schema) for asked in batch.statements]
+                statements = [connection.batchable_statement(*asked, schema) for asked in batch.statements]
                 plain = [statement for statement in statements if statement is not None]
                 if len(plain) != len(statements):
                     break
@@ -309,7 +309,7 @@ class Sender:
                 self._ordered.submit_groups(
                     [statement for _, statements in together for statement in statements],
                     [size for batch in batches for size in batch.groups],
-                    timeout=max(max(batch.deadline for batch in batches) - monotonic(), SHORTEST),
+                    timeout=max(max(batch.deadline for batch in batches) - monotonic(), MIN_WAIT_SECONDS),
                     definitions=definitions,
                     fences=batches[0].fences,
                 )
@@ -370,7 +370,7 @@ def _run_each(connection: Connection, batch: Batch) -> list[Answer]:
             answers.append(_too_late())
             continue
         try:
-            connection.timeout = max(batch.deadline - monotonic(), SHORTEST)
+            connection.timeout = max(batch.deadline - monotonic(), MIN_WAIT_SECONDS)
             if batch.limit and asked[0] in batch.limit.texts:
                 answers += _run_all(connection, batch._replace(statements=[asked]))
             else:
@@ -391,7 +391,7 @@ def _run_all(connection: Connection, batch: Batch) -> list[Answer]:
         answers.clear()
         with batch.limit.within(connection) if batch.limit else nullcontext():
             for asked in batch.statements:
-                connection.timeout = max(batch.deadline - monotonic(), SHORTEST)
+                connection.timeout = max(batch.deadline - monotonic(), MIN_WAIT_SECONDS)
                 answers.append(_run(connection, asked))
 
     try:
@@ -433,7 +433,7 @@ def ended_after(connection: Connection, seconds: float, by: str) -> Iterator[thr
     done, late = threading.Event(), threading.Event()
 
     def watch() -> None:
-        while not done.wait(SHORTEST if late.is_set() else seconds):
+        while not done.wait(MIN_WAIT_SECONDS if late.is_set() else seconds):
             late.set()
             with suppress(Error):  # the node may not know it yet
                 host = open_node(connection.node.config).backend()
@@ -461,7 +461,7 @@ def _run(connection: Connection, asked: Asked) -> reading.Answer:
 
 def _result(answer: reading.Answer) -> Result:
     """Return the answer as a result; the transaction must be over, since it may have given another rowid."""
-    lastrowid = None if answer.inserted is None else answer.inserted.look()
+    lastrowid = None if answer.inserted is None else answer.inserted.observe()
     columns = tuple(Column(*column) for column in answer.columns)
     return Result(columns or None, answer.rows, answer.rowcount, lastrowid)
 

@@ -21,7 +21,7 @@ from .locks import RENEWALS, Held, renewal_timeout
 
 LATE = 1.25 / RENEWALS
 """Part of a lease after which the keeper renews a lock in its holder's place."""
-STARTUP = 30.0
+STARTUP_SECONDS = 30.0
 """Seconds that the process may take to start."""
 _RENEWED = struct.Struct("d")
 _MAIN = f"import sys; sys.path[:] = sys.argv[1:]; from {__name__} import main; main()"
@@ -51,7 +51,7 @@ class Keeper:
     def wait_until_ready(self) -> None:
         """Wait until the process has imported what it needs, or has failed to. Later calls return at once."""
         assert self._process.stdout is not None
-        select.select([self._process.stdout], [], [], STARTUP)  # nobody reads the byte, so it stays there
+        select.select([self._process.stdout], [], [], STARTUP_SECONDS)  # nobody reads the byte, so it stays there
 
     def close(self) -> None:
         """End the process."""
@@ -81,7 +81,7 @@ def main() -> None:
         if not _is_stopped(holder):
             with contextlib.suppress(Error, StatementError):
                 timeout = renewal_timeout(renewal.lease / 1000, config.timeout)
-                token, _ = open_node(config).ask_lock(renewal, timeout=timeout)
+                token, _ = open_node(config).request_lock(renewal, timeout=timeout)
                 if not token:
                     return
 

@@ -16,7 +16,7 @@ from ..exceptions import CommitOutcomeUnknown, Error, LeaseTimeout, LockLost, Lo
 from ..node.api import Node
 from ..sqlite.entry import Fence
 from ..sqlite.errors import StatementError
-from ..sqlite.locks import LONGEST_NAME, OVERDUE, Claim, LockAction, LockRequest, read_claims, read_left
+from ..sqlite.locks import LONGEST_NAME, OVERDUE_SHARE, Claim, LockAction, LockRequest, read_claims, read_left
 from .batches import flush_fenced
 
 logger = logging.getLogger("django_raftsqlite.locks")
@@ -24,19 +24,19 @@ logger = logging.getLogger("django_raftsqlite.locks")
 RENEWALS = 3
 """How often a claim is renewed within one lease."""
 
-ASK_EVERY = 1.0
+REQUEST_INTERVAL_SECONDS = 1.0
 """Seconds between two questions of a waiter, once the renewal of the claim ahead of it is overdue."""
 
 SHORTEST_LOOK, LONGEST_LOOK = 0.002, 0.05
 """Seconds between two looks at this node's own file, while another one has the lock."""
 
-LONGEST_QUESTION = 60.0
+REQUEST_TIMEOUT_SECONDS = 60.0
 """Seconds for which one question may wait for the transaction that has the write lease; then it is asked again."""
 
-AGAIN = 0.1
+RETRY_SECONDS = 0.1
 """Seconds after which a renewal is tried again that did not get through."""
 
-FAREWELL = 2.0
+RELEASE_TIMEOUT_SECONDS = 2.0
 """Seconds for which a caller waits until a claim that nobody wants any more is given back."""
 
 
@@ -100,7 +100,7 @@ class Held:
         self._raise_lost()
 
     def _renew(self) -> None:
-        """Raises LockLost, and as :meth:`Node.ask_lock`."""
+        """Raises LockLost, and as :meth:`Node.request_lock`."""
         sent = boottime()
         if self.lost is None:
             token, who = _ask(self._node, self._wish, renewal_timeout(self.lease, self._node.config.timeout))
@@ -130,7 +130,7 @@ class Held:
         raise LockLost(f"the lock {self.fence.name!r} was lost (token {self.fence.token}): {self.lost}")
 
     def release(self, *, claim: bytes | None = None, wait: bool = True) -> None:
-        """Give it back; never raises for that. ``claim`` is as for :meth:`Node.ask_lock`.
+        """Give it back; never raises for that. ``claim`` is as for :meth:`Node.request_lock`.
 
         Writes that were queued under it go first. Without ``wait``, the thread does it.
         """
@@ -145,7 +145,7 @@ class Held:
         self._over.set()
         with contextlib.suppress(ValueError):
             self._node.before_close.remove(self.release)
-        if wait and self.lost is None and not _leave(self._node, self._wish, FAREWELL, claim):
+        if wait and self.lost is None and not _leave(self._node, self._wish, RELEASE_TIMEOUT_SECONDS, claim):
             # Another transaction may have the write lease for longer than the caller should wait.
             threading.Thread(target=self._release_eventually, name=self._thread.name, daemon=True).start()
 
@@ -157,7 +157,7 @@ class Held:
                 with contextlib.suppress(Unavailable):
                     _ask(self._node, request, left)
                     return
-                time.sleep(AGAIN)
+                time.sleep(RETRY_SECONDS)
 
     def _until_due(self) -> float:
         return max(self.renewed + self.lease / RENEWALS - boottime(), 0.0)
@@ -165,7 +165,7 @@ class Held:
     def _keep(self) -> None:
         pause = self._until_due()
         while not self._over.wait(pause):
-            pause = AGAIN
+            pause = RETRY_SECONDS
             try:
                 self._renew()
                 pause = self._until_due()
@@ -195,8 +195,8 @@ def take(
 ) -> Held:
     """Have a lock, in order of arrival; ``wait`` (seconds) is for how long others may have it, 0: not at all.
 
-    It is renewed as :class:`Held` says. ``claim`` is as for :meth:`Node.ask_lock`. Once ``given_up`` is set, nobody
-    wants it any more. Raises LockTimeout, and as :meth:`Node.ask_lock` does.
+    It is renewed as :class:`Held` says. ``claim`` is as for :meth:`Node.request_lock`. Once ``given_up`` is set, nobody
+    wants it any more. Raises LockTimeout, and as :meth:`Node.request_lock` does.
     """
     thread = " ".join(threading.current_thread().name.split())
     who = f"process {os.getpid()} of {node.config.address}, {thread}"[:LONGEST_NAME]
@@ -209,13 +209,13 @@ def take(
         while True:
             sent = boottime()
             try:
-                timeout = min(max(line.left, node.config.timeout), LONGEST_QUESTION)
+                timeout = min(max(line.left, node.config.timeout), REQUEST_TIMEOUT_SECONDS)
                 token, holder = _ask(node, wish, timeout, claim)
             except (CommitOutcomeUnknown, LeaseTimeout):
                 if line.left <= 0:
                     raise
                 continue  # it is known by its owner's id: to ask again tells what became of it
-            if token and boottime() - sent > lease * OVERDUE and not asked_again:
+            if token and boottime() - sent > lease * OVERDUE_SHARE and not asked_again:
                 asked_again = True  # the grant waited behind a long statement, and may have expired since
                 continue
             if token:
@@ -224,7 +224,7 @@ def take(
                 raise LockTimeout(f"the lock {name!r} is not free: {holder} has it, or is next in line")
     except BaseException as error:
         if wish.act is LockAction.TAKE or not isinstance(error, LockTimeout):
-            _leave(node, wish, FAREWELL, claim)
+            _leave(node, wish, RELEASE_TIMEOUT_SECONDS, claim)
         raise
 
 
@@ -258,8 +258,8 @@ class _Line:
             if ahead != self._ahead:
                 self._ahead, self._since = ahead, now
             every = self._wish.lease / 1000 / RENEWALS
-            if now - self._since > ahead.lease / 1000 * OVERDUE:
-                every = min(every, ASK_EVERY)
+            if now - self._since > ahead.lease / 1000 * OVERDUE_SHARE:
+                every = min(every, REQUEST_INTERVAL_SECONDS)
             if now - asked > every:
                 return True
             self._given_up.wait(min(pause, self.left))
@@ -276,14 +276,14 @@ class _Line:
 
 def _ask(node: Node, wish: LockRequest, timeout: float, claim: bytes | None = None) -> tuple[int, str]:
     try:
-        return node.ask_lock(wish, timeout=timeout, claim=claim)
+        return node.request_lock(wish, timeout=timeout, claim=claim)
     except StatementError as error:
         raise from_statement(error) from error
 
 
 def _leave(node: Node, wish: LockRequest, timeout: float, claim: bytes | None) -> bool:
     try:
-        node.ask_lock(wish._replace(act=LockAction.RELEASE), timeout=timeout, claim=claim)
+        node.request_lock(wish._replace(act=LockAction.RELEASE), timeout=timeout, claim=claim)
     except (Error, StatementError):
         return False
     return True

@@ -20,7 +20,7 @@ from ..exceptions import Error, HostLost, IntegrityError, Unavailable
 from ..node.api import Backend, NodeConfig
 from ..node.attach.client import AttachedNode
 from ..node.attach.server import SERVICE_VERBS
-from ..node.backends import RETRY
+from ..node.backends import RETRY_SECONDS
 from ..node.process import ProcessNode
 from ..node.registry import find_node
 from .batches import OUTAGES, Answer, Asked, count_dropped, sender
@@ -84,7 +84,7 @@ class Relay:
             except HostLost as error:
                 if monotonic() >= deadline:
                     raise Unavailable(f"the write was not sent: {error}", "too slow") from error
-                time.sleep(RETRY)
+                time.sleep(RETRY_SECONDS)
             else:
                 with self._mutex:
                     self._host = host
@@ -112,7 +112,7 @@ class Relay:
                     continue
             except Error:
                 try:
-                    time.sleep(RETRY)
+                    time.sleep(RETRY_SECONDS)
                     self.sending.submit(self._hand_over, []).result()
                     continue
                 except (Error, RuntimeError) as error:  # the latter while the interpreter exits

@@ -14,7 +14,7 @@ from ..gateway import Gateway, NodeConfig, OwnTable
 
 logger = logging.getLogger("django_raftsqlite.http")
 
-PAUSE = 1.0
+PAUSE_SECONDS = 1.0
 """Seconds between two looks at whether the group still knows this server's address."""
 
 _NAME = "raftsqlite_http_addresses"
@@ -55,7 +55,7 @@ def advertising(config: NodeConfig, url: str | None) -> Iterator[None]:
         told: bytes | None = None
         pause = 0.0
         while not stopped.wait(pause):
-            pause = PAUSE
+            pause = PAUSE_SECONDS
             try:
                 told = _tell(Gateway.open(config), url, told)
             except Error as error:
@@ -67,7 +67,7 @@ def advertising(config: NodeConfig, url: str | None) -> Iterator[None]:
         yield
     finally:
         stopped.set()
-        thread.join(PAUSE)
+        thread.join(PAUSE_SECONDS)
 
 
 def _tell(node: Gateway, url: str | None, told: bytes | None) -> bytes | None:

@@ -33,7 +33,7 @@ from .conditions import refuse_conditions
 from .copies import MAGIC, copy_of, load_file
 from .credentials import NOTHING, Hidden, hidden_columns
 from .keys import answer_key
-from .limits import LONGEST_WAIT, MIB, Refused
+from .limits import MAX_WAIT_SECONDS, MIB, Refused
 from .nodes import VERSION, members_of, readiness, status_of
 from .pages import why_foreign
 from .parsing import BadRequest, Options, parse_options, parse_statements
@@ -301,7 +301,7 @@ class Api:
 
     def readyz(self, asking: ApiRequest) -> HttpResponse:
         """Whether the node is ready."""
-        timeout = min(asking.options.timeout or self._config.timeout, LONGEST_WAIT)
+        timeout = min(asking.options.timeout or self._config.timeout, MAX_WAIT_SECONDS)
         ready, text = readiness(asking.node, asking.query, timeout)
         return _plain(200 if ready else 503, text)
 

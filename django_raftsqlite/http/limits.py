@@ -28,9 +28,9 @@ MOST_TEMPORARY = 1024 * MIB
 """Bytes of each temporary file of a request: for sorting, and for the pages that its writes change."""
 MOST_KEPT = MIB
 """Bytes of an answer that is remembered for an Idempotency-Key."""
-LONGEST_READ = 30.0
+MAX_READ_SECONDS = 30.0
 """Seconds that one write, consecutive SELECTs, or a transaction that contains a SELECT may take."""
-LONGEST_WAIT = 60.0
+MAX_WAIT_SECONDS = 60.0
 """Seconds that a client may have a write wait for the group."""
 SLOWEST = MIB // 2
 """Bytes of statements a second that the group is given time for, besides its own timeout."""
@@ -43,7 +43,7 @@ MOST_CONNECTIONS = 1000
 """Open connections of clients; more of them wait."""
 SPARE_FILES = 256
 """Open files that clients must leave to the node."""
-SILENCE = 120
+SILENCE_SECONDS = 120
 """Seconds without a byte after which a connection is closed."""
 
 
@@ -85,7 +85,7 @@ def over_limit(error: Exception) -> OverLimit | None:
 
 def time_limit(asked: float | None) -> float:
     """Seconds for running statements: a client may ask for less, but not for more."""
-    return min(asked or LONGEST_READ, LONGEST_READ)
+    return min(asked or MAX_READ_SECONDS, MAX_READ_SECONDS)
 
 
 class Room:

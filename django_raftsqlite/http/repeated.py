@@ -15,7 +15,7 @@ from .parsing import BadRequest
 from .running import Ended
 from .statements import ANSWERS
 
-DAY = 24 * 3600 * 1000
+DAY_MS = 24 * 3600 * 1000
 """Milliseconds for which an answer is kept at least."""
 
 _TABLE = OwnTable(
@@ -62,7 +62,7 @@ class Repeatable:
         # Not the newest entry's time: in a quiet group, that may be more than a day ago.
         now = self.node.log_time(writes=True)
         # Before a restore, log time was another one.
-        connection.execute(f"DELETE FROM {ANSWERS} WHERE time < ? OR time > ?", (now - DAY, now + DAY))
+        connection.execute(f"DELETE FROM {ANSWERS} WHERE time < ? OR time > ?", (now - DAY_MS, now + DAY_MS))
         connection.execute(f"INSERT INTO {ANSWERS} VALUES (?, ?, ?, ?, ?)", (*self._name, self.asked, answer, now))
 
     @property

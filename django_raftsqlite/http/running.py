@@ -17,7 +17,7 @@ from ..gateway.batches import Answer, Limit, count_dropped, ended_after, run, ru
 from ..sqlite.text import traits
 from .answers import OUTAGES, StatementOutcome, Table, Written, encode_rows, logged, types_of
 from .credentials import Hidden, masked, needs_permission
-from .limits import LONGEST_WAIT, SLOWEST, OverLimit, Refused, Room, overdue, time_limit
+from .limits import MAX_WAIT_SECONDS, SLOWEST, OverLimit, Refused, Room, overdue, time_limit
 from .parsing import ClientStatement, Options
 from .reading import read
 from .rehearsal import Planned, rehearse
@@ -77,7 +77,7 @@ class RequestRunner:
         self._room = Room()
         self._returned = Room.of_writes()
         self._fresh = False
-        self._timeout = min(options.timeout or node.config.timeout + size / SLOWEST, LONGEST_WAIT)
+        self._timeout = min(options.timeout or node.config.timeout + size / SLOWEST, MAX_WAIT_SECONDS)
 
     def units(self, asked: Sequence[ClientStatement]) -> list[Unit]:
         """Return the units to run, whose `RETURNING` clauses reveal no hidden column."""

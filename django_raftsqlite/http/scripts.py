@@ -18,7 +18,7 @@ from ..common.files import text_of
 from ..gateway import DatabaseFile, Gateway, from_reader
 from ..sqlite.text import statements, tokens, traits
 from .dumps import dump
-from .limits import LONGEST_READ, MOST_BODY, Refused
+from .limits import MAX_READ_SECONDS, MOST_BODY, Refused
 from .parsing import BadRequest, ClientStatement, checked
 from .statements import Rules
 from .workers import Allowed, in_worker
@@ -104,7 +104,7 @@ def _dumped_again(node: Gateway, script: list[str]) -> list[str]:
         path = folder / "script.sqlite3"
         path.touch()
         try:
-            (dumped,) = in_worker(node, _run_and_dump, path, script, LONGEST_READ)
+            (dumped,) = in_worker(node, _run_and_dump, path, script, MAX_READ_SECONDS)
         except Refused as error:
             raise Refused(f"nothing was loaded: {error}") from error
     return dumped

@@ -43,13 +43,13 @@ _ONLY_IN_RQLITE = ("join", "join-read-only", "join-read-replica", "remove", "sna
 """Accepted, so that its files work unchanged; they open nothing here."""
 _HASH = re.compile(r"(pbkdf2_sha\d+|argon2|bcrypt(_sha256)?|scrypt|md5)\$")
 
-REMEMBERED = 60.0
+REMEMBERED_SECONDS = 60.0
 """Seconds for which the result of checking a password is kept: one check takes as long as many requests."""
 AT_ONCE = 2
 """Hashes that are checked at the same time; the processor has other things to do."""
 MOST_CHECKS = 4
 """Passwords that are checked or wait for it while wrong ones arrive. The server's other threads stay free."""
-LONGEST_TURN = 10.0
+MAX_TURN_SECONDS = 10.0
 
 
 class UsersFault(Exception):
@@ -135,15 +135,15 @@ class Users:
         check, mine = self._check_of(mark)
         if mine:
             try:
-                if self._turns.acquire(timeout=LONGEST_TURN):
+                if self._turns.acquire(timeout=MAX_TURN_SECONDS):
                     try:
                         check.right = _fits(password, stored) and user is not None
                     finally:
                         self._turns.release()
             finally:
-                check.until = 0.0 if check.right is None else monotonic() + REMEMBERED
+                check.until = 0.0 if check.right is None else monotonic() + REMEMBERED_SECONDS
                 check.done.set()
-        if not check.done.wait(2 * LONGEST_TURN) or check.right is None:
+        if not check.done.wait(2 * MAX_TURN_SECONDS) or check.right is None:
             raise TooManyChecks
         return check.right
 

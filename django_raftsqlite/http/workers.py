@@ -33,7 +33,7 @@ from django.utils.module_loading import import_string
 from ..common.interpreter import interpreter
 from ..gateway import DatabaseFile, Gateway
 from .limits import (
-    LONGEST_WAIT,
+    MAX_WAIT_SECONDS,
     MOST_MEMORY,
     MOST_TEMPORARY,
     THREADS,
@@ -46,7 +46,7 @@ from .limits import (
 P = ParamSpec("P")
 T = TypeVar("T")
 
-IDLE = 60.0
+IDLE_SECONDS = 60.0
 """Seconds after which a worker without a task ends."""
 
 _START = f"import sys; sys.path[:] = sys.argv[2:]; from {__name__} import serve; serve(int(sys.argv[1]))"
@@ -90,14 +90,14 @@ class _Worker:
         """Hand a task over, and return False if the process has ended or does not answer."""
         try:
             self.pipe.send(task)
-            return self.pipe.poll(LONGEST_WAIT) and bool(self.pipe.recv())
+            return self.pipe.poll(MAX_WAIT_SECONDS) and bool(self.pipe.recv())
         except (EOFError, OSError):
             return False
 
     def receive(self, seconds: float) -> object:
         """Return the next item of a task that was allowed so much time. Raises OverLimit and Unavailable."""
         with suppress(EOFError, OSError):
-            if self.pipe.poll(seconds + LONGEST_WAIT):
+            if self.pipe.poll(seconds + MAX_WAIT_SECONDS):
                 return self.pipe.recv()
         self.close()
         if self.process.returncode == -signal.SIGALRM:
@@ -129,12 +129,12 @@ def in_worker(
     Raises OverLimit, the task's Refused, and Unavailable if the node must not be read or no worker is free in time.
     """
     turns = _turns
-    if not turns.acquire(timeout=LONGEST_WAIT):
+    if not turns.acquire(timeout=MAX_WAIT_SECONDS):
         raise WorkerUnavailable(f"all {THREADS} worker processes of the HTTP API are busy", "too slow")
     try:
         file = node.readable_file()
         worker = _begin((task, file._replace(registrars=tuple(map(_importable, file.registrars))), args, kwargs))
-        seconds = LONGEST_WAIT
+        seconds = MAX_WAIT_SECONDS
         try:
             while not isinstance(item := worker.receive(seconds), _Finished):
                 if isinstance(item, Allowed):
@@ -212,7 +212,7 @@ def serve(descriptor: int) -> None:
     signal.pthread_sigmask(signal.SIG_SETMASK, [])
     _limit(resource.RLIMIT_FSIZE, MOST_TEMPORARY)
     with Connection(descriptor) as pipe, suppress(EOFError, ConnectionError):
-        while pipe.poll(IDLE):
+        while pipe.poll(IDLE_SECONDS):
             _run(pipe)
 
 
@@ -220,7 +220,7 @@ def _run(pipe: Connection) -> None:
     pickled = pipe.recv_bytes()
     pipe.send(True)
     failure: Exception | None = None
-    signal.setitimer(signal.ITIMER_REAL, LONGEST_WAIT)
+    signal.setitimer(signal.ITIMER_REAL, MAX_WAIT_SECONDS)
     try:
         task, file, args, kwargs = pickle.loads(pickled)  # noqa: S301 - from the process that started this one
         with suppress(OSError):  # only Linux tells a process its size in this way, and enforces the limit

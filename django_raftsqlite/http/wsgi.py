@@ -13,7 +13,7 @@ from django.core.handlers.wsgi import WSGIRequest
 from django.http import HttpResponse
 
 from .api import Api
-from .limits import MIB, MOST_BODY, MOST_CONNECTIONS, MOST_LOADED, SILENCE, SPARE_FILES, THREADS
+from .limits import MIB, MOST_BODY, MOST_CONNECTIONS, MOST_LOADED, SILENCE_SECONDS, SPARE_FILES, THREADS
 
 
 def application(api: Api) -> Callable[[dict[str, Any], Callable[..., Any]], Iterable[bytes]]:
@@ -99,8 +99,8 @@ def make_server(api: Api, host: str, port: int, *, loads: bool) -> Any:
         port=port,
         threads=THREADS,
         connection_limit=room_for_connections(),
-        channel_timeout=SILENCE,
-        cleanup_interval=SILENCE // 10,
+        channel_timeout=SILENCE_SECONDS,
+        cleanup_interval=SILENCE_SECONDS // 10,
         # Above it, the connection is reset; what is only a little too large gets an answer that says so.
         max_request_body_size=MOST_LOADED if loads else 4 * MOST_BODY,
         ident=None,

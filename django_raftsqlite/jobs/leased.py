@@ -24,8 +24,8 @@ STOP_AT, KILL_AT = 0.6, 0.9
 """Parts of a lease after which a command is asked to end, and is ended."""
 
 FORWARDED = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
-LOOK_EVERY = 0.02
-LONGEST_SLEEP = 0.2
+POLL_SECONDS = 0.02
+MAX_SLEEP_SECONDS = 0.2
 """Seconds. The timeout of select() does not count the time for which the machine is suspended."""
 _PR_SET_CHILD_SUBREAPER = 36
 _RENEWED = struct.Struct("d")
@@ -67,7 +67,7 @@ class Command:
         while process.poll() is None:
             _reap(process)
             left = self._left()
-            ready, _, _ = select.select([self._pipe, wake], [], [], min(max(left, 0.0), LONGEST_SLEEP))
+            ready, _, _ = select.select([self._pipe, wake], [], [], min(max(left, 0.0), MAX_SLEEP_SECONDS))
             if wake in ready:
                 os.read(wake, 4096)
             if (self._pipe in ready and not self._read()) or (not ready and left <= 0):
@@ -107,7 +107,7 @@ class Command:
                     asked.add(pid)
                     _send(pid, signal.SIGTERM)
                     _send(pid, signal.SIGCONT)  # a stopped process handles no signal
-            time.sleep(LOOK_EVERY)
+            time.sleep(POLL_SECONDS)
             _reap(process)
 
 

@@ -19,7 +19,7 @@ from django_raftsqlite.errors import CommitOutcomeUnknown, LeaseTimeout, LockLos
 from django_raftsqlite.gateway import ENTRY_TIME, NodeConfig, OwnTable
 from django_raftsqlite.locks import Held
 
-from .only import PAUSE, add_arguments, make_runner
+from .only import PAUSE_SECONDS, add_arguments, make_runner
 
 TABLE = "raftsqlite_run"
 _TABLE = OwnTable(
@@ -39,7 +39,7 @@ CREATE TABLE {TABLE}(
 )
 _UNITS = {"minute": 60.0, "hour": 3600.0, "day": 86400.0, "week": 604800.0}
 ATTEMPTS = 3
-GIVE_UP = 60.0
+RECORD_TIMEOUT_SECONDS = 60.0
 """Seconds to keep trying to record a run."""
 
 
@@ -161,13 +161,13 @@ def _note(held: Held, alias: str, name: str, run: Run) -> None:
                 _TABLE.create(cursor)
             cursor.execute(f"INSERT OR REPLACE INTO {TABLE} VALUES (%s, %s, %s, %s, %s, %s, %s, %s)", [name, *run])
 
-    give_up = monotonic() + GIVE_UP
+    give_up = monotonic() + RECORD_TIMEOUT_SECONDS
     while True:
         try:
             write()
         except (CommitOutcomeUnknown, LeaseTimeout, TransactionConflict, Unavailable) as error:
             if monotonic() > give_up:
                 raise CommandError(f"{name}: the run could not be recorded: {error}", returncode=1) from error
-            time.sleep(PAUSE)
+            time.sleep(PAUSE_SECONDS)
         else:
             return

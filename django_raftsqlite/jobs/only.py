@@ -20,17 +20,17 @@ from django.core.management.base import BaseCommand, CommandError
 
 from django_raftsqlite.common.clock import boottime, monotonic
 from django_raftsqlite.exceptions import Error, LockTimeout, NotSupportedError
-from django_raftsqlite.gateway import LONGEST_LEASE, LONGEST_NAME, Gateway, NodeConfig
+from django_raftsqlite.gateway import LONGEST_NAME, MAX_LEASE_MS, Gateway, NodeConfig
 from django_raftsqlite.gateway.locks import RENEWALS, Held
 from django_raftsqlite.locks import SHORTEST_LEASE
 
-from .leased import FORWARDED, LOOK_EVERY
+from .leased import FORWARDED, POLL_SECONDS
 
 GUARD = Path(__file__).with_name("leased.py")
-LEASE = 30.0
-PAUSE = 1.0
+LEASE_SECONDS = 30.0
+PAUSE_SECONDS = 1.0
 """Seconds before the lock is asked for again, when it was lost or the group does not answer."""
-FOR_EVER = 10 * 365 * 86400.0
+FOR_EVER_SECONDS = 10 * 365 * 86400.0
 
 
 def add_verb(verbs: Any) -> ArgumentParser:
@@ -52,10 +52,10 @@ def add_arguments(parser: ArgumentParser) -> None:
     parser.add_argument(
         "--lease",
         type=float,
-        default=LEASE,
+        default=LEASE_SECONDS,
         metavar="SECONDS",
         help="another machine takes over about one and a half leases after one is lost; the command is stopped "
-        f"if the cluster does not confirm the lock for more than half a lease; default: {LEASE:g}",
+        f"if the cluster does not confirm the lock for more than half a lease; default: {LEASE_SECONDS:g}",
     )
 
 
@@ -75,8 +75,8 @@ def make_runner(
 
 def check_lease(lease: float) -> None:
     """Raises CommandError for a ``--lease`` that is out of range."""
-    if not SHORTEST_LEASE <= lease <= LONGEST_LEASE / 1000:
-        raise CommandError(f"--lease must be {SHORTEST_LEASE:g} to {LONGEST_LEASE // 1000} seconds")
+    if not SHORTEST_LEASE <= lease <= MAX_LEASE_MS / 1000:
+        raise CommandError(f"--lease must be {SHORTEST_LEASE:g} to {MAX_LEASE_MS // 1000} seconds")
 
 
 def run(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) -> int:
@@ -92,7 +92,7 @@ def run(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) ->
             held.release()
         if status is not None:
             return status
-        time.sleep(PAUSE)
+        time.sleep(PAUSE_SECONDS)
 
 
 class CommandRunner:
@@ -120,7 +120,7 @@ class CommandRunner:
             if signal.getsignal(number) is not signal.SIG_IGN:  # as nohup has it
                 signal.signal(number, self._on_signal)
 
-    def wait(self, seconds: float = FOR_EVER) -> Held | None:
+    def wait(self, seconds: float = FOR_EVER_SECONDS) -> Held | None:
         """Return the lock when it is this process's turn; None when it is stopped before. Raises CommandError."""
         deadline = monotonic() + seconds
         trouble = ""
@@ -138,7 +138,7 @@ class CommandRunner:
                     if str(error) != trouble:
                         trouble = str(error)
                         self._tell(f"{self._name}: waiting for the cluster to respond: {error}")
-                    time.sleep(PAUSE)
+                    time.sleep(PAUSE_SECONDS)
         except _Stopped:
             pass
         finally:
@@ -154,7 +154,7 @@ class CommandRunner:
         # A lease counts from when it was asked for, which may have been before a long transaction.
         deadline = boottime() + held.lease
         while held.lost is None and held.renewed + held.lease / RENEWALS < boottime() < deadline and not self.stopped:
-            time.sleep(LOOK_EVERY)
+            time.sleep(POLL_SECONDS)
         read, write = os.pipe()
         try:
             with self._mutex:

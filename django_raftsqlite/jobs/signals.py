@@ -14,7 +14,7 @@ from ..management.service import StopSignals
 STOPPING = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
 NUDGE = signal.SIGURG
 """A signal that does nothing by default."""
-NUDGE_AFTER = 0.2
+NUDGE_AFTER_SECONDS = 0.2
 
 
 class WorkerSignals(StopSignals):
@@ -75,6 +75,6 @@ def _nudge(received: socket.socket) -> None:
         while number := received.recv(1):
             count += number[0] in STOPPING
             if count == 2:
-                time.sleep(NUDGE_AFTER)
+                time.sleep(NUDGE_AFTER_SECONDS)
                 signal.pthread_kill(main, NUDGE)
                 count += 1

@@ -34,7 +34,7 @@ logger = logging.getLogger("django_raftsqlite.worker")
 
 PREFIX = "worker "
 """Of a worker's name, which is that of its lock, too. Of other workers, nobody knows whether they live."""
-LOOK = 1.0
+POLL_SECONDS = 1.0
 """Seconds after which a task may be due, although nobody has written."""
 PAUSE = 0.02, 0.1
 """Seconds between two looks, by chance: not all workers look at the same moment."""
@@ -187,7 +187,7 @@ class Worker:
                 raise  # each further attempt would hold up the whole group
             except OperationalError as error:
                 logger.warning("cannot claim tasks, retrying: %s", error)
-                self._stopped(LOOK)
+                self._stopped(POLL_SECONDS)
 
     @contextmanager
     def _lock(self, name: str) -> Iterator[tuple[Held, Keeper]]:
@@ -205,7 +205,9 @@ class Worker:
         self._resume(held)
         while not self._stopped(0) and self._left != 0:
             close_old_connections()
-            index = node.wait_for_entry(0, timeout=LOOK)  # at once, unless another process takes over the node
+            index = node.wait_for_entry(
+                0, timeout=POLL_SECONDS
+            )  # at once, unless another process takes over the node
             if monotonic() - self._looked > self._lease:
                 self._take_up(name, held)
             task = self._claim(name, held)
@@ -217,7 +219,7 @@ class Worker:
             elif self._batch and not self._ready().exists():  # a long transaction makes a claim skip all tasks
                 return
             else:
-                node.wait_for_entry(index, timeout=LOOK)
+                node.wait_for_entry(index, timeout=POLL_SECONDS)
                 self._stopped(random.uniform(*PAUSE))
 
     def _ready(self) -> DBTaskResultQuerySet:
@@ -370,7 +372,7 @@ class Worker:
                 raise
             except OperationalError as error:
                 logger.warning("cannot store the result of task %s, retrying: %s", stored.pk, error)
-                if self._stopped(LOOK):
+                if self._stopped(POLL_SECONDS):
                     raise
 
 

@@ -21,7 +21,7 @@ from ..backups.manifest import Manifest
 from ..backups.ownership import Owner, OwnerDescription, owner_of
 from ..backups.places import Folder, Place, PlaceError, storage_place
 from ..backups.progress import Progress
-from ..backups.restoring import TIMEOUT, Ready, RestoreFailed, is_empty
+from ..backups.restoring import TIMEOUT_SECONDS, Ready, RestoreFailed, is_empty
 from ..backups.taking import BackupFailed
 from ..backups.times import parse_moment
 from ..cache.restores import empty_caches
@@ -39,7 +39,7 @@ def add_storage(parser: ArgumentParser) -> None:
 def add_replacing(parser: ArgumentParser) -> None:
     """Add the arguments that :func:`replace_contents` reads."""
     parser.add_argument("--yes", action="store_true", help="do not ask")
-    add_timeout(parser, TIMEOUT, "how long any one step may take")
+    add_timeout(parser, TIMEOUT_SECONDS, "how long any one step may take")
 
 
 def at_least_one(text: str) -> int:

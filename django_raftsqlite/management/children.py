@@ -10,10 +10,10 @@ from contextlib import suppress
 from ..common.clock import monotonic
 from .child import Child, Program, describe_exit
 
-SETTLED = 10.0
+SETTLED_SECONDS = 10.0
 """Seconds after which a child that ends is restarted with the shortest delay again."""
-FIRST_DELAY = 0.5
-LONGEST_DELAY = 8.0
+FIRST_DELAY_SECONDS = 0.5
+MAX_DELAY_SECONDS = 8.0
 
 
 class Children:
@@ -60,7 +60,7 @@ class Children:
 
     def restart_later(self, child: Child, status: int) -> None:
         """Start an ended child's program again, after a delay that doubles while the program ends early."""
-        if monotonic() - child.started > SETTLED:
+        if monotonic() - child.started > SETTLED_SECONDS:
             self._delay.pop(child.program.name, None)
         self._postpone(child.program, f"(pid {child.pid}) {describe_exit(status)}")
 
@@ -113,8 +113,8 @@ class Children:
             self._postpone(program, why)
 
     def _postpone(self, program: Program, what: str) -> None:
-        delay = self._delay.get(program.name, FIRST_DELAY)
-        self._delay[program.name] = min(delay * 2, LONGEST_DELAY)
+        delay = self._delay.get(program.name, FIRST_DELAY_SECONDS)
+        self._delay[program.name] = min(delay * 2, MAX_DELAY_SECONDS)
         self._due[program.name] = monotonic() + delay, program
         self._announce(f"{program.name} {what}; it is restarted in {delay:g} s")
 

@@ -19,7 +19,7 @@ from ..node.api import NodeConfig
 from .served import Outcome
 
 NAME = "serve.json"
-POLL = 0.1
+POLL_SECONDS = 0.1
 
 
 class ControlFile:
@@ -82,7 +82,7 @@ def reload_running(config: NodeConfig, timeout: float) -> None:
             raise CommandError("raft serve has ended during the reload")
         if monotonic() > deadline:
             raise CommandError(f"raft serve has not finished the reload after {timeout:g} s")
-        time.sleep(POLL)
+        time.sleep(POLL_SECONDS)
     if state["problem"] is not None:
         result = (
             "the old children were stopped, but" if state.get("replaced") else "the old code keeps running, because"

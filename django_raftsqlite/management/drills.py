@@ -16,7 +16,7 @@ from ..common import wording
 from ..locks import lock
 from .backups import backup_errors, owner_for, progress_for
 from .context import Context
-from .nightly import LOCK_WAIT, archived_aliases
+from .nightly import LOCK_WAIT_SECONDS, archived_aliases
 from .sources import archive_beside, source
 
 MAX_AGE = timedelta(days=2)
@@ -69,7 +69,7 @@ def _drill_if_due(context: Context) -> None:
     folder = f"drills/{owner.database}"
     if owner.empty or not _is_due(place, folder):
         return
-    with lock(LOCK, wait=LOCK_WAIT, using=context.alias):
+    with lock(LOCK, wait=LOCK_WAIT_SECONDS, using=context.alias):
         if not _is_due(place, folder) or not _has_room(context):
             return
         # A drill that ends its process counts as failed, so that the other machines do not repeat it at once.

@@ -1,7 +1,7 @@
 """``python guard.py manage.py runserver ...``: run a Python program that does not outlive its parent.
 
 The parent holds the other end of standard input and never writes to it. When the parent ends, however it ends,
-the kernel closes the pipe; the program is then interrupted, and after :data:`GRACE` seconds ended. This works
+the kernel closes the pipe; the program is then interrupted, and after :data:`GRACE_SECONDS` seconds ended. This works
 on every POSIX system, and lets a node stop cleanly, as ``PR_SET_PDEATHSIG`` with SIGKILL would not.
 
 Run as a file, so that it costs no imports of this package.
@@ -17,7 +17,7 @@ import threading
 import time
 from types import FrameType
 
-GRACE = 5.0
+GRACE_SECONDS = 5.0
 
 
 def main(arguments: list[str]) -> None:
@@ -44,7 +44,7 @@ def _watch_parent() -> None:
     while os.read(0, 1024):
         pass
     os.kill(os.getpid(), signal.SIGINT)
-    time.sleep(GRACE)
+    time.sleep(GRACE_SECONDS)
     os._exit(1)
 
 

@@ -22,7 +22,7 @@ from ..node.registry import close_node, find_node, open_node
 from ..status import aliases as all_aliases
 from .context import configuration_of
 
-POLL = 1.0
+POLL_SECONDS = 1.0
 """Seconds between two calls of :meth:`Hosting.check`."""
 
 REMOVED = 3
@@ -68,7 +68,7 @@ def _close_early_nodes(wanted: Iterable[NodeConfig]) -> None:
 class Hosting:
     """The nodes of ``aliases``, hosted here even if ``OPTIONS["host"]`` keeps other processes from hosting.
 
-    Call :meth:`check` every :data:`POLL` seconds, and :meth:`close` it. ``report`` gets a line whenever the state of
+    Call :meth:`check` every :data:`POLL_SECONDS` seconds, and :meth:`close` it. ``report`` gets a line whenever the state of
     a node changes. Nothing waits for a leader, since all members start this way. Belongs to one thread. Raises
     CommandError or ImproperlyConfigured for wrong settings.
     """

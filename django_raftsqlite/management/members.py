@@ -8,7 +8,7 @@ from ..machines import change_machine, follower_address
 from .arguments import check_address
 from .context import Context, command_errors
 
-CHANGE_TIMEOUT = 10.0
+CHANGE_TIMEOUT_SECONDS = 10.0
 
 
 def change_members(context: Context, change: str, *, learner: bool = False) -> None:

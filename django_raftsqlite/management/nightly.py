@@ -27,7 +27,7 @@ from .context import Context, configuration_of
 SCHEDULE = "nightly"
 KEEP = 14
 LOCK = "nightly backup"
-LOCK_WAIT = 6 * 3600.0
+LOCK_WAIT_SECONDS = 6 * 3600.0
 """Seconds to wait for another machine's backup. If that machine is lost meanwhile, a waiting one takes the backup."""
 NOT_YET = 75
 """The exit status while a database has no tables: EX_TEMPFAIL of sysexits.h."""
@@ -85,7 +85,7 @@ def _take_if_due(context: Context, since: datetime, until: datetime, keep: int) 
     alias, config = context.alias, context.config
     assert config.archive is not None
     place = config.archive.open()
-    with lock(LOCK, wait=LOCK_WAIT, using=alias) as held:
+    with lock(LOCK, wait=LOCK_WAIT_SECONDS, using=alias) as held:
         # This fails on a node that is suspect, stuck, or cut off from the leader.
         node_of(alias).read_barrier(timeout=config.timeout)
         owner = owner_for(context)

@@ -13,7 +13,7 @@ from django.apps import apps
 from django.urls import get_resolver
 from django.utils.autoreload import StatReloader, autoreload_started
 
-SETTLE = 0.3
+SETTLE_SECONDS = 0.3
 
 
 class FileWatch(StatReloader):
@@ -64,7 +64,7 @@ class FileWatch(StatReloader):
             while self._noticed is not None:
                 # An editor or a version control system writes many files: wait until it is done.
                 self._noticed = None
-                if self._over.wait(SETTLE):
+                if self._over.wait(SETTLE_SECONDS):
                     return
                 next(self._ticker)
             if noticed is not None:

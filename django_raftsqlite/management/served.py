@@ -13,28 +13,28 @@ from .child import Child, Service, ServiceChild, describe_exit
 from .children import Children
 from .process_group import stop_listening
 
-GRACE = 60.0
+GRACE_SECONDS = 60.0
 """Seconds in which a child has to end, by default."""
-NODE_STOP = 30.0
+NODE_STOP_SECONDS = 30.0
 """Seconds that the nodes may need to stop after that."""
-CHECK_TIMEOUT = 120.0
+CHECK_TIMEOUT_SECONDS = 120.0
 """Seconds in which the new code has to load."""
 RESTART = 4
 """The check's exit status if the new code cannot share the running nodes."""
 WEB = "web"
 """The name of the web server among the children."""
-STAY_UP = 2.0
-LONGEST_LOAD = 20.0
+STAY_UP_SECONDS = 2.0
+MAX_LOAD_SECONDS = 20.0
 """Seconds. A reload succeeds when each new child has run for the first of these, plus the time that it may need to
 load the code, which is at most the second."""
-OVERLAP = 1.0
+OVERLAP_SECONDS = 1.0
 """Seconds after which the new web server starts even if the old one has not ended."""
-RELOAD_POLL = 0.1
+RELOAD_POLL_SECONDS = 0.1
 DYING = 3
-RECOVERED = 60.0
+RECOVERED_SECONDS = 60.0
 """A child keeps dying if it has died the first of these many times, without running for the second many seconds."""
-FIRST_ATTEMPT = 10.0
-LONGEST_RETRY = 3600.0
+FIRST_ATTEMPT_SECONDS = 10.0
+MAX_RETRY_SECONDS = 3600.0
 """Seconds. The pause after a failed backup doubles from the first of these to the second."""
 
 
@@ -65,7 +65,7 @@ class _Reload:
 
     began: float
     stopped: float | None = None
-    stay_up: float = STAY_UP
+    stay_up: float = STAY_UP_SECONDS
     old_web_seen: float = -math.inf
     port_tried: bool = False
 
@@ -95,8 +95,8 @@ class Services:
         self._deaths: dict[str, tuple[int, str]] = {}
         self._reload_asked = self._reopen_asked = False
         self._reload: _Reload | None = None
-        self._backup_due = self._backup_after = time.time() + FIRST_ATTEMPT
-        self._backup_pause = FIRST_ATTEMPT
+        self._backup_due = self._backup_after = time.time() + FIRST_ATTEMPT_SECONDS
+        self._backup_pause = FIRST_ATTEMPT_SECONDS
 
     @property
     def failing(self) -> dict[str, str]:
@@ -125,7 +125,9 @@ class Services:
 
     def step(self, timeout: float) -> None:
         """Wait for up to ``timeout`` seconds, and do what is due."""
-        for child, status in self._children.wait(timeout if self._reload is None else min(timeout, RELOAD_POLL)):
+        for child, status in self._children.wait(
+            timeout if self._reload is None else min(timeout, RELOAD_POLL_SECONDS)
+        ):
             assert isinstance(child, ServiceChild)
             self._deadlines.pop(child, None)
             if child.program is self._check:
@@ -141,7 +143,9 @@ class Services:
                 self._announce(f"{child.program.name} (pid {child.pid}) did not end in time, and is killed")
                 child.kill()
                 self._deadlines[child] = float("inf")
-        self._deaths = {name: deaths for name, deaths in self._deaths.items() if self._uptime(name) < RECOVERED}
+        self._deaths = {
+            name: deaths for name, deaths in self._deaths.items() if self._uptime(name) < RECOVERED_SECONDS
+        }
         if self._reopen_asked:
             self._reopen_asked = False
             if isinstance(web := self._children.running.get(WEB), ServiceChild):
@@ -179,7 +183,7 @@ class Services:
         except OSError as error:
             self._end_reload(f"the new code cannot be started ({error})")
         else:
-            self._deadlines[self._children.running[self._check.name]] = monotonic() + CHECK_TIMEOUT
+            self._deadlines[self._children.running[self._check.name]] = monotonic() + CHECK_TIMEOUT_SECONDS
 
     def _on_checked(self, check: ServiceChild, status: int) -> None:
         assert self._reload is not None
@@ -190,7 +194,7 @@ class Services:
         else:
             self._reload.stopped = monotonic()
             # A child that is still loading the code has proved nothing, and the check has shown how long that takes.
-            self._reload.stay_up = STAY_UP + min(2 * (monotonic() - check.started), LONGEST_LOAD)
+            self._reload.stay_up = STAY_UP_SECONDS + min(2 * (monotonic() - check.started), MAX_LOAD_SECONDS)
             self._deaths.clear()
             for service in self._lasting:
                 child = self._children.running.get(service.name)
@@ -203,7 +207,7 @@ class Services:
     def _hand_over_port(self, reload: _Reload, elapsed: float) -> None:
         """Start the new web server although the old one is still finishing its requests."""
         web = self._children.running.get(WEB)
-        if web is not None and web.stopping and elapsed >= OVERLAP and not reload.port_tried:
+        if web is not None and web.stopping and elapsed >= OVERLAP_SECONDS and not reload.port_tried:
             reload.port_tried = True
             if stop_listening(web.pid):
                 self._children.retire(web)
@@ -235,7 +239,7 @@ class Services:
 
     def _on_backup_ended(self, status: int) -> None:
         if status == 0:
-            self._backup_due, self._backup_pause = self._backup_after, FIRST_ATTEMPT
+            self._backup_due, self._backup_pause = self._backup_after, FIRST_ATTEMPT_SECONDS
         else:
             self._backup_due = min(time.time() + self._backup_pause, self._backup_after)
-            self._backup_pause = min(2 * self._backup_pause, LONGEST_RETRY)
+            self._backup_pause = min(2 * self._backup_pause, MAX_RETRY_SECONDS)

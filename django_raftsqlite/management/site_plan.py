@@ -17,7 +17,7 @@ from django.db import DEFAULT_DB_ALIAS
 from ..common.addresses import parse_address
 from ..configuration.environment import environment_variable
 from .certificates import file_stem
-from .served import CHECK_TIMEOUT, GRACE, NODE_STOP
+from .served import CHECK_TIMEOUT_SECONDS, GRACE_SECONDS, NODE_STOP_SECONDS
 
 TEMPLATES = Path(__file__).with_name("init_templates")
 STEPS = Path(str(files("django_raftsqlite.management") / "deploy_steps"))
@@ -160,8 +160,8 @@ class Plan:
             name=self.name,
             workers=str(int(project.has_tasks)),
             application=project.application,
-            reload_seconds=f"{CHECK_TIMEOUT + GRACE + NODE_STOP:g}",
-            stop_seconds=f"{GRACE + NODE_STOP:g}",
+            reload_seconds=f"{CHECK_TIMEOUT_SECONDS + GRACE_SECONDS + NODE_STOP_SECONDS:g}",
+            stop_seconds=f"{GRACE_SECONDS + NODE_STOP_SECONDS:g}",
             writable="".join(f' "-{folder}"' for folder in quoted),
         )
 

@@ -10,7 +10,7 @@ from django.core.management.base import CommandError
 from ..backups.manifest import SUFFIX
 from ..backups.places import Folder, Place, storage_place
 from ..node.log.archive_segments import ROOT
-from ..sqlite.recognition import find_unlike
+from ..sqlite.recognition import explain_non_database
 from .context import Context
 
 
@@ -33,7 +33,7 @@ def source(context: Context) -> tuple[Place, str | None]:
     if path.is_dir():
         within = path / "raftsqlite" / context.alias  # as in a copy of a whole storage
         return Folder(within if within.is_dir() and not any(path.glob(f"*.sqlite3*{SUFFIX}")) else path), None
-    if path.is_file() and not path.with_name(path.name + SUFFIX).exists() and find_unlike(path) is None:
+    if path.is_file() and not path.with_name(path.name + SUFFIX).exists() and explain_non_database(path) is None:
         raise CommandError(
             f"{path} is a SQLite database without a manifest, so `raft backup` did not write it. To replace the "
             f"cluster's content with it: manage.py raft load {shlex.quote(named)}"

@@ -17,7 +17,7 @@ from ..backups.manifest import Manifest
 from ..backups.moments import NEWEST, Kept, Target, replay, time_of, written
 from ..backups.ownership import Owner, OwnerDescription
 from ..backups.places import Place
-from ..backups.restoring import TIMEOUT, fetch_backup
+from ..backups.restoring import TIMEOUT_SECONDS, fetch_backup
 from ..common.wording import seconds
 from ..node.registry import attach_node, open_node
 from ..node.status_types import NodeStatus
@@ -180,7 +180,7 @@ class States:
 
         if enough(log.end()):
             return True
-        timeout = min(upload_seconds(config.archive), self.cluster.options.get("timeout", TIMEOUT))
+        timeout = min(upload_seconds(config.archive), self.cluster.options.get("timeout", TIMEOUT_SECONDS))
         self.cluster.inform(f"waiting for up to {seconds(timeout)} until the newest writes are archived")
         if enough(end := log.wait(enough, timeout)):
             return True

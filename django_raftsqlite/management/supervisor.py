@@ -11,8 +11,8 @@ from ..common.clock import monotonic
 from .child import Child, Program, describe_exit
 from .children import Children
 
-STOP_GRACE = 10.0
-RETURN_GRACE = 60.0
+STOP_GRACE_SECONDS = 10.0
+RETURN_GRACE_SECONDS = 60.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +92,7 @@ class Supervisor:
                 self._step()
             return 0
         finally:
-            self._children.close(STOP_GRACE, lambda: self._stops > 1)
+            self._children.close(STOP_GRACE_SECONDS, lambda: self._stops > 1)
             self._watch.stop()
 
     def _step(self) -> None:
@@ -155,7 +155,7 @@ class Supervisor:
                 return
             self._announce(f"restarting {name}")
             roll.target = max((report.commit_index for report in self._watch.reports().values()), default=0)
-            roll.deadline = now + STOP_GRACE
+            roll.deadline = now + STOP_GRACE_SECONDS
             if (child := self._children.running.get(name)) is not None:
                 child.interrupt()
             roll.restarted = False
@@ -163,7 +163,7 @@ class Supervisor:
             child = self._children.running.get(roll.current)
             if child is None:
                 self._children.start_afresh(self._programs[roll.current])
-                roll.restarted, roll.deadline = True, now + RETURN_GRACE
+                roll.restarted, roll.deadline = True, now + RETURN_GRACE_SECONDS
             elif now > roll.deadline:
                 child.kill()
         else:

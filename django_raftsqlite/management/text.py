@@ -24,7 +24,7 @@ from ..node.status_types import (
 from ..status import votes
 from ..verdict import Verdict
 
-FAR = 0.005
+FAR_SECONDS = 0.005
 """Seconds of a round trip that are worth a word."""
 
 
@@ -221,7 +221,7 @@ def _distance(status: NodeStatus) -> Iterable[tuple[str, str]]:
     """Yield the election timeout, and how far the other members are, where they are not near."""
     trips = {m["address"]: trip for m in status["members"] if (trip := m.get("round_trip")) is not None}
     if status.get("election_timeout") is not None:
-        far = ", ".join(f"{address} {1000 * trip:.0f} ms" for address, trip in trips.items() if trip >= FAR)
+        far = ", ".join(f"{address} {1000 * trip:.0f} ms" for address, trip in trips.items() if trip >= FAR_SECONDS)
         yield "elections", f"after {status['election_timeout']:g} s" + (f"; round trips: {far}" if far else "")
 
 

@@ -26,7 +26,7 @@ _OF_BUILDS = {
     "sqlite limits": "install the same wheel of apsw on both: SQLite's limits differ",
     "sqlite settings": 'use the same OPTIONS["functions"] and wheel of apsw on both: SQLite\'s settings differ',
 }
-_GROUP = "group"
+_CLUSTER_NAME = "group"
 _SHOWN = 3
 """How many options or functions are named: an answer to the other side has room for 300 characters."""
 
@@ -47,11 +47,11 @@ class Agreement:
 
     def uses(self) -> frozenset[str]:
         """Any thread."""
-        return self._noted | self._machine.borrowed | self._machine.borrowed_by_writes
+        return self._noted | self._machine.c_functions | self._machine.c_functions_of_writes
 
     def tick(self) -> None:
         """Note what is new."""
-        writes = self._machine.borrowed_by_writes
+        writes = self._machine.c_functions_of_writes
         if writes <= self._noted:
             return
         self._noted |= writes
@@ -99,7 +99,7 @@ def differences(here: Hello, there: Hello) -> Iterator[Difference]:
     exception: a member that names none has none.
     """
     found = [
-        *_of_groups(here, there),
+        *_of_cluster_names(here, there),
         *_of_builds(here, there),
         *_of_extensions(here, there),
         *_of_mathematics(here, there),
@@ -111,7 +111,16 @@ def differences(here: Hello, there: Hello) -> Iterator[Difference]:
 
 
 def _of_others(here: Hello, there: Hello) -> Iterator[Difference]:
-    spoken_for = {*_OF_BUILDS, "mathematics", "local time", "uses", HISTORY, _GROUP, EXTENSIONS, READ_EXTENSIONS}
+    spoken_for = {
+        *_OF_BUILDS,
+        "mathematics",
+        "local time",
+        "uses",
+        HISTORY,
+        _CLUSTER_NAME,
+        EXTENSIONS,
+        READ_EXTENSIONS,
+    }
     if "local time" in here.facts and "local time" in there.facts:
         spoken_for.add("tz")  # two names may be of one time zone
     for name in sorted((here.facts.keys() & there.facts.keys()) - spoken_for):
@@ -123,20 +132,20 @@ def _of_others(here: Hello, there: Hello) -> Iterator[Difference]:
             yield Difference(advice + text, fatal=fatal)
 
 
-def named_group(name: str) -> dict[str, str]:
+def cluster_name_fact(name: str) -> dict[str, str]:
     """Return the fact that tells a group's name; none for a group without one."""
-    return {_GROUP: name} if name else {}
+    return {_CLUSTER_NAME: name} if name else {}
 
 
-def _of_groups(here: Hello, there: Hello) -> Iterator[Difference]:
+def _of_cluster_names(here: Hello, there: Hello) -> Iterator[Difference]:
     """Names that people gave, to keep a copy of the settings out of the group that they were copied from.
 
     A member may lack the name, since it is added to the settings node by node. A node that is new may not.
     """
-    ours, theirs = here.facts.get(_GROUP), there.facts.get(_GROUP)
+    ours, theirs = here.facts.get(_CLUSTER_NAME), there.facts.get(_CLUSTER_NAME)
     nameless = there if ours else here
     if ours != theirs and ((ours and theirs) or nameless.fresh):
-        names = " and ".join(f"{_on(side, side.facts.get(_GROUP, ''))}" for side in (there, here))
+        names = " and ".join(f"{_on(side, side.facts.get(_CLUSTER_NAME, ''))}" for side in (there, here))
         yield Difference(f'they belong to different clusters: OPTIONS["group"] is {names}', fatal=True)
 
 

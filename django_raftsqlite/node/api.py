@@ -360,7 +360,7 @@ class Node(Protocol):
         What ended as CommitOutcomeUnknown is not executed after a later one, of whatever kind.
         """
 
-    def ask_lock(self, wish: LockRequest, *, timeout: float, claim: bytes | None = None) -> tuple[int, str]:
+    def request_lock(self, request: LockRequest, *, timeout: float, claim: bytes | None = None) -> tuple[int, str]:
         """Have the group decide a lock request. Return the token (0 if the caller lacks it) and whose turn it is.
 
         It waits for no other write, but for the transaction that has the write lease, unless ``claim`` is that one's:

@@ -37,10 +37,10 @@ from .status_types import NodeStatus
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-RETRY = 0.05
-CONNECT_TIMEOUT = 0.2
-JOIN_TIMEOUT = 5.0
-SHORTEST_WAIT = 0.05
+RETRY_SECONDS = 0.05
+CONNECT_TIMEOUT_SECONDS = 0.2
+JOIN_TIMEOUT_SECONDS = 5.0
+MIN_WAIT_SECONDS = 0.05
 T = TypeVar("T")
 
 _all: weakref.WeakSet[Backends] = weakref.WeakSet()
@@ -102,7 +102,7 @@ class Backends:
             raise OperationalError(f"the node of {self.config.name} was opened before this process forked")
         if deadline is None:
             deadline = monotonic() + self.config.timeout
-        if not self._mutex.acquire(timeout=max(deadline - monotonic(), SHORTEST_WAIT)):
+        if not self._mutex.acquire(timeout=max(deadline - monotonic(), MIN_WAIT_SECONDS)):
             why = self._trouble or f"the node of {self.config.name} was not opened in time by another thread"
             raise Unavailable(why, "too slow")
         try:
@@ -119,19 +119,19 @@ class Backends:
         finally:
             self._mutex.release()
 
-    def ask(self, question: Callable[[Backend, float], T], deadline: float) -> T:
+    def call_idempotent(self, question: Callable[[Backend, float], T], deadline: float) -> T:
         """Ask the backend what may be asked twice; a host that has gone is replaced at once."""
         while True:
             try:
-                return self.told(question(self.current(deadline), left(deadline)))
+                return self.recheck_before_read(question(self.current(deadline), left(deadline)))
             except HostLost:
                 if monotonic() >= deadline:
                     raise
 
-    def told(self, answer: T) -> T:
+    def recheck_before_read(self, answer: T) -> T:
         """Make the next read check whether the file was replaced, and return ``answer`` unchanged."""
         if self._mark is not None:
-            self._mark.look_again()
+            self._mark.recheck()
         return answer
 
     def status(self, timeout: float) -> NodeStatus:
@@ -141,14 +141,14 @@ class Backends:
             server = self._server
             return backend.status() if server is None else server.status()
 
-        return self.ask(status, monotonic() + timeout)
+        return self.call_idempotent(status, monotonic() + timeout)
 
     def note(self, what: str, count: int = 1) -> None:
         """Count this for the host, which gets it within seconds."""
         with self._notes_mutex:
             self._notes[what] += count
 
-    def tell_notes(self) -> None:
+    def flush_notes(self) -> None:
         """Tell the host what was noted; what it could not be told is kept for the next time."""
         backend = self._backend
         if not self._notes or backend is None:
@@ -163,7 +163,7 @@ class Backends:
 
     def close(self, farewell: Callable[[Backend], object]) -> None:
         """Stop hosting, or detach; idempotent. ``farewell`` is the last word to a backend that is not lost."""
-        self.tell_notes()
+        self.flush_notes()
         self.closed = True
         with self._mutex:
             backend, self._backend = self._backend, None
@@ -181,7 +181,7 @@ class Backends:
                     farewell(backend)
                 backend.close()
             if server is not None:
-                server.join(JOIN_TIMEOUT)
+                server.join(JOIN_TIMEOUT_SECONDS)
                 reserve_next_start(self.config.folder)
 
     def _reopen(self) -> None:
@@ -194,7 +194,7 @@ class Backends:
             server.close()
             host.close()
         self._succeed()
-        server.join(JOIN_TIMEOUT)
+        server.join(JOIN_TIMEOUT_SECONDS)
 
     # To open one -------------------------------------------------------------------------------------------
 
@@ -224,15 +224,15 @@ class Backends:
                 # A process that was killed gives its lock up a moment before its port.
                 if not _port_in_use(error) or self.closed or monotonic() > deadline:
                     raise
-            self._trouble = text = self._nobody(problem, None if lock is None else lock.holder)
+            self._trouble = text = self._no_host_error(problem, None if lock is None else lock.holder)
             if self.closed or monotonic() > deadline:
                 if lock is None and self._readers is None:  # never yet: rather a mistake than a fault
                     raise OperationalError(text)
                 raise Unavailable(text, "too slow")
-            time.sleep(RETRY)
+            time.sleep(RETRY_SECONDS)
 
     def _attach(self) -> AttachedNode:
-        attached = AttachedNode(self.config, wire.connect(self.config.folder, CONNECT_TIMEOUT))
+        attached = AttachedNode(self.config, wire.connect(self.config.folder, CONNECT_TIMEOUT_SECONDS))
         try:
             if self._may_host():
                 attached.watch(self._succeed)
@@ -268,7 +268,7 @@ class Backends:
     def _open_readers(self) -> None:
         if self._readers is None:
             self._readers = self._reader_pool()
-            self._watch = SnapshotWatch(self._readers, self.config.name, self.config.wal_limit, also=self.tell_notes)
+            self._watch = SnapshotWatch(self._readers, self.config.name, self.config.wal_limit, also=self.flush_notes)
             self._watch.start()
 
     def _reader_pool(self) -> ReaderPool:
@@ -277,7 +277,7 @@ class Backends:
         def permit_first() -> int:
             generation = mark.permit()
             deadline = monotonic() + self.config.timeout
-            self.ask(lambda backend, left: backend.permit_reads(timeout=left), deadline)
+            self.call_idempotent(lambda backend, left: backend.permit_reads(timeout=left), deadline)
             pool.permit, self.may_read = mark.permit, True
             return generation
 
@@ -303,7 +303,7 @@ class Backends:
     def _may_host(self) -> bool:
         return self.config.host and who_replaced_threads() is None
 
-    def _nobody(self, problem: str, holder: int | None) -> str:
+    def _no_host_error(self, problem: str, holder: int | None) -> str:
         library = who_replaced_threads()
         if library is not None:
             return (
@@ -332,7 +332,7 @@ class Backends:
 
 def left(deadline: float) -> float:
     """Seconds until ``deadline``, and always enough for an answer that is there."""
-    return max(deadline - monotonic(), SHORTEST_WAIT)
+    return max(deadline - monotonic(), MIN_WAIT_SECONDS)
 
 
 def _port_in_use(error: OperationalError) -> bool:

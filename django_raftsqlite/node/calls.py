@@ -29,16 +29,16 @@ from .group.groupcommit import GroupCommit
 from .group.leader_client import LeaderClient, PendingItem, RequestRefused
 from .group.lease import Behind, LeaseQueue, Turn, TurnDenied, take_turn
 from .group.member_changes import MemberChange, MemberChangeSender
-from .group.receipts import LONGEST as LONGEST_FOR_RECEIPTS
+from .group.receipts import MAX_WAIT_SECONDS as LONGEST_FOR_RECEIPTS
 from .group.receipts import Receipts
-from .group.staleness import ASK_AT
+from .group.staleness import REFRESH_SHARE
 from .group.transactions import ROLLED_BACK, EndRequest, EndRequests, Transactions
 from .integrity.suspect import FileHealth
 from .integrity.suspect import unavailable as suspect_node
-from .log.compaction import Cut
+from .log.compaction import Truncation
 from .log.retention import Upkeep
 from .messages import Outcomes
-from .protocol import CLAIM_BACKUP, LOCKS, RECEIPTS, RESTORE, VERIFY, Protocol, in_words
+from .protocol import CLAIM_BACKUP, LOCKS, RECEIPTS, RESTORE, VERIFY, Protocol, describe_blockers
 from .report import Report
 from .requests import OriginClosed, PendingRequest, Request, Requests
 from .serving import Serving
@@ -48,11 +48,11 @@ from .telemetry.figures import end_of
 from .telemetry.measures import Measures
 from .threads import Applied, Latch, Stopped
 
-APPLY_GRACE = 0.05  # how long a version that was seen elsewhere is waited for before the leader is asked
-ANSWER_GRACE = 0.5  # the leader refuses at the deadline; its word needs a moment to get here
-ABORT_GRACE = 5.0  # how much longer an author waits whose request the group is about to abort
-RAISE_GRACE = 2.0  # how long a node's first writes wait for the newest protocol
-ASK_AGAIN = 0.05
+APPLY_GRACE_SECONDS = 0.05  # how long a version that was seen elsewhere is waited for before the leader is asked
+ANSWER_GRACE_SECONDS = 0.5  # the leader refuses at the deadline; its word needs a moment to get here
+ABORT_GRACE_SECONDS = 5.0  # how much longer an author waits whose request the group is about to abort
+RAISE_GRACE_SECONDS = 2.0  # how long a node's first writes wait for the newest protocol
+RETRY_SECONDS = 0.05
 STOPPED = -1
 NOT_SENT = "the write was not sent"
 NOT_GRANTED = "the write lease was not granted"
@@ -73,22 +73,22 @@ class Calls:
 
     view: RaftView
     _driver: RaftDriver
-    _core: LeaderClient
+    _leader_client: LeaderClient
     _applier: Applier
     _applied: Applied
     _aborts: Aborts
-    _turns: LeaseQueue
+    _lease_queue: LeaseQueue
     _group_commit: GroupCommit
     _lane: ScratchLane
-    _trust: FileHealth
+    _file_health: FileHealth
     _busy: Busy
     _measures: Measures
     _log_time: LogTime
     _protocol: Protocol
     _receipts: Receipts
-    _membership: MemberChangeSender
+    _member_changes: MemberChangeSender
     _transactions: Transactions
-    _endings: EndRequests
+    _end_requests: EndRequests
     _serving: Serving
     _upkeep: Upkeep
     _report: Report
@@ -97,24 +97,24 @@ class Calls:
         self.config = config
         self._requests = Requests()
         self._reserve = Reserve(config.folder)
-        self._patience = DeadlineClock(config.apply_timeout)
+        self._deadline_clock = DeadlineClock(config.apply_timeout)
         self._opening: set[bytes] = set()
         self._mutex = threading.Lock()
         self._raised_by = inf
 
     def open_origin(self, origin: bytes, *, timeout: float) -> None:
         """See Backend."""
-        item = PendingItem(origin, self._patience.now() + timeout)
+        item = PendingItem(origin, self._deadline_clock.now() + timeout)
         self._order(item, self._open, "this process could not register with the cluster for its first write")
         # A new cluster is about to raise its protocol, and a write before that would be applied by the oldest rules.
         now = monotonic()
-        self._raised_by = min(self._raised_by, now + RAISE_GRACE)
-        until = min(self._raised_by, now + (item.deadline - self._patience.now()) / 2)
+        self._raised_by = min(self._raised_by, now + RAISE_GRACE_SECONDS)
+        until = min(self._raised_by, now + (item.deadline - self._deadline_clock.now()) / 2)
         self._await_protocol(self.config.protocols[1], lambda: until - monotonic())
 
     def close_origin(self, origin: bytes) -> None:
         """See Backend."""
-        self._driver.call(self._core.close_origin, origin)
+        self._driver.call(self._leader_client.close_origin, origin)
 
     def execute(self, request: Request, *, timeout: float) -> Outcome:
         """See Backend."""
@@ -122,7 +122,7 @@ class Calls:
             self._need(RESTORE, "a restore", timeout=timeout)
         if request.kind is ItemKind.LOCK and not request.sent:
             self._need(LOCKS, "a lock", timeout=timeout)
-        attempt = PendingRequest(request, self._patience.now() + timeout)
+        attempt = PendingRequest(request, self._deadline_clock.now() + timeout)
         outcome = self._execute(attempt, timeout, lambda: self._submit(attempt))
         if self.config.holds_cache and request.kind is ItemKind.TRANSACTION:
             self._await_receipts()
@@ -131,27 +131,27 @@ class Calls:
     def _await_receipts(self) -> None:
         if self.view.connected and self._protocol.used >= RECEIPTS:
             answer: Latch[bool] = Latch()
-            self._driver.call(self._receipts.ask, self._applied.index, answer.set)
+            self._driver.call(self._receipts.request, self._applied.index, answer.set)
             if answer.wait(LONGEST_FOR_RECEIPTS) is None:
-                self._driver.call(self._receipts.give_up, answer.set)
+                self._driver.call(self._receipts.cancel, answer.set)
 
     def _submit(self, attempt: PendingRequest) -> None:
         hindrance = self._applier.stuck  # the status shows it before the loop has heard of it
         if hindrance is not None and not attempt.sent:
             raise stuck(hindrance)
         # A leader has one entry under way at a time, so what comes meanwhile may be left.
-        self._driver.leave(self._core.submit, attempt)
+        self._driver.leave(self._leader_client.submit, attempt)
 
     def commit(self, request: Request, *, timeout: float, sent: Callable[[], None]) -> Outcome:
         """As :meth:`execute`, for the COMMIT of a session; ``sent`` is called once it is on its way."""
-        attempt = PendingRequest(request, self._patience.now() + timeout)
+        attempt = PendingRequest(request, self._deadline_clock.now() + timeout)
         return self._execute(attempt, timeout, lambda: self._group_commit.send(attempt, sent))
 
     def _execute(self, attempt: PendingRequest, timeout: float, send: Callable[[], object]) -> Outcome:
         began = monotonic()
         result: Outcome | BaseException | None = None
         try:
-            result = outcome = self._bring(attempt, timeout, send)
+            result = outcome = self._send_and_wait(attempt, timeout, send)
         except BaseException as error:
             result = error
             raise
@@ -162,9 +162,9 @@ class Calls:
                 self._measures.figures.ended(how, monotonic() - began)
         return outcome
 
-    def _bring(self, attempt: PendingRequest, timeout: float, send: Callable[[], object]) -> Outcome:
+    def _send_and_wait(self, attempt: PendingRequest, timeout: float, send: Callable[[], object]) -> Outcome:
         """Send it, and wait for what becomes of it."""
-        request, unsent = attempt.request, self._serving.countdown(timeout, grace=ANSWER_GRACE)
+        request, unsent = attempt.request, self._serving.countdown(timeout, grace=ANSWER_GRACE_SECONDS)
         # A renewal does not wait out a long statement: its lock would expire before the next one is sent.
         latest = monotonic() + self._left_for(attempt) if is_renewal(request.kind, request.payload) else inf
 
@@ -194,16 +194,16 @@ class Calls:
         if settlement is None and attempt.sent == 0:
             raise self._unavailable(NOT_SENT)
         why = settlement or self._applier.stuck or "no answer in time"
-        raise unknown(why, self._busy.anywhere(), self._core.lacking())
+        raise unknown(why, self._busy.anywhere(), self._leader_client.lacking())
 
     def _left_for(self, attempt: PendingRequest) -> float:
         """Return the seconds that its author still waits: a little longer, if the group is about to abort it."""
-        left = attempt.deadline + ANSWER_GRACE - self._patience.now()
+        left = attempt.deadline + ANSWER_GRACE_SECONDS - self._deadline_clock.now()
         if left > 0 or not self._aborts.concerns(attempt.request.id):
             return left
         view = self.view
         all_there = view.members.by_address.keys() <= {*view.connected, self.config.address}
-        return left + ABORT_GRACE if all_there else left
+        return left + ABORT_GRACE_SECONDS if all_there else left
 
     def _need_room(self, request: Request) -> None:
         """Refuse a new write that deletes nothing, while the disk could not hold a decision to abort it."""
@@ -238,33 +238,35 @@ class Calls:
         try:
             self._transactions.begin(turn)
             self._serving.require_leader(NOT_GRANTED, timeout)
-            granted = take_turn(self._turns, turn, self._applied, left)
+            granted = take_turn(self._lease_queue, turn, self._applied, left)
             self._measures.figures.waited(monotonic() - began)
             if granted is None:
                 raise self._not_granted(turn)
             if isinstance(granted, TurnDenied):
                 raise self._refused(granted)
-            return LocalSession(self._lane, self._turns, turn, pragmas, calls=self, transactions=self._transactions)
+            return LocalSession(
+                self._lane, self._lease_queue, turn, pragmas, calls=self, transactions=self._transactions
+            )
         except Behind:
-            self._turns.leave(turn)
+            self._lease_queue.leave(turn)
             self._transactions.over(turn, ROLLED_BACK)
             raise self._unavailable(f"this node has not applied the newest writes within {timeout:g} s") from None
         except BaseException:
             self._lane.leave(turn)
-            self._turns.leave(turn)  # it may still be waiting, when a signal ended that
+            self._lease_queue.leave(turn)  # it may still be waiting, when a signal ended that
             self._transactions.over(turn, ROLLED_BACK)
             raise
 
     def next_to_step_aside(self, watcher: str, *, timeout: float) -> str:
         """Wait for the next of a watcher's transactions that holds others up; see Backend."""
-        return self._turns.next_to_step_aside(watcher, timeout)
+        return self._lease_queue.next_to_step_aside(watcher, timeout)
 
     def left_for_scratch(self) -> Callable[[], float]:
         """Begin to count down the seconds that a session may wait for room on scratch."""
-        return self._patience.until(self._patience.now() + self.config.timeout)
+        return self._deadline_clock.until(self._deadline_clock.now() + self.config.timeout)
 
     def _not_granted(self, turn: Turn) -> Error:
-        holder = self._turns.leave(turn)
+        holder = self._lease_queue.leave(turn)
         view = self.view
         reachable = view.leader == self.config.address or view.leader in view.connected
         if holder is None or not reachable:
@@ -281,34 +283,34 @@ class Calls:
 
     def availability(self) -> Availability:
         """See Backend."""
-        return self._ask(self._serving.availability) or "down"
+        return self._call_on_loop(self._serving.availability) or "down"
 
     def read_barrier(self, *, timeout: float) -> None:
         """See Backend."""
         if self.view.role == "failed":
             raise self._unavailable("the leader was not asked")
-        if self._trust.suspect is not None:
-            raise suspect_node(self._trust.suspect)
+        if self._file_health.suspect is not None:
+            raise suspect_node(self._file_health.suspect)
         if self._applier.stuck is not None:
             raise stuck(self._applier.stuck)
         self._serving.require_leader(NOT_CONFIRMED, timeout)
         began = monotonic()
         # Twice the distance, since a barrier may have to wait for the one that is under way.
         allowed = timeout + 2 * self._driver.distance
-        deadline = self._patience.now() + allowed
+        deadline = self._deadline_clock.now() + allowed
         answer: Latch[int] = Latch()
 
         def done(index: int | None) -> None:
             answer.set(STOPPED if index is None else index)
 
-        self._driver.call(self._core.barrier, done)
+        self._driver.call(self._leader_client.barrier, done)
         index = answer.wait(self._serving.countdown(allowed))
         if index == STOPPED:
             raise HostLost(f"process {os.getpid()} no longer hosts this node")
         if index is None:
-            self._driver.call(self._core.abandon_barrier, done)
+            self._driver.call(self._leader_client.abandon_barrier, done)
             raise self._unavailable(NOT_CONFIRMED)
-        if not self._applied.wait(index, self._patience.until(deadline)):
+        if not self._applied.wait(index, self._deadline_clock.until(deadline)):
             raise self._unavailable(
                 f"this node has not applied up to log index {index} within {timeout:g} s; it is at "
                 f"{self._applied.index}"
@@ -317,12 +319,12 @@ class Calls:
 
     def staleness(self, limit: float, *, timeout: float) -> float:
         """See Backend."""
-        age = self._core.staleness.age()
+        age = self._leader_client.staleness.age()
         if age > limit:
             self.read_barrier(timeout=timeout)
             return 0.0
-        if age > limit * ASK_AT:  # so that, as long as the leader answers, no reader waits
-            self._driver.call(self._core.refresh)
+        if age > limit * REFRESH_SHARE:  # so that, as long as the leader answers, no reader waits
+            self._driver.call(self._leader_client.refresh)
         return age
 
     def reach(self, lineage: bytes, version: int, *, timeout: float) -> bool:
@@ -333,9 +335,9 @@ class Calls:
             return base.lineage == lineage and base.version >= version
 
         self._apply_collected()
-        deadline = self._patience.now() + timeout
-        left = self._patience.until(deadline)
-        grace = monotonic() + APPLY_GRACE
+        deadline = self._deadline_clock.now() + timeout
+        left = self._deadline_clock.until(deadline)
+        grace = monotonic() + APPLY_GRACE_SECONDS
         if self._applied.wait_for(reached, lambda: min(left(), grace - monotonic())):
             return True
         try:
@@ -365,16 +367,16 @@ class Calls:
 
     def verify(self, *, timeout: float) -> str:
         """See Backend."""
-        deadline = self._patience.now() + timeout
+        deadline = self._deadline_clock.now() + timeout
         self._need(VERIFY, "a verification", timeout=timeout)
         verification = os.urandom(16)
         item = PendingItem(verification, deadline, ItemKind.VERIFY)
-        self._order(item, self._core.open_origin, "the verification was not started")
+        self._order(item, self._leader_client.open_origin, "the verification was not started")
         return verification.hex()
 
     def claim_backup(self, name: bytes, *, timeout: float) -> None:
         """See Backend."""
-        deadline = self._patience.now() + timeout
+        deadline = self._deadline_clock.now() + timeout
         self._need(CLAIM_BACKUP, "marking a backup as this database's", timeout=timeout)
         item = PendingItem(name, deadline, ItemKind.CLAIM_BACKUP)
         self._order(item, self._open, "the backup was not recorded in the database")
@@ -383,11 +385,11 @@ class Calls:
         """See Backend."""
         if self.view.role == "failed":
             raise self._unavailable("no snapshot was taken")
-        if self._trust.suspect is not None:
-            raise suspect_node(self._trust.suspect)
-        answer: Latch[Cut | Exception] = Latch()
-        self._driver.call(self._upkeep.cut, answer.set)
-        found = answer.wait(self._patience.until(self._patience.now() + timeout))
+        if self._file_health.suspect is not None:
+            raise suspect_node(self._file_health.suspect)
+        answer: Latch[Truncation | Exception] = Latch()
+        self._driver.call(self._upkeep.truncate, answer.set)
+        found = answer.wait(self._deadline_clock.until(self._deadline_clock.now() + timeout))
         if isinstance(found, Stopped):
             raise HostLost(f"process {os.getpid()} no longer hosts this node")
         if isinstance(found, Exception):
@@ -406,14 +408,14 @@ class Calls:
         if before is None:
             return f"{self.config.address} is not stuck: there is nothing to retry"
         self._applier.try_again()
-        left = self._patience.until(self._patience.now() + timeout)
+        left = self._deadline_clock.until(self._deadline_clock.now() + timeout)
 
         def tried() -> bool:
             stuck = self._applier.stuck
             return stuck is None or stuck.tries != before.tries
 
         while not tried() and left() > 0:
-            self._applied.wait_for(tried, lambda: min(left(), ASK_AGAIN))
+            self._applied.wait_for(tried, lambda: min(left(), RETRY_SECONDS))
         if self._applier.stuck is not None:
             raise stuck(self._applier.stuck)
         return f"{self.config.address} continues: log entry {before.index} is applied"
@@ -425,7 +427,7 @@ class Calls:
         try:
             while True:
                 applied = self._applied.index >= index
-                if self._ask(lambda: self._aborts.is_aborted(index, position)):
+                if self._call_on_loop(lambda: self._aborts.is_aborted(index, position)):
                     return f"the request in log entry {index} is aborted"
                 if applied:
                     raise OperationalError(f"nothing was aborted: log entry {index} was applied in the meantime")
@@ -435,17 +437,17 @@ class Calls:
                         "the voters that are healthy and have not applied it: see `manage.py raft status`",
                         "too slow",
                     )
-                time.sleep(ASK_AGAIN)
+                time.sleep(RETRY_SECONDS)
         finally:
             self._driver.call(self._aborts.order, None)
 
     def end_transaction(self, name: str, by: str, *, timeout: float) -> str:
         """See Backend."""
-        wish = EndRequest(name, by)
-        self._driver.call(self._endings.ask, wish)
-        answer = wish.wait(self._patience.until(self._patience.now() + timeout))
+        request = EndRequest(name, by)
+        self._driver.call(self._end_requests.submit, request)
+        answer = request.wait(self._deadline_clock.until(self._deadline_clock.now() + timeout))
         if answer is None:
-            self._driver.call(self._endings.give_up, wish)
+            self._driver.call(self._end_requests.cancel, request)
             raise self._unavailable(f"no member reported what happened to the transaction {name}")
         if not answer.done:
             raise OperationalError(answer.text)
@@ -453,13 +455,13 @@ class Calls:
 
     def change_members(self, verb: str, address: str, *, learner: bool, timeout: float) -> str:
         """See Backend."""
-        wish = MemberChange(verb, address, learner=learner)
-        self._driver.call(self._membership.ask, wish)
-        answer = wish.wait(self._patience.until(self._patience.now() + timeout))
+        request = MemberChange(verb, address, learner=learner)
+        self._driver.call(self._member_changes.submit, request)
+        answer = request.wait(self._deadline_clock.until(self._deadline_clock.now() + timeout))
         if answer is None:
-            self._driver.call(self._membership.give_up, wish)
-            if wish.refused is not None:
-                raise OperationalError(wish.refused)
+            self._driver.call(self._member_changes.cancel, request)
+            if request.refused is not None:
+                raise OperationalError(request.refused)
             what = "the leader did not change" if verb == "transfer" else "the members were not changed"
             raise self._unavailable(what)
         if isinstance(answer, ChangeRefused):
@@ -468,7 +470,7 @@ class Calls:
 
     def status(self) -> NodeStatus:
         """See Backend."""
-        status = self._ask(self._report.status)
+        status = self._call_on_loop(self._report.status)
         if status is None:
             raise OperationalError(
                 f"the node {self.config.address} did not report its status within {self.config.timeout:g} s"
@@ -477,7 +479,7 @@ class Calls:
 
     def figures(self) -> dict[str, Any]:
         """See Backend."""
-        return self._measures.plain()
+        return self._measures.to_builtins()
 
     def note(self, counts: Mapping[str, int]) -> None:
         """See Backend."""
@@ -489,7 +491,7 @@ class Calls:
         self._serving.require_content(left, patient=True)  # an empty file has the oldest protocol
         lacking = self._await_protocol(protocol, left)
         if lacking is not None:
-            why = ", ".join(in_words(lacking)) or "the leader has not announced it yet"
+            why = ", ".join(describe_blockers(lacking)) or "the leader has not announced it yet"
             raise NotSupportedError(
                 f"{what} needs protocol {protocol}; the cluster uses {self._protocol.used} until all its members "
                 f"speak {protocol}: {why}"
@@ -501,24 +503,24 @@ class Calls:
         Return the members that lack it if one of them is known not to speak it, or the time is up.
         """
         while self._protocol.used < protocol:
-            lacking = self._ask(lambda: self._protocol.lacking(protocol)) or {}
+            lacking = self._call_on_loop(lambda: self._protocol.blockers(protocol)) or {}
             if left() <= 0 or any(newest is not None for newest in lacking.values()):
                 return lacking
-            self._applied.wait_for(lambda: self._protocol.used >= protocol, lambda: min(left(), ASK_AGAIN))
+            self._applied.wait_for(lambda: self._protocol.used >= protocol, lambda: min(left(), RETRY_SECONDS))
         return None
 
     def _order(self, item: PendingItem, send: Callable[[PendingItem], object], failure: str) -> None:
         """Have the loop ``send`` an item, and wait until it is applied. A timeout raises with ``failure``."""
-        timeout = item.deadline - self._patience.now()
+        timeout = item.deadline - self._deadline_clock.now()
         self._serving.require_leader(failure, timeout)
         self._driver.call(send, item)
-        answer = item.wait(self._serving.countdown(timeout, grace=ANSWER_GRACE))
+        answer = item.wait(self._serving.countdown(timeout, grace=ANSWER_GRACE_SECONDS))
         if isinstance(answer, RequestRefused):
             raise self._refused(answer)
         if answer is None:
             raise self._unavailable(failure)
 
-    def _ask(self, question: Callable[[], T]) -> T | None:
+    def _call_on_loop(self, question: Callable[[], T]) -> T | None:
         """Return the loop thread's answer; None if it does not come in time."""
         answer: Latch[T] = Latch()
         self._driver.call(lambda: answer.set(question()))
@@ -535,7 +537,7 @@ class Calls:
                 opened = {name for name in self._opening if self._is_known(name)}
                 self._opening -= opened
             for origin in opened:
-                self._driver.call(self._core.origin_opened, origin)
+                self._driver.call(self._leader_client.origin_opened, origin)
 
     def _is_known(self, name: bytes) -> bool:
         return self._applier.is_open(name) or self._applier.has_backup(name)
@@ -543,7 +545,7 @@ class Calls:
     def _open(self, opening: PendingItem) -> None:
         with self._mutex:
             self._opening.add(opening.origin)
-        self._core.open_origin(opening)
+        self._leader_client.open_origin(opening)
 
     def _refused(self, refused: RequestRefused | TurnDenied) -> Error | LeaseLost:
         return of_refusal(refused, self.view, self.config.address, self._busy.anywhere())
@@ -551,4 +553,4 @@ class Calls:
     def _unavailable(self, what: str) -> Unavailable:
         if self._applier.stuck is not None:
             return stuck(self._applier.stuck)
-        return unavailable(what, self.view, self.config.address, self._busy.anywhere(), self._core.lacking())
+        return unavailable(what, self.view, self.config.address, self._busy.anywhere(), self._leader_client.lacking())

@@ -17,9 +17,9 @@ from .threads import Worker
 logger = logging.getLogger("django_raftsqlite.node")
 
 NAME = "clock.json"
-AHEAD = 10_000
+AHEAD_MS = 10_000
 """Milliseconds by which the ceiling is ahead when it is written. It is renewed when half of them are left."""
-LEAP = 100
+LEAP_MS = 100
 """Milliseconds. A larger leap of the clock is written down at once, for attached processes."""
 
 
@@ -60,7 +60,7 @@ class ClockFile:
 
     def __init__(self, config: NodeConfig, clock: LogTime, driver: RaftDriver) -> None:
         self._config = config
-        self._clock = clock
+        self._log_time = clock
         self._worker = Worker(f"raftsqlite-clock {config.name.name}", driver)
         self._written: Reading | None = None
         self._writing = self._failing = False
@@ -74,23 +74,23 @@ class ClockFile:
 
     def tick(self) -> None:
         """Renew the file if the clock is about to reach the ceiling, or has leapt."""
-        now, moment, written = self._clock.now(), uptime(), self._written
+        now, moment, written = self._log_time.now(), uptime(), self._written
         if self._writing:
             return
         if (
             written is None
-            or now > written.ceiling - AHEAD // 2
-            or now - written.time > moment - written.uptime + LEAP
+            or now > written.ceiling - AHEAD_MS // 2
+            or now - written.time > moment - written.uptime + LEAP_MS
         ):
             self._writing = True
-            self._written = reading = Reading(now, moment, boot(), now + AHEAD)
+            self._written = reading = Reading(now, moment, boot(), now + AHEAD_MS)
             self._worker.run(lambda: self._put(reading), self._done)
 
     def close(self) -> None:
         """End the thread, and lower the ceiling to the present time, so that the next host need not leap."""
         self._worker.close()
         if self._written is not None:
-            now = self._clock.now()
+            now = self._log_time.now()
             self._put(Reading(now, uptime(), boot(), now))
 
     def _done(self, _result: object) -> None:

@@ -107,14 +107,14 @@ class DiskSpace:
         file: DatabaseFile,
         *,
         driver: RaftDriver,
-        core: LeaderClient,
+        leader_client: LeaderClient,
         applier: Applier,
         upkeep: Upkeep,
     ) -> None:
         self._address = address
         self._file = file
         self._driver = driver
-        self._core = core
+        self._leader_client = leader_client
         self._applier = applier
         self._upkeep = upkeep
         self._entry, self._total = applier.applied.index, 0
@@ -148,7 +148,7 @@ class DiskSpace:
             self._upkeep.limit_log(self._log_limit)
             if report is not self._announced and self._pending(self._announced) > max(own.margin // 32, 0):
                 self._announced = report
-                self._core.report_soon()
+                self._leader_client.report_soon()
         active = own is not None and own.margin < AMPLE_BYTES and report["index"] < self._entry
         if not self._measuring and now - self._measured >= (MEASURE_TIGHT_SECONDS if active else MEASURE_SECONDS):
             self._measuring, self._measured = True, now
@@ -204,7 +204,7 @@ class DiskSpace:
 
     def _reports(self) -> dict[str, Space]:
         """Return the space that this node and the reachable members have reported."""
-        peers, since = self._core.peers, monotonic() - LATE_REPORT_SECONDS
+        peers, since = self._leader_client.peers, monotonic() - LATE_REPORT_SECONDS
         recent = [peer for peer in self._driver.view.connected if peer in peers and peers[peer]["heard"] > since]
         reports = {peer: peers[peer].get("space") or {} for peer in recent}
         return {**reports, self._address: self.report}

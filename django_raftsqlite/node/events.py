@@ -52,7 +52,7 @@ Observer = Callable[[object], object]
 class Events:
     """Calls the observers with each event, in order, in a thread of its own, which begins with the first one.
 
-    However slow an observer is, or whatever it raises, nobody else waits for it. Any thread may :meth:`tell`.
+    However slow an observer is, or whatever it raises, nobody else waits for it. Any thread may :meth:`emit`.
     """
 
     def __init__(self, observers: Sequence[Observer], *, name: str) -> None:
@@ -63,7 +63,7 @@ class Events:
         self._thread: threading.Thread | None = None
         self._closed = False
 
-    def tell(self, event: object) -> None:
+    def emit(self, event: object) -> None:
         """Have the observers told of it; never waits, never raises."""
         if not self._observers or self._closed:
             return

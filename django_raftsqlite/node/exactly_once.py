@@ -25,7 +25,7 @@ from ..sqlite.entry import LOCKS_SINCE, Base, Fence, ItemKind, Outcome, RequestI
 from ..sqlite.parts import Part, TransactionTooLarge, encode_part, encode_pieces
 from ..sqlite.tables import read_protocol
 from .api import Backend, BackendSession, NodeConfig
-from .backends import RETRY, SHORTEST_WAIT, Backends, left
+from .backends import MIN_WAIT_SECONDS, RETRY_SECONDS, Backends, left
 from .errors import raise_unless_done, unknown
 from .fences import VARIABLE, from_environment
 from .requests import Encoded, OriginClosed, Request
@@ -33,7 +33,7 @@ from .telemetry import tracing
 
 Encode = Callable[[RequestId, int], Encoded]
 
-IDLE = 1800.0
+IDLE_SECONDS = 1800.0
 """Seconds without a request after which a new origin is safer: the group may be about to forget the old one."""
 
 
@@ -73,7 +73,7 @@ class Origin:
     def renew_if_idle(self) -> bytes | None:
         """Go on under a new id after a long time without a request; the old one, which the group may forget."""
         with self._mutex:
-            if self._open or monotonic() - self._used <= IDLE:
+            if self._open or monotonic() - self._used <= IDLE_SECONDS:
                 return None
             old, opened = self.id, self.opened
             self._begin()
@@ -206,7 +206,7 @@ class RequestSender:
     def _settle(
         self, encode: Encode, *, solo: bool, deadline: float, session: BackendSession | None, lease: bytes | None
     ) -> Outcome:
-        patience = left(deadline)
+        deadline_clock = left(deadline)
         while True:
             if session is None:
                 self.need_origin(deadline)
@@ -215,8 +215,8 @@ class RequestSender:
                 if request.pieces:
                     if session is not None and not self._seal(session):
                         session = None
-                    self._send_parts(request, patience)
-                    deadline = monotonic() + patience
+                    self._send_parts(request, deadline_clock)
+                    deadline = monotonic() + deadline_clock
                 outcome = self._execute(request, deadline, session)
             except OriginClosed:  # surely not executed, so it may have another number
                 self.origin.renew(request.id.origin)
@@ -237,7 +237,7 @@ class RequestSender:
             return False
         return True
 
-    def _send_parts(self, request: Request, patience: float) -> None:
+    def _send_parts(self, request: Request, deadline_clock: float) -> None:
         """Have the parts of a transaction applied, so that it can name them.
 
         One after the other, so that others' writes go between them and no message is long in the way of a heartbeat.
@@ -248,7 +248,7 @@ class RequestSender:
             part = self.origin.part(request, number)
             request.pieces[number] = b""
             try:
-                outcome = self._execute(part, monotonic() + patience, None)
+                outcome = self._execute(part, monotonic() + deadline_clock, None)
             except CommitOutcomeUnknown as error:
                 raise Unavailable(
                     f"the transaction was not executed, because a part of it was not replicated: {error}",
@@ -266,8 +266,8 @@ class RequestSender:
         while True:
             try:
                 if session is not None:
-                    return self._backends.told(session.commit(request, timeout=left(deadline)))
-                return self._backends.told(
+                    return self._backends.recheck_before_read(session.commit(request, timeout=left(deadline)))
+                return self._backends.recheck_before_read(
                     self._backend_for(request, deadline).execute(request, timeout=left(deadline))
                 )
             except HostLost as error:
@@ -288,13 +288,13 @@ class RequestSender:
                     raise
                 if self._backends.closed or monotonic() >= deadline:
                     raise unknown(error) from error
-                time.sleep(RETRY)
+                time.sleep(RETRY_SECONDS)
 
     def need_origin(self, deadline: float) -> None:
         """Return when the group knows this process's origin."""
         old = self.origin.renew_if_idle()
         if old is not None:
-            self._backends.ask(lambda backend, _left: backend.close_origin(old), deadline)
+            self._backends.call_idempotent(lambda backend, _left: backend.close_origin(old), deadline)
         held: LeaseTimeout | None = None
         while not self.origin.opened:
             origin = self.origin.id
@@ -303,10 +303,10 @@ class RequestSender:
                 backend.open_origin(origin, timeout=left)
 
             try:
-                self._backends.ask(open_origin, deadline)
+                self._backends.call_idempotent(open_origin, deadline)
             except LeaseTimeout as error:
                 # Another thread of this process, which asked first, may have had less time.
-                if deadline - monotonic() < SHORTEST_WAIT:
+                if deadline - monotonic() < MIN_WAIT_SECONDS:
                     raise
                 held = error
             except Unavailable as error:

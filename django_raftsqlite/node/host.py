@@ -28,7 +28,7 @@ from ..sqlite.scratch import Scratch
 from ..sqlite.wellformed import check_item
 from . import members_file
 from .adoption import ADOPTED, how_to_load
-from .agreement import Agreement, named_group
+from .agreement import Agreement, cluster_name_fact
 from .api import NodeConfig
 from .apply.applier import Applier
 from .apply.attempts import Attempts
@@ -56,7 +56,7 @@ from .group.transactions import EndRequests, Transactions
 from .integrity.divergence import PREFIX as DIVERGENCE
 from .integrity.divergence import Divergence
 from .integrity.note import FileNote
-from .integrity.startup_comparison import ORDER_EVERY, StartupComparison
+from .integrity.startup_comparison import ORDER_INTERVAL_SECONDS, StartupComparison
 from .integrity.suspect import FileHealth
 from .integrity.verification import PREFIX as VERIFIED
 from .integrity.verification import Verification
@@ -80,20 +80,20 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-TICK = 0.05
+TICK_SECONDS = 0.05
 """Seconds between two looks around while somebody waits, or the group is settling."""
-REST = 0.5
+IDLE_TICK_SECONDS = 0.5
 """At all other times."""
-APPLY_EVERY = 0.025
+APPLY_INTERVAL_SECONDS = 0.025
 """Seconds for which committed entries collect on a node where nobody waits, so that they share a transaction."""
-SETTLES = 3.0
+SETTLE_SECONDS = 3.0
 """Seconds after a change of roles or sessions: members hear of each other, agree on a protocol, and get ready."""
-KEEP_UNUSED_LEASE = 0.4
+KEEP_UNUSED_LEASE_SECONDS = 0.4
 """Seconds after which a follower gives an unused write lease back, so that its loss would hold up no writer."""
-EXPIRE_EVERY = 60.0
+EXPIRE_INTERVAL_SECONDS = 60.0
 ORIGINS_KEPT = 64
-STOP_TIMEOUT = 5.0
-OBSERVER_TIMEOUT = 2.0
+STOP_TIMEOUT_SECONDS = 5.0
+OBSERVER_TIMEOUT_SECONDS = 2.0
 
 
 class HostedNode(Calls):
@@ -126,7 +126,7 @@ class HostedNode(Calls):
         super().__init__(config)
         self._lock, self._backends = lock, backends
         self.failed: str | None = None
-        self._closing = self._lingers = self._rests = False
+        self._closing = self._lingers = self._idle = False
         self.view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
         self._noted: Members | None = None
         self._woken = self._waited = -inf
@@ -134,12 +134,12 @@ class HostedNode(Calls):
         self._timer: asyncio.TimerHandle | None = None
         address, name = config.address, config.name.name
         self._events = Events(config.observers, name=name)
-        self._trust = FileHealth(config, self, self._events)
+        self._file_health = FileHealth(config, self, self._events)
         self._note = FileNote(config)
-        machine, suspect = open_machine(config, self._note, self._trust.noted)
+        machine, suspect = open_machine(config, self._note, self._file_health.noted)
         self._measures, self._catching_up = Measures(config, self._events), CatchingUp()
-        self._turns = LeaseQueue(self, self._measures.figures.lease_held.observe)
-        self._transactions = Transactions(self._turns)
+        self._lease_queue = LeaseQueue(self, self._measures.figures.lease_held.observe)
+        self._transactions = Transactions(self._lease_queue)
         self._lane = ScratchLane(Scratch(config.name, config.registrars, durable=config.durable))
         self._attempts = Attempts(config.folder, machine.applied_index)
         self._applier = applier = Applier(
@@ -167,64 +167,68 @@ class HostedNode(Calls):
         )
         self._log_time = LogTime(lambda: machine.time)
         self._clock_file = ClockFile(config, self._log_time, driver)
-        self._core = core = LeaderClient(
+        self._leader_client = leader_client = LeaderClient(
             address,
             self,
             driver,
             self._requests,
-            self._turns,
+            self._lease_queue,
             lease_timeout=config.lease_timeout,
             applied=self._applied,
             log_time=self._log_time,
-            patience=self._patience,
+            deadline_clock=self._deadline_clock,
             clocks=self._measures.clocks,
         )
         self._serving = Serving(
             config,
             driver,
-            core,
+            leader_client,
             applier,
             self._note,
             host=self,
-            clock=self._patience,
+            clock=self._deadline_clock,
             unavailable=self._unavailable,
             takes_over=bool(backends and backends.may_read),
         )
-        self._group_commit = GroupCommit(driver, core, self._turns)
-        self._protocol = Protocol(address, config.protocols, self, driver, core)
+        self._group_commit = GroupCommit(driver, leader_client, self._lease_queue)
+        self._protocol = Protocol(address, config.protocols, self, driver, leader_client)
         self._receipts = Receipts(driver, self._applied)
-        self._seeker = None if config.discovery is None else MemberLookup(address, config.discovery, driver)
-        self._preference = Preference(config, driver.transfer, core.announce, self._seeker)
-        self._membership = MemberChangeSender(address, driver, self._preference.pause)
-        self._endings = EndRequests(address, self._transactions, driver, core)
+        self._member_lookup = None if config.discovery is None else MemberLookup(address, config.discovery, driver)
+        self._preference = Preference(config, driver.transfer, leader_client.announce, self._member_lookup)
+        self._member_changes = MemberChangeSender(address, driver, self._preference.pause)
+        self._end_requests = EndRequests(address, self._transactions, driver, leader_client)
         self._aborts = Aborts(
-            config, driver, core, applier, complete=lambda: self._note.complete, report=self.progress
+            config, driver, leader_client, applier, complete=lambda: self._note.complete, report=self.progress
         )
-        self._busy = Busy(self, applier, core)
-        self._missing = EntryFetcher(address, driver, core)
+        self._busy = Busy(self, applier, leader_client)
+        self._entry_fetcher = EntryFetcher(address, driver, leader_client)
         self._archiver = (
             None
             if config.archive is None
-            else Archiver(config.archive, driver, core, applier, self._missing, name=name)
+            else Archiver(config.archive, driver, leader_client, applier, self._entry_fetcher, name=name)
         )
-        self._upkeep = Upkeep(config, self, driver, core, applier, trust=self._trust, archiver=self._archiver)
+        self._upkeep = Upkeep(
+            config, self, driver, leader_client, applier, file_health=self._file_health, archiver=self._archiver
+        )
         self._disk_space = DiskSpace(
-            address, machine.file, driver=driver, core=core, applier=applier, upkeep=self._upkeep
+            address, machine.file, driver=driver, leader_client=leader_client, applier=applier, upkeep=self._upkeep
         )
-        core.leader.lacks_room = self._disk_space.refusal
-        self._divergence = Divergence(address, applier.digests, host=self, raft=driver, trust=self._trust)
+        leader_client.leader.lacks_room = self._disk_space.refusal
+        self._divergence = Divergence(address, applier.digests, host=self, raft=driver, file_health=self._file_health)
         self._verification = Verification(address, self, driver, machine, name=name)
-        self._doubt = StartupComparison(address, self._note, self._verification, host=self, trust=self._trust)
+        self._startup_comparison = StartupComparison(
+            address, self._note, self._verification, host=self, file_health=self._file_health
+        )
         self._report = Report(
             config,
             driver,
-            core,
+            leader_client,
             applier,
-            turns=self._turns,
+            lease_queue=self._lease_queue,
             transactions=self._transactions,
             upkeep=self._upkeep,
             archiver=self._archiver,
-            trust=self._trust,
+            file_health=self._file_health,
             divergence=self._divergence,
             verification=self._verification,
             busy=self._busy,
@@ -239,9 +243,9 @@ class HostedNode(Calls):
             host=self,
         )
         if suspect is not None:
-            self._trust.distrust(suspect)
+            self._file_health.distrust(suspect)
         self._note.begin()
-        machine.file.tell_written_back(self._note.written_back)
+        machine.file.observe_checkpoints(self._note.written_back)
 
     def start(self) -> None:
         """Open the port, join the group. Raises OperationalError when that cannot be done."""
@@ -254,19 +258,19 @@ class HostedNode(Calls):
             raise OperationalError(
                 f"this process cannot host the node {self.config.address}: {error}{cure}"
             ) from error
-        self._trust.belongs(self._driver.removed)
+        self._file_health.belongs(self._driver.removed)
         if self.suspect is not None:
-            self._driver.call(self._core.distrust, self.suspect)
+            self._driver.call(self._leader_client.distrust, self.suspect)
         elif self._driver.mismatch is not None:
-            self._trust.distrust(self._driver.mismatch)
+            self._file_health.distrust(self._driver.mismatch)
         self._upkeep.start()
         self._clock_file.start()
-        if self._seeker is not None:
-            self._seeker.start()
+        if self._member_lookup is not None:
+            self._member_lookup.start()
         if self._archiver is not None:
             self._archiver.start()
         self._driver.call(self._serving.begin)
-        self._driver.call(self._tick)
+        self._driver.call(self._on_timer)
 
     def close(self, *, hand_over: bool = True) -> None:
         """Stop hosting: leadership handed over, everything closed, the lock free. Idempotent."""
@@ -274,22 +278,22 @@ class HostedNode(Calls):
             return
         self._closing = True
         self._attempts.stop()
-        self._driver.call(self._core.stop, f"process {os.getpid()} no longer hosts this node")
+        self._driver.call(self._leader_client.stop, f"process {os.getpid()} no longer hosts this node")
         self._upkeep.stop()
         if self._archiver is not None:
             self._archiver.close()
-        self._driver.stop(timeout=STOP_TIMEOUT, hand_over=hand_over)
-        if self._seeker is not None:
-            self._seeker.close()
+        self._driver.stop(timeout=STOP_TIMEOUT_SECONDS, hand_over=hand_over)
+        if self._member_lookup is not None:
+            self._member_lookup.close()
         self._upkeep.close()
         self._lane.close()
         self._verification.close()
         self._applier.close()
         self._agreement.tick()
         self._clock_file.close()
-        self._events.close(OBSERVER_TIMEOUT)
+        self._events.close(OBSERVER_TIMEOUT_SECONDS)
         if (self.failed is None or waits_for_room(self.failed)) and self.suspect is None:
-            self._note.keep(self._applier.whole)
+            self._note.keep(self._applier.file_identity)
         self._lock.release()
 
     # The loop thread ----------------------------------------------------------------------------------------
@@ -298,14 +302,14 @@ class HostedNode(Calls):
         self._aborts.follow_log()
         self._applier.put(index, term, payload)
         self._disk_space.on_commit(index, len(payload))
-        self._core.on_committed(index)
+        self._leader_client.on_committed(index)
 
     def on_events(self) -> None:
-        self._core.on_events()
-        if self._somebody_waits():
+        self._leader_client.on_events()
+        if self._has_waiters():
             self._waited = monotonic()
-            if self._rests:
-                self._look_in(TICK)
+            if self._idle:
+                self._schedule_tick(TICK_SECONDS)
 
     def on_sync(self, seconds: float) -> None:
         self._measures.figures.fsync.observe(seconds)
@@ -314,7 +318,7 @@ class HostedNode(Calls):
         return self._applier.room()
 
     def may_propose(self) -> bool:
-        return self._applier.room() and not self._driver.giving_way
+        return self._applier.room() and not self._driver.yielding
 
     def compare(self, here: Hello, there: Hello) -> Iterable[Difference]:
         return self._agreement.compare(here, there)
@@ -325,16 +329,16 @@ class HostedNode(Calls):
 
     def order_verification(self) -> None:
         if self._protocol.used >= VERIFY:
-            deadline = self._patience.now() + ORDER_EVERY
-            self._core.open_origin(PendingItem(os.urandom(16), deadline, ItemKind.VERIFY))
+            deadline = self._deadline_clock.now() + ORDER_INTERVAL_SECONDS
+            self._leader_client.open_origin(PendingItem(os.urandom(16), deadline, ItemKind.VERIFY))
 
-    def on_told(self) -> None:
+    def on_commit_announced(self) -> None:
         """Have committed entries applied: at once if somebody here may wait for them, else in a group."""
         if not self._applier.collected:
             return
         now = monotonic()
-        left = self._woken + (APPLY_EVERY if self._driver.config.linger else 0.0) - now
-        if left <= 0 or now - self._waited < TICK or self._applied.awaited:
+        left = self._woken + (APPLY_INTERVAL_SECONDS if self._driver.config.linger else 0.0) - now
+        if left <= 0 or now - self._waited < TICK_SECONDS or self._applied.awaited:
             self._woken = now
             self._applier.wake()
         elif not self._lingers:
@@ -356,17 +360,17 @@ class HostedNode(Calls):
         elif kind.startswith(DIVERGENCE):
             self._divergence.on_message(peer, message, self._driver.view, suspect=self.suspect is not None)
         elif kind.startswith(MEMBERS):
-            self._membership.on_message(peer, message)
+            self._member_changes.on_message(peer, message)
         elif kind.startswith(TRANSACTIONS):
-            self._endings.on_message(peer, message)
+            self._end_requests.on_message(peer, message)
         elif kind.startswith(VERIFIED):
             self._verification.on_message(peer, message, self._driver.view)
         elif kind.startswith(MISSING):
-            self._missing.on_message(peer, message, self._driver.view)
+            self._entry_fetcher.on_message(peer, message, self._driver.view)
         else:
-            self._on_core_message(peer, kind, message)
+            self._on_leader_client_message(peer, kind, message)
 
-    def _on_core_message(self, peer: str, kind: str, message: Message) -> None:
+    def _on_leader_client_message(self, peer: str, kind: str, message: Message) -> None:
         if kind == "node.submit":
             # What no node could decode must not get into the log: it would stop them all, for good.
             check_item(ItemKind(message["kind"]), message["data"], message["id"], message.get("solo"))
@@ -374,25 +378,25 @@ class HostedNode(Calls):
                 raise ValueError("a request has so many seconds")
         elif kind == "node.progress" and is_log_time(reached := message.get("log_time")):
             self._log_time.advance(reached)
-        self._core.on_message(peer, message)
+        self._leader_client.on_message(peer, message)
         if kind == "node.progress" and message.get("paused"):
             self._preference.adopt_pause(message["paused"])
         if kind == "node.progress" and any(map(message.get, ("paused", "stuck", "suspect"))):
-            self._name_heirs()  # at once: this node may be about to lead
+            self._update_successors()  # at once: this node may be about to lead
 
     def on_view(self, view: RaftView) -> None:
         if view.role == "failed":
             self.fail(view.reason or "the Raft log failed")
             if self._driver.removed is not None:
-                self._trust.belongs(self._driver.removed)
+                self._file_health.belongs(self._driver.removed)
         if self.failed is None:
             self.view = view
         self._placed = monotonic()
-        if self._rests:
-            self._look_in(TICK)
+        if self._idle:
+            self._schedule_tick(TICK_SECONDS)
         self._measures.on_view(view)
         self._serving.on_view(view)
-        self._core.on_view(view)
+        self._leader_client.on_view(view)
 
     def _note_members(self, view: RaftView) -> None:
         members = view.members
@@ -402,114 +406,114 @@ class HostedNode(Calls):
             members_file.write(self.config.folder, members, self.config.mode)
 
     def _facts(self) -> Facts:
-        lasting = handshake_facts(self.config.registrars) | named_group(self.config.group)
+        lasting = handshake_facts(self.config.registrars) | cluster_name_fact(self.config.group)
         return Facts(lasting, {"uses": lambda: " ".join(sorted(self._agreement.uses()))})
 
     def on_installed(self, resync: bool) -> None:
         if resync:
-            self._trust.restored()
+            self._file_health.restored()
             self._note.compared()
             self._verification.forget()
-            self._core.trust()
+            self._leader_client.trust()
         elif self.suspect is not None:  # it became so meanwhile
             self._driver.halt()
-        self._core.ask_again()
+        self._leader_client.resend_requests()
 
-    def _tick(self) -> None:
+    def _on_timer(self) -> None:
         if self._closing:
             return
         try:
-            self._look_around()
+            self._tick()
         finally:  # whatever went wrong is logged by the loop, and must not be the last thing that is done
-            settles = monotonic() - self._placed < SETTLES
-            self._look_in(TICK if settles or self._somebody_waits() else REST)
+            settles = monotonic() - self._placed < SETTLE_SECONDS
+            self._schedule_tick(TICK_SECONDS if settles or self._has_waiters() else IDLE_TICK_SECONDS)
 
-    def _look_in(self, seconds: float) -> None:
-        self._rests = seconds > TICK
+    def _schedule_tick(self, seconds: float) -> None:
+        self._idle = seconds > TICK_SECONDS
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = self._driver.loop.call_later(until_multiple(seconds) if self._rests else seconds, self._tick)
+        self._timer = self._driver.loop.call_later(until_multiple(seconds) if self._idle else seconds, self._on_timer)
 
-    def _somebody_waits(self) -> bool:
+    def _has_waiters(self) -> bool:
         """For what only a look around may bring about."""
-        turns = self._turns
-        waits = self._core.waits or self._membership.waits or self._aborts.standing is not None
-        return waits or turns.holder is not None or turns.wanted
+        lease_queue = self._lease_queue
+        waits = self._leader_client.waits or self._member_changes.waits or self._aborts.standing is not None
+        return waits or lease_queue.holder is not None or lease_queue.wanted
 
-    def _look_around(self) -> None:
-        view, heard = self._driver.view, self._core.heard()
-        self._patience.tick(busy=self._busy.anywhere() is not None)
+    def _tick(self) -> None:
+        view, heard = self._driver.view, self._leader_client.reports()
+        self._deadline_clock.tick(busy=self._busy.anywhere() is not None)
         self._preference.tick(view, heard, protocol=self._protocol.used, at_work=self._report.at_work() is not None)
-        self._name_heirs()
+        self._update_successors()
         self._driver.allow_promotion(promotable(heard))
         self._protocol.tick(view)
         self._aborts.tick(view)
         self._disk_space.tick()
-        self._core.tick()
+        self._leader_client.tick()
         self._serving.tick(view)
         version = self._applier.state.base.version
         self._measures.tick(self._serving.when_caught_up, version=version, applied=self._applied.index)
         own = {"applied": self._applied.index, "receiving": self._upkeep.receiving}
         self._catching_up.tick({**heard, self.config.address: own}, view.commit_index)
-        self._membership.tick()
+        self._member_changes.tick()
         self._agreement.tick()
         self._note_members(view)
         self._upkeep.tick(view)
-        if self._seeker is not None:
-            self._seeker.tick(view)
+        if self._member_lookup is not None:
+            self._member_lookup.tick(view)
         if self._archiver is not None:
             self._archiver.tick(view)
         self._divergence.tick(view, heard, suspect=self.suspect is not None)
         self._verification.tick(view, heard)
-        self._doubt.tick(view, heard)
+        self._startup_comparison.tick(view, heard)
         self._clock_file.tick()
         now = monotonic()
-        in_the_way = self._lane.limit(wanted=self._turns.wanted)
-        holder = self._turns.holder
+        in_the_way = self._lane.limit(wanted=self._lease_queue.wanted)
+        holder = self._lease_queue.holder
         if in_the_way is not None and holder is not None:
-            self._turns.take_away(holder, in_the_way)  # only this node waits for its end
-        if self._turns.wanted:
-            self._look_for_idleness(now)
-        if self._turns.holder is not None:
-            self._core.touch()
-        elif view.role != "leader" and now - self._turns.finished > KEEP_UNUSED_LEASE:
-            self._turns.spare()
+            self._lease_queue.revoke(holder, in_the_way)  # only this node waits for its end
+        if self._lease_queue.wanted:
+            self._revoke_idle_turn(now)
+        if self._lease_queue.holder is not None:
+            self._leader_client.touch()
+        elif view.role != "leader" and now - self._lease_queue.finished > KEEP_UNUSED_LEASE_SECONDS:
+            self._lease_queue.spare()
         applying = self._busy.here() is not None or any(told.get("applying") for told in heard.values())
         behind = self._applied.index < view.last_index
         if self._overdue_locks.tick_is_due(now, counting=view.role == "leader" and not applying, behind=behind):
-            self._core.leader.tick_locks()
-        if now - self._expired > EXPIRE_EVERY:
+            self._leader_client.leader.tick_locks()
+        if now - self._expired > EXPIRE_INTERVAL_SECONDS:
             self._expired = now
             if self._applier.state.counts["origins"] > ORIGINS_KEPT:
-                self._core.leader.expire_origins()
+                self._leader_client.leader.expire_origins()
             if self._applier.state.counts["parted"]:
-                self._core.leader.expire_parts()
+                self._leader_client.leader.expire_parts()
 
-    def _name_heirs(self) -> None:
-        sound = self.suspect is None and self._core.stuck is None
-        self._driver.prefer(self._preference.heirs(self._core.willing(), sound=sound))
+    def _update_successors(self) -> None:
+        sound = self.suspect is None and self._leader_client.stuck is None
+        self._driver.prefer(self._preference.successors(self._leader_client.willing(), sound=sound))
 
     def _decline_to_lead(self) -> None:
         """Tell the others that this node applies nothing, before it hands over. Otherwise they would hand back."""
         if not self._closing:
-            self._core.announce()
-            self._name_heirs()
+            self._leader_client.announce()
+            self._update_successors()
 
-    def _look_for_idleness(self, now: float) -> None:
+    def _revoke_idle_turn(self, now: float) -> None:
         """A transaction that does nothing while others wait loses its turn; it may be run again."""
-        turn, limit = self._turns.holder, self.config.lease_timeout
+        turn, limit = self._lease_queue.holder, self.config.lease_timeout
         if turn is None or limit is None or turn.busy or self._lane.turn is not turn:
             return
         if turn.pause < inf:
             limit += turn.pause  # it steps aside by itself, and keeps its ids
         if now - turn.used >= max(limit, turn.allowance.idle):
-            self._turns.take_away(
+            self._lease_queue.revoke(
                 turn, f"it was idle for {now - turn.used:.1f} s while others waited for the write lease"
             )
 
     # The apply thread ---------------------------------------------------------------------------------------
 
-    def on_hindered(self, stuck: Stuck | None) -> None:
+    def on_stuck_changed(self, stuck: Stuck | None) -> None:
         address = self.config.address
         if stuck is None:
             told = {"raft_event": "node_goes_on", "raft_node": address}
@@ -518,10 +522,10 @@ class HostedNode(Calls):
             told = {"raft_event": "node_stuck", "raft_node": address}
             logger.error("node %s is stuck, and keeps retrying: %s", address, stuck, extra=told)
         reason, index = (None, 0) if stuck is None else (str(stuck), stuck.index)
-        self._driver.call(self._core.hinder, reason, index)
+        self._driver.call(self._leader_client.set_stuck, reason, index)
         if stuck is not None and stuck.tries == 1:
             self._driver.call(self._decline_to_lead)
-        self._driver.call(self._driver.hinder, index)
+        self._driver.call(self._driver.set_stuck, index)
 
     def on_aborted(self, abort: Abort) -> None:
         address = self.config.address
@@ -539,21 +543,21 @@ class HostedNode(Calls):
 
     def on_adopted(self, reason: str, index: int) -> None:
         logger.warning("node %s: %s. %s", self.config.address, reason, ADOPTED)
-        self._driver.call(self._driver.lacks, index)
+        self._driver.call(self._driver.note_unlogged, index)
 
     def on_protocol(self, version: int) -> None:
-        self._driver.call(self._driver.speak, version)
+        self._driver.call(self._driver.require_protocol, version)
 
     def on_verify(self, verification: bytes, index: int) -> None:
         self._verification.begin(verification, index)
-        self._driver.call(self._core.origin_opened, verification)
+        self._driver.call(self._leader_client.origin_opened, verification)
 
     # Any thread ---------------------------------------------------------------------------------------------
 
     @property
     def suspect(self) -> str | None:
         """Why the node is suspect, None while it is not."""
-        return self._trust.suspect
+        return self._file_health.suspect
 
     @property
     def term(self) -> int:
@@ -573,14 +577,14 @@ class HostedNode(Calls):
         return None if self._backends is None else self._backends.oldest_snapshot()
 
     def claim_lease(self, claim: bytes, who: str, nowait: bool) -> None:
-        self._driver.call(lambda: self._core.claim(claim, who, nowait=nowait))
+        self._driver.call(lambda: self._leader_client.claim(claim, who, nowait=nowait))
 
     def release_lease(self, claim: bytes) -> None:
         self._group_commit.flush()
-        self._driver.call(self._core.release, claim)
+        self._driver.call(self._leader_client.release, claim)
 
     def defer_lease(self, claim: bytes, index: int) -> None:
-        self._driver.call(self._core.defer, claim, index)
+        self._driver.call(self._leader_client.defer, claim, index)
 
     def interrupt(self, turn: Turn) -> None:
         self._lane.interrupt(turn)
@@ -595,19 +599,19 @@ class HostedNode(Calls):
                 reason,
                 extra={"raft_event": "node_failed", "raft_node": self.config.address},
             )
-            self._driver.call(self._core.fail, reason)
+            self._driver.call(self._leader_client.fail, reason)
             self._driver.call(self._driver.fail, reason)
             if self._backends is not None and waits_for_room(reason):
                 self._backends.reopener.schedule()
 
     def distrust(self, reason: str, index: int | None = None) -> None:
         if self.failed is None:
-            self._trust.distrust(reason, index, applied=self._applied.index)
+            self._file_health.distrust(reason, index, applied=self._applied.index)
 
     def stop_applying(self) -> None:
         self._applier.halt()
 
     def on_suspect(self, reason: str) -> None:
-        self._driver.call(self._core.distrust, reason)
+        self._driver.call(self._leader_client.distrust, reason)
         self._driver.call(self._decline_to_lead)
         self._driver.call(self._driver.halt)

@@ -26,7 +26,7 @@ class RaftPort(Protocol):
     def view(self) -> RaftView: ...
 
     @property
-    def hears_a_quorum(self) -> bool:
+    def has_quorum_contact(self) -> bool:
         """Whether this member leads and has heard of a quorum so lately that no other can have been elected since."""
 
     def receiving(self, peer: str) -> float:
@@ -114,7 +114,7 @@ class Host(Protocol):
     def settle(self, outcomes: Outcomes) -> None:
         """An entry is applied, and this is what became of its requests. Also called on the loop."""
 
-    def on_hindered(self, stuck: Stuck | None) -> None:
+    def on_stuck_changed(self, stuck: Stuck | None) -> None:
         """Called after each failed try to apply an entry, and with None when that is over."""
 
     def on_aborted(self, abort: Abort) -> None:

@@ -32,7 +32,7 @@ def refusal(closed: tuple[str, str]) -> OperationalError:
     return OperationalError(f"Permission denied: {' '.join(closed)}")
 
 
-def find_closed_way(name: Path) -> tuple[str, str] | None:
+def find_inaccessible_folder(name: Path) -> tuple[str, str] | None:
     """The first folder on the way to a file that this process may not enter, and whose it is; and what to do."""
     for above in reversed(name.parents):
         if not os.access(above, os.F_OK):
@@ -42,13 +42,13 @@ def find_closed_way(name: Path) -> tuple[str, str] | None:
                 "Keep the file in another directory, or make this one accessible: chmod a+x "
                 f"{shlex.quote(str(above))}"
             )
-            return _told(above, "enter"), advice
+            return _describe(above, "enter"), advice
     return None
 
 
 def find_closed(name: Path) -> tuple[str, str] | None:
     """The first of the files of ``name``'s node that this process may not use, and whose it is; and what to do."""
-    way = find_closed_way(name)
+    way = find_inaccessible_folder(name)
     if way is not None:
         return way
     parent, folder = name.parent, name.with_name(f"{name.name}.raft")
@@ -69,13 +69,13 @@ def find_closed(name: Path) -> tuple[str, str] | None:
     commands = [shlex.join(("chown", login, str(parent)))] if parent in closed else []
     if closed != [parent]:
         commands.append(shlex.join(("chown", "-R", login, *map(str, beside))))
-    return _told(closed[0], "read and write"), (
+    return _describe(closed[0], "read and write"), (
         f"Run every process of the node as one user: this one as {owner}, or all as {user}, after "
         f'{" && ".join(commands)}. Several users need a common group and OPTIONS["mode"] = "0660".'
     )
 
 
-def _told(path: Path, what: str) -> str:
+def _describe(path: Path, what: str) -> str:
     found = path.stat()
     return (
         f"{path} belongs to {_name(found.st_uid)} (mode {S_IMODE(found.st_mode):04o}), and {_name(os.geteuid())}, "

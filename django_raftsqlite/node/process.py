@@ -20,14 +20,14 @@ from .api import NOBODY, UNLIMITED, Allowance, Author, Backend, BackendSession, 
 from .backends import Backends, left
 from .clock_file import host_time
 from .exactly_once import Origin, RequestSender
-from .group.staleness import ASK_AT
+from .group.staleness import REFRESH_SHARE
 from .status_types import NodeStatus
 from .telemetry import tracing
 from .telemetry.clocks import LogTime, uptime
 from .watcher import TurnWatcher
 
 LOST = "the write was committed, but its rows (over 64 KiB) were lost with the leader that first sent it"
-FOLLOW_EVERY = 250
+FOLLOW_INTERVAL_MS = 250
 """Milliseconds between two looks at the host's clock."""
 
 
@@ -42,7 +42,7 @@ class ProcessNode:
     def __init__(self, config: NodeConfig, backends: Backends | None = None) -> None:
         self.config = config
         self._backends = Backends(config) if backends is None else backends
-        self.settling = RequestSender(config, self._backends)
+        self.request_sender = RequestSender(config, self._backends)
         self.watcher = TurnWatcher(self._backends)
         self._ordered: ProcessNode | None = None
         self.before_close: list[Callable[[], object]] = []
@@ -53,7 +53,7 @@ class ProcessNode:
     @property
     def origin(self) -> Origin:
         """The origin under which this process numbers its requests."""
-        return self.settling.origin
+        return self.request_sender.origin
 
     @property
     def readers(self) -> ReaderPool:
@@ -97,8 +97,10 @@ class ProcessNode:
         fences: Sequence[Fence] = (),
     ) -> Result:
         """See Node."""
-        encode = self.settling.encoder((statement,), None, pragmas, solo=solo, definitions=definitions, fences=fences)
-        outcome = self.settling.settle(encode, solo=solo, deadline=monotonic() + timeout)
+        encode = self.request_sender.encoder(
+            (statement,), None, pragmas, solo=solo, definitions=definitions, fences=fences
+        )
+        outcome = self.request_sender.settle(encode, solo=solo, deadline=monotonic() + timeout)
         if outcome.result is None:
             raise OperationalError(LOST)
         return outcome.result
@@ -113,18 +115,18 @@ class ProcessNode:
         fences: Sequence[Fence] = (),
     ) -> list[list[Answer]]:
         """See Node."""
-        encode = self.settling.encoder(
+        encode = self.request_sender.encoder(
             statements, None, {}, solo=False, definitions=definitions, groups=groups, fences=fences
         )
-        outcome = self.settling.settle(encode, solo=False, deadline=monotonic() + timeout)
+        outcome = self.request_sender.settle(encode, solo=False, deadline=monotonic() + timeout)
         if outcome.groups is None:
             raise OperationalError(LOST)
         return outcome.groups
 
-    def ask_lock(self, wish: LockRequest, *, timeout: float, claim: bytes | None = None) -> tuple[int, str]:
+    def request_lock(self, request: LockRequest, *, timeout: float, claim: bytes | None = None) -> tuple[int, str]:
         """See Node."""
-        sent, deadline = SentLockRequest(wish), monotonic() + timeout
-        outcome = self.settling.settle(lambda _id, _low_water: sent, solo=False, deadline=deadline, lease=claim)
+        sent, deadline = SentLockRequest(request), monotonic() + timeout
+        outcome = self.request_sender.settle(lambda _id, _low_water: sent, solo=False, deadline=deadline, lease=claim)
         assert outcome.result is not None
         token, who = outcome.result.rows[0]
         return int(token or 0), str(who)
@@ -161,9 +163,9 @@ class ProcessNode:
         if nowait and not self.origin.opened:
             # To open it may take as long as the lease is another's, which is to be told at once. And COMMIT could not
             # open it: that waits for the lease to end.
-            self._backends.ask(begin, deadline).rollback()
-        self.settling.need_origin(deadline)
-        return Session(self._backends, self.settling, self._backends.ask(begin, deadline), pragmas)
+            self._backends.call_idempotent(begin, deadline).rollback()
+        self.request_sender.need_origin(deadline)
+        return Session(self._backends, self.request_sender, self._backends.call_idempotent(begin, deadline), pragmas)
 
     def require_content(self) -> None:
         """See Backend. A process that has read need not ask."""
@@ -180,30 +182,38 @@ class ProcessNode:
 
     def read_barrier(self, *, timeout: float) -> None:
         """See Node."""
-        self._backends.ask(lambda backend, left: backend.read_barrier(timeout=left), monotonic() + timeout)
+        self._backends.call_idempotent(
+            lambda backend, left: backend.read_barrier(timeout=left), monotonic() + timeout
+        )
 
     def limit_staleness(self, limit: float, *, timeout: float) -> None:
         """See Node. The backend's last answer is kept, so that most reads ask nobody."""
         asked = boottime()
-        if asked - self._as_of > limit * ASK_AT:
+        if asked - self._as_of > limit * REFRESH_SHARE:
             deadline = monotonic() + timeout
-            age = self._backends.ask(lambda backend, left: backend.staleness(limit, timeout=left), deadline)
+            age = self._backends.call_idempotent(
+                lambda backend, left: backend.staleness(limit, timeout=left), deadline
+            )
             self._as_of = max(self._as_of, asked - age)
 
     def reach(self, lineage: bytes, version: int, *, timeout: float) -> bool:
         """See Node."""
         deadline = monotonic() + timeout
-        return self._backends.ask(lambda backend, left: backend.reach(lineage, version, timeout=left), deadline)
+        return self._backends.call_idempotent(
+            lambda backend, left: backend.reach(lineage, version, timeout=left), deadline
+        )
 
     def wait_for_entry(self, index: int, *, timeout: float) -> int:
         """See Backend."""
         deadline = monotonic() + timeout
-        return self._backends.ask(lambda backend, left: backend.wait_for_entry(index, timeout=left), deadline)
+        return self._backends.call_idempotent(
+            lambda backend, left: backend.wait_for_entry(index, timeout=left), deadline
+        )
 
     def claim_backup(self, name: bytes, *, timeout: float) -> None:
         """See Backend."""
         deadline = monotonic() + timeout
-        self._backends.ask(lambda backend, left: backend.claim_backup(name, timeout=left), deadline)
+        self._backends.call_idempotent(lambda backend, left: backend.claim_backup(name, timeout=left), deadline)
 
     def restore(self, path: Path, *, timeout: float, told: Callable[[int], object] = lambda _: None) -> bytes:
         """Put the content of a file that :func:`~..sqlite.restoring.prepare` made in the place of the whole group's.
@@ -215,7 +225,7 @@ class ProcessNode:
         lineage = os.urandom(16)
         sent = send_file(path, lineage, told)
         try:
-            self.settling.settle(lambda _id, _low_water: sent, solo=True, deadline=monotonic() + timeout)
+            self.request_sender.settle(lambda _id, _low_water: sent, solo=True, deadline=monotonic() + timeout)
         except StatementError as error:
             raise OperationalError(f"nothing was restored: {error}") from error
         return lineage
@@ -231,13 +241,13 @@ class ProcessNode:
         the group's time until it hears from another member.
         """
         if writes:
-            self.settling.need_origin(monotonic() + self.config.timeout)
+            self.request_sender.need_origin(monotonic() + self.config.timeout)
         clock = self._log_time
         if clock is None:
             begun = int(self.status().get("log_time", 0))  # a host of an older release does not tell it
             clock = self._log_time = LogTime(lambda: max(begun, self._newest_time()))
         if (elapsed := uptime()) >= self._follow_at:
-            self._follow_at = elapsed + FOLLOW_EVERY
+            self._follow_at = elapsed + FOLLOW_INTERVAL_MS
             clock.advance(host_time(self.config.folder))
         return clock.now()
 
@@ -250,8 +260,10 @@ class ProcessNode:
 
     def figures(self) -> dict[str, Any]:
         """See Node; this process's own counts are reported first."""
-        self._backends.tell_notes()
-        return self._backends.ask(lambda backend, _left: backend.figures(), monotonic() + self.config.timeout)
+        self._backends.flush_notes()
+        return self._backends.call_idempotent(
+            lambda backend, _left: backend.figures(), monotonic() + self.config.timeout
+        )
 
     def note(self, what: str, count: int = 1) -> None:
         """See Node. The host gets it within seconds."""
@@ -266,9 +278,9 @@ class ProcessNode:
             while self.before_close:
                 self.before_close.pop()()
             self.watcher.close()
-            self._backends.close(self._farewell)
+            self._backends.close(self._close_origins)
 
-    def _farewell(self, backend: Backend) -> None:
+    def _close_origins(self, backend: Backend) -> None:
         for node in (self, self._ordered):
             if node is not None and node.origin.opened:
                 backend.close_origin(node.origin.id)
@@ -278,10 +290,10 @@ class Session:
     """A :class:`~django_raftsqlite.node.api.WriteSession`: a backend's, whose COMMIT survives that backend."""
 
     def __init__(
-        self, backends: Backends, settling: RequestSender, session: BackendSession, pragmas: Mapping[str, int]
+        self, backends: Backends, request_sender: RequestSender, session: BackendSession, pragmas: Mapping[str, int]
     ) -> None:
         self._backends = backends
-        self._settling = settling
+        self._request_sender = request_sender
         self._session = session
         self._pragmas = pragmas
 
@@ -324,9 +336,9 @@ class Session:
         """See WriteSession."""
         session, pragmas = self._session, self._pragmas
         solo = pragmas.get("foreign_keys", 1) == 0
-        encode = self._settling.encoder(statements, session.base, pragmas, solo=solo, fences=fences)
+        encode = self._request_sender.encoder(statements, session.base, pragmas, solo=solo, fences=fences)
         try:
-            self._settling.settle(encode, solo=solo, deadline=monotonic() + timeout, session=session)
+            self._request_sender.settle(encode, solo=solo, deadline=monotonic() + timeout, session=session)
         except (StatementError, Moved):
             raise
         except BaseException:

@@ -43,11 +43,13 @@ class Protocol:
     ``speaks`` are the oldest and the newest version of this node. Loop thread, but for that and :attr:`used`.
     """
 
-    def __init__(self, address: str, speaks: tuple[int, int], host: Host, raft: RaftPort, core: LeaderClient) -> None:
+    def __init__(
+        self, address: str, supported: tuple[int, int], host: Host, raft: RaftPort, leader_client: LeaderClient
+    ) -> None:
         self._host = host
         self._raft = raft
-        self._core = core
-        self.speaks = speaks
+        self._leader_client = leader_client
+        self.supported = supported
         self._address = address
         self._raised: tuple[int, int] | None = None
 
@@ -63,11 +65,11 @@ class Protocol:
         wanted = self._common()
         if wanted > self.used and self._raised != (view.term, wanted):
             self._raised = view.term, wanted
-            self._core.leader.use_protocol(wanted, lambda: self._confirm(wanted))
+            self._leader_client.leader.use_protocol(wanted, lambda: self._confirm(wanted))
 
     def _common(self) -> int:
         """The newest version that all members speak; 0 while one is not heard."""
-        return min((newest or 0 for newest in self._spoken().values()), default=0)
+        return min((newest or 0 for newest in self._supported_by_members().values()), default=0)
 
     def _confirm(self, wanted: int) -> bool:
         """Whether all members still speak it. A node may have been admitted since; then it is tried again."""
@@ -77,28 +79,34 @@ class Protocol:
         self._raft.expect_protocol(wanted)
         return True
 
-    def lacking(self, protocol: int) -> dict[str, int | None]:
+    def blockers(self, protocol: int) -> dict[str, int | None]:
         """Why the group does not use this version: the members that do not speak it, and the newest that each of them
         speaks, None where it was not heard of."""
         if self.used >= protocol:
             return {}
         return {
-            member: newest for member, newest in sorted(self._spoken().items()) if newest is None or newest < protocol
+            member: newest
+            for member, newest in sorted(self._supported_by_members().items())
+            if newest is None or newest < protocol
         }
 
     def status(self) -> dict[str, Any]:
         """For the node's status."""
-        return {"used": self.used, "speaks": list(self.speaks), "waits_for": in_words(self.lacking(self.speaks[1]))}
-
-    def _spoken(self) -> dict[str, int | None]:
-        heard = self._core.heard()
         return {
-            member: self.speaks[1] if member == self._address else _newest(heard.get(member))
+            "used": self.used,
+            "speaks": list(self.supported),
+            "waits_for": describe_blockers(self.blockers(self.supported[1])),
+        }
+
+    def _supported_by_members(self) -> dict[str, int | None]:
+        heard = self._leader_client.reports()
+        return {
+            member: self.supported[1] if member == self._address else _newest(heard.get(member))
             for member in self._raft.view.members.by_address
         }
 
 
-def in_words(lacking: Mapping[str, int | None]) -> list[str]:
+def describe_blockers(lacking: Mapping[str, int | None]) -> list[str]:
     """Return them in words."""
     return [
         f"{member} has not been heard from" if newest is None else f"{member} speaks {newest} at most"

@@ -15,7 +15,7 @@ import apsw
 
 from ..common.unhooked import UnhookedConnection
 from ..exceptions import OperationalError
-from ..raft.bootstrap import begin_anew, decided, note_decision
+from ..raft.bootstrap import decided, note_decision, reset_to_single_voter
 from ..raft.bootstrap import readdress as known_at
 from ..raft.consensus import find_mismatch, payload_of
 from ..raft.inquiry import who_answers
@@ -84,7 +84,7 @@ class Plan:
                     _decide(config, log, self.fails)
                 state = _state(config.name)
                 item = Item(ItemKind.LINEAGE, secrets.token_bytes(16))
-                members = begin_anew(
+                members = reset_to_single_voter(
                     log,
                     config.address,
                     self.others,
@@ -275,7 +275,7 @@ def _decide(config: NodeConfig, log: RaftLog, fails: StuckRequest) -> None:
             aborts = aborts_in((each.index, each.payload) for each in (verdict.carried if verdict else ()))
             machine.apply(fails.index, fails.term, fails.payload, failed=fails.position, aborts=aborts)
             machine.sync()
-            whole = machine.file.fold()
+            whole = machine.file.merge_wal()
         finally:
             machine.close()
     except (NodeFault, apsw.Error, OSError) as error:

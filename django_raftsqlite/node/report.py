@@ -19,7 +19,7 @@ from .group.aborts import Aborts
 from .group.leader_client import LeaderClient
 from .group.lease import LeaseQueue
 from .group.preference import Preference, critical_zones, is_short_lived, priority_of
-from .group.transactions import FIELDS, Transactions, tellers
+from .group.transactions import FIELDS, Transactions, reporting_members
 from .integrity.divergence import Divergence
 from .integrity.note import FileNote
 from .integrity.suspect import FileHealth
@@ -33,8 +33,8 @@ from .telemetry.catching_up import CatchingUp
 from .telemetry.measures import Measures
 
 QUEUE_SHOWN = 20
-LATELY = 2.0
-COPY_AFTER = 300.0
+RECENT_SECONDS = 2.0
+COPY_AFTER_SECONDS = 300.0
 """Seconds after which a node that is stuck asks for a copy of a member that has applied what it cannot."""
 
 
@@ -45,14 +45,14 @@ class Report:
         self,
         config: NodeConfig,
         driver: RaftDriver,
-        core: LeaderClient,
+        leader_client: LeaderClient,
         applier: Applier,
         *,
-        turns: LeaseQueue,
+        lease_queue: LeaseQueue,
         transactions: Transactions,
         upkeep: Upkeep,
         archiver: Archiver | None,
-        trust: FileHealth,
+        file_health: FileHealth,
         divergence: Divergence,
         verification: Verification,
         busy: Busy,
@@ -68,13 +68,13 @@ class Report:
     ) -> None:
         self._config = config
         self._driver = driver
-        self._core = core
+        self._leader_client = leader_client
         self._applier = applier
-        self._turns = turns
+        self._lease_queue = lease_queue
         self._transactions = transactions
         self._upkeep = upkeep
         self._archiver = archiver
-        self._trust = trust
+        self._file_health = file_health
         self._divergence = divergence
         self._verification = verification
         self._busy = busy
@@ -94,12 +94,12 @@ class Report:
         state = self._applier.state
         transactions = self._transactions_by_member()
         upkeep = self._upkeep.status(view)
-        measures = self._measures.status(self._core.peers.values())
+        measures = self._measures.status(self._leader_client.peers.values())
         tls = self._driver.certificates
         members = [self._member(member, view) for member in view.members]
         # These parts return untyped dicts.
         protocol: Any = self._protocol.status()
-        locks: Any = self._applier.locks().plain()
+        locks: Any = self._applier.locks().to_builtins()
         archive: Any = None if self._archiver is None else self._archiver.status(view)
         return {
             "node": self._config.address,
@@ -107,7 +107,7 @@ class Report:
             "role": self._role(view),
             "reason": self._host.failed or view.reason,
             "removed": self._driver.removed is not None,
-            "suspect": self._trust.suspect,
+            "suspect": self._file_health.suspect,
             "stuck": self._stuck(),
             "undecided": self._aborts.undecided(view),
             "aborted": self._aborts.latest,
@@ -125,7 +125,7 @@ class Report:
             "lineage": state.base.lineage.hex(),
             "digest": state.digest.hex(),
             "protocol": protocol,
-            "applying": _plain(self._busy.here()),
+            "applying": _applying_status(self._busy.here()),
             "wal_bytes": self._applier.wal_bytes,
             "oldest_snapshot": self._snapshot_age(),
             "members": members,
@@ -135,7 +135,7 @@ class Report:
             "problem": view.problem,
             "host": {"pid": os.getpid(), "reluctant": self._config.reluctant},
             "lease": self.at_work(),
-            "waiting": len(self._core.leader.sequencer) + len(self._turns),
+            "waiting": len(self._leader_client.leader.sequencer) + len(self._lease_queue),
             "queue": self._queue(),
             "transactions": [
                 _transaction(address, row) for address in sorted(transactions) for row in transactions[address]
@@ -167,24 +167,26 @@ class Report:
 
     def at_work(self) -> str | None:
         """Return the transaction that holds the write lease. Other members' reports are up to half a second old."""
-        holder = self._core.leader.sequencer.holder
-        if self._turns.holder is not None or holder is None or holder.source == self._config.address:
-            return self._turns.who()
-        told: str | None = self._core.peers.get(holder.source, {}).get("turn")
+        holder = self._leader_client.leader.sequencer.holder
+        if self._lease_queue.holder is not None or holder is None or holder.source == self._config.address:
+            return self._lease_queue.who()
+        told: str | None = self._leader_client.peers.get(holder.source, {}).get("turn")
         return told
 
     def _queue(self) -> list[str]:
         """Return who waits for the write lease: this node's own transactions, and on the leader also other nodes."""
         others = [
-            claim.who for claim in self._core.leader.sequencer.waiting() if claim.source != self._config.address
+            claim.who
+            for claim in self._leader_client.leader.sequencer.waiting()
+            if claim.source != self._config.address
         ]
-        return [*self._turns.waiting(), *others][:QUEUE_SHOWN]
+        return [*self._lease_queue.waiting(), *others][:QUEUE_SHOWN]
 
     def _transactions_by_member(self) -> dict[str, list[tuple[Any, ...]]]:
         """Return the transactions of each member that reports them."""
-        heard = self._core.heard()
-        others = {peer: heard[peer]["transactions"] for peer in tellers(heard)}
-        return {self._config.address: self._transactions.plain(), **others}
+        heard = self._leader_client.reports()
+        others = {peer: heard[peer]["transactions"] for peer in reporting_members(heard)}
+        return {self._config.address: self._transactions.to_report(), **others}
 
     def _role(self, view: RaftView) -> str:
         if self._host.failed:
@@ -198,7 +200,7 @@ class Report:
         """Return a member as this node knows it. The member's own report is up to half a second old."""
         address = member.address
         own = address == self._config.address
-        told = {**self.progress(), "heard": monotonic()} if own else self._core.peers.get(address, {})
+        told = {**self.progress(), "heard": monotonic()} if own else self._leader_client.peers.get(address, {})
         applied = told.get("applied")
         space: Any = self._disk_space.of_member(address, told.get("space") or {})
         role = "leader" if address == view.leader else "unknown" if view.leader is None else "follower"
@@ -236,7 +238,7 @@ class Report:
             "version": state.base.version,
             "digest": state.digest.hex(),
             "failed": self._host.failed,
-            "suspect": self._trust.suspect,
+            "suspect": self._file_health.suspect,
             "stuck": self._stuck(),
             "abort": self._aborts.standing,
             "state": [state.at, state.digest],
@@ -245,12 +247,12 @@ class Report:
             "touched": self._note.touched,
             **self._preference.progress(),
             "speaks": self._config.protocols[1],
-            "turn": self._turns.who(),
-            "transactions": self._transactions.plain(),
+            "turn": self._lease_queue.who(),
+            "transactions": self._transactions.to_report(),
             "receiving": self._upkeep.receiving,
             "lacking": sorted(self._driver.view.awaits_copies),
-            "archive": None if self._archiver is None else self._archiver.told(self._driver.view),
-            "applying": _plain(self._busy.here()),
+            "archive": None if self._archiver is None else self._archiver.report(self._driver.view),
+            "applying": _applying_status(self._busy.here()),
             "log_bytes": self._driver.log_bytes,
             **self._measures.progress(),
             "space": self._disk_space.report,
@@ -258,17 +260,17 @@ class Report:
 
     def _wanted_copy(self) -> int | None:
         """Return the lowest log index that a copy of the database must have, or None if this node needs no copy."""
-        if self._trust.wants_copy() and self._driver.halted:
+        if self._file_health.wants_copy() and self._driver.halted:
             return self._upkeep.useful_from
         stuck = self._applier.stuck
-        if stuck is not None and monotonic() - stuck.since > COPY_AFTER:
+        if stuck is not None and monotonic() - stuck.since > COPY_AFTER_SECONDS:
             return self._driver.installable_from
         return None
 
 
 def _commit_index(told: Message, view: RaftView) -> int:
     """Return the commit index at the time of a member's last report, or the current one if that report is old."""
-    lately = monotonic() - float(told["heard"]) < LATELY
+    lately = monotonic() - float(told["heard"]) < RECENT_SECONDS
     return int(told["commit"]) if lately and "commit" in told else view.commit_index
 
 
@@ -296,7 +298,7 @@ def _verification(verified: Any) -> VerificationStatus | None:
     return status
 
 
-def _plain(applying: Applying | None) -> ApplyingStatus | None:
+def _applying_status(applying: Applying | None) -> ApplyingStatus | None:
     if applying is None:
         return None
     return {"index": applying.index, "seconds": applying.seconds, "statement": applying.statement}

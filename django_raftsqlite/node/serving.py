@@ -56,7 +56,7 @@ class Serving:
         self,
         config: NodeConfig,
         driver: RaftDriver,
-        core: LeaderClient,
+        leader_client: LeaderClient,
         applier: Applier,
         note: FileNote,
         *,
@@ -67,20 +67,20 @@ class Serving:
     ) -> None:
         self._config = config
         self._driver = driver
-        self._core = core
+        self._leader_client = leader_client
         self._applier = applier
         self._note = note
         self._host = host
         self._clock = clock
         self._unavailable = unavailable
         self._read_gate = ReadGate(note, applier.applied)
-        self._start_gate = StartGate(driver, core, applier.applied, note, takes_over=takes_over)
+        self._start_gate = StartGate(driver, leader_client, applier.applied, note, takes_over=takes_over)
         self._had_leader = False
         self._outage: Outage | None = Outage(clock.now(), inf, quorum=False)
 
     def begin(self) -> None:
         """Begin to look for a leader, now that the log is open."""
-        self._read_gate.begin(self._config.address, self._driver, self._core.barrier)
+        self._read_gate.begin(self._config.address, self._driver, self._leader_client.barrier)
         self._start_gate.begin(self._config.address)
         self._outage = None
         self.on_view(self._driver.view)
@@ -115,7 +115,7 @@ class Serving:
     def availability(self) -> Availability:
         """Return whether a write can expect an answer. Unlike :meth:`countdown`, this notices a silent leader."""
         view = self._driver.view
-        if self._cannot_apply() or self._core.suspect is not None or self.seconds_for_leader(0.0) <= 0:
+        if self._cannot_apply() or self._leader_client.suspect is not None or self.seconds_for_leader(0.0) <= 0:
             return "down"
         heard = self._outage is None and not self._driver.leader_silent
         if view.role == "leader":
@@ -149,7 +149,9 @@ class Serving:
 
     def require_leader(self, what: str, timeout: float) -> None:
         """Raise Unavailable, which says ``what`` did not happen, if it is of no use to wait for a leader."""
-        if self.seconds_for_leader(timeout) <= 0 and self._core.suspect is None:  # that has an error of its own
+        if (
+            self.seconds_for_leader(timeout) <= 0 and self._leader_client.suspect is None
+        ):  # that has an error of its own
             raise self._unavailable(what)
 
     # ---- local reads

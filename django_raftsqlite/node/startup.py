@@ -9,7 +9,7 @@ from pathlib import Path
 import apsw
 
 from ..exceptions import OperationalError
-from ..raft.config import LINGER, RaftConfig
+from ..raft.config import LINGER_SECONDS, RaftConfig
 from ..sqlite import forking, room
 from ..sqlite.machine import StateMachine
 from . import adoption
@@ -70,7 +70,7 @@ def open_machine(
 
 def _warn_of_room(config: NodeConfig) -> None:
     with suppress(OSError):  # what matters of that will be told by the first entry
-        problem = room.lacking(config.name)
+        problem = room.temporary_space_warning(config.name)
         if problem is not None:
             logger.warning(
                 "node %s: %s. Free some space there, or name another directory in the environment variable "
@@ -88,7 +88,7 @@ def _open(config: NodeConfig, suspect: str | None) -> tuple[StateMachine, str | 
             mode=config.mode,
             durable=config.durable,
             page_size=config.page_size,
-            speaks=config.protocols[1],
+            supported=config.protocols[1],
         )
 
     try:
@@ -138,7 +138,7 @@ def raft_config(config: NodeConfig, protocol: int, *, unlogged: int) -> RaftConf
         join=config.join,
         learner=config.learner,
         readmit=config.readmit,
-        linger=0.0 if config.holds_cache else LINGER,
+        linger=0.0 if config.holds_cache else LINGER_SECONDS,
         seeks=config.discovery is not None,
         second_secret=config.second_secret,
         # Nobody can dial a closed node, and a database that is being taken over is not a lost disk.

@@ -105,7 +105,7 @@ class Applied:
             self._index = index
             self._changed.notify_all()
 
-    def look_again(self) -> None:
+    def recheck(self) -> None:
         """Wake those who wait: what they need may be there although nothing was applied."""
         with self._changed:
             self._changed.notify_all()

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from ..common.clock import monotonic
 from ..exceptions import OperationalError
-from .backends import RETRY, Backends
+from .backends import RETRY_SECONDS, Backends
 
 POLL_SECONDS = 0.5
 """How long one question to the host stays open."""
@@ -53,12 +53,12 @@ class TurnWatcher:
     def _run(self) -> None:
         while self._is_needed():
             try:
-                transaction = self._backends.ask(
+                transaction = self._backends.call_idempotent(
                     lambda backend, left: backend.next_to_step_aside(self.id, timeout=left),
                     monotonic() + POLL_SECONDS,
                 )
             except OperationalError:  # there is no host, so nobody has a turn
-                time.sleep(RETRY)
+                time.sleep(RETRY_SECONDS)
                 continue
             if (step_aside := self._watched.get(transaction)) is not None:
                 threading.Thread(target=step_aside, name="raftsqlite-step-aside", daemon=True).start()

@@ -62,8 +62,8 @@ class Admission:
     def __init__(self, config: RaftConfig, log: RaftLog) -> None:
         self._config = config
         self._log = log
-        self.told_leader = ""
-        self._told: str | None = None
+        self.reported_leader = ""
+        self._reported_problem: str | None = None
         self.problem: str | None = None
         self.named: frozenset[str] = frozenset()
         self.search: str | None = None
@@ -86,12 +86,14 @@ class Admission:
         """This log knows of nothing but its own beginning."""
         return not self.admitted_at and self._log.members.founding
 
-    def asks(self) -> dict[str, Any] | None:
+    def join_request(self) -> dict[str, Any] | None:
         """The question to be let in, if there is one to be asked."""
         if not self.waiting or self.removed is not None:
             return None
         if self.estranged and not self._config.readmit:
-            self._tell('this node\'s disk is not the one that the cluster knows, and OPTIONS["readmit"] is off')
+            self._report_problem(
+                'this node\'s disk is not the one that the cluster knows, and OPTIONS["readmit"] is off'
+            )
             return None
         # A node that found the group through DNS may never have been a member, so it must not claim to return.
         again = self.estranged and not self._config.seeks
@@ -109,27 +111,27 @@ class Admission:
             }
         if self.waiting:
             known |= self.named
-        if self.told_leader:
-            known.add(self.told_leader)
+        if self.reported_leader:
+            known.add(self.reported_leader)
         return frozenset(known - {self._config.address})
 
     def introduce(self, leader: str) -> None:
         """Accept sessions with a leader that a member has named, if this log does not know it as a member."""
-        self.told_leader = "" if leader in self._log.members else leader
+        self.reported_leader = "" if leader in self._log.members else leader
 
     def review_introduction(self, *, led_by_member: bool) -> None:
         """Forget the named leader once the log decides about it, so that it gets no session after its removal."""
-        if self.told_leader and not self.waiting and (led_by_member or self.told_leader in self._log.members):
-            self.told_leader = ""
+        if self.reported_leader and not self.waiting and (led_by_member or self.reported_leader in self._log.members):
+            self.reported_leader = ""
 
     def on_reply(self, message: dict[str, Any]) -> bool:
-        """An answer to :meth:`asks`; True when this node is admitted, which is on the disk after the next sync."""
+        """An answer to :meth:`join_request`; True when this node is admitted, which is on the disk after the next sync."""
         if not self.waiting:
             return False
         if not message["index"]:
-            self.told_leader = message["leader"] or self.told_leader
+            self.reported_leader = message["leader"] or self.reported_leader
             if message["refused"]:
-                self._tell(f"the cluster does not admit this node: {message['refused']}")
+                self._report_problem(f"the cluster does not admit this node: {message['refused']}")
             return False
         log = self._log
         log.set_meta(CLUSTER, message["cluster"])
@@ -179,7 +181,7 @@ class Admission:
             )
         self.leave(reason)
 
-    def give_up_founding(self) -> bool:
+    def abandon_founding(self) -> bool:
         """This node has met a member of a group that has begun. Return whether it asks for admission from now on.
 
         That group does not tell a founder to do so if it already expects it, as after `raft add`.
@@ -207,8 +209,8 @@ class Admission:
             logger.warning("%s", search)
         self.named, self.search = named, search
 
-    def _tell(self, problem: str) -> None:
+    def _report_problem(self, problem: str) -> None:
         self.problem = problem
-        if problem != self._told:
-            self._told = problem
+        if problem != self._reported_problem:
+            self._reported_problem = problem
             logger.warning("%s", problem)

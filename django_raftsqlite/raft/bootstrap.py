@@ -64,7 +64,7 @@ def leads_to_all(log: RaftLog) -> bool:
 def note_decision(log: RaftLog, index: int) -> None:
     """The state after entry ``index`` is about to be another one than the log leads to.
 
-    Until :func:`begin_anew` has followed the node must not run, since the others of its group would apply that entry.
+    Until :func:`reset_to_single_voter` has followed the node must not run, since the others of its group would apply that entry.
     """
     log.set_meta(_DECIDED, b"%d" % index)
     log.sync()
@@ -116,7 +116,9 @@ def readdress(log: RaftLog, addresses: Mapping[str, str], address: str) -> Membe
     return log.members
 
 
-def begin_anew(log: RaftLog, address: str, others: Collection[str], payload: bytes, *, behind: int = 0) -> Members:
+def reset_to_single_voter(
+    log: RaftLog, address: str, others: Collection[str], payload: bytes, *, behind: int = 0
+) -> Members:
     """Make the log that of a new group with this member as the only voter, and ``others`` as newcomers.
 
     For a group that has lost its quorum for good; only while the node is stopped.

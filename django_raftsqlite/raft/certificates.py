@@ -17,8 +17,8 @@ from .handshake import Certificate
 
 logger = logging.getLogger("django_raftsqlite.raft")
 
-LOOK_EVERY = 1.0
-RETRY_EVERY = 30.0
+CHECK_INTERVAL_SECONDS = 1.0
+RETRY_INTERVAL_SECONDS = 30.0
 """Seconds after which refused files are tried again although they are the same: they may have become valid."""
 _NO_CHECK_TIME = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which the ssl module has no name."""
@@ -36,7 +36,7 @@ class Certificates:
         self._config = config
         self._paths = [path for path in (config.certificate, config.key, *config.authority) if path is not None]
         self._in_use = self._seen = self._stamps()
-        self._look_at = self._retry_at = 0.0
+        self._check_at = self._retry_at = 0.0
         self.server = tls_context(config, server=True)
         self.client = tls_context(config, server=False)
         self.problem: str | None = None
@@ -49,14 +49,14 @@ class Certificates:
 
         Certificate and key are replaced one after the other, so a mixture of old and new is to be expected.
         """
-        if self.server is None or now < self._look_at:
+        if self.server is None or now < self._check_at:
             return
-        self._look_at = now + LOOK_EVERY
+        self._check_at = now + CHECK_INTERVAL_SECONDS
         stamps = self._stamps()
         if stamps == self._in_use:
             self._seen, self.problem = stamps, None
         elif stamps != self._seen or now >= self._retry_at:
-            self._seen, self._retry_at = stamps, now + RETRY_EVERY
+            self._seen, self._retry_at = stamps, now + RETRY_INTERVAL_SECONDS
             try:
                 self._load()
             except (OSError, ValueError) as error:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from .members import Members
 
-LINGER = 0.008
+LINGER_SECONDS = 0.008
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +45,7 @@ class RaftConfig:
     ``linger``
         Seconds for which what nobody waits for may collect in a burst of writes; see :class:`~.progress.Pace`.
     ``protocols``
-        The oldest protocol version that it speaks, which :meth:`~.driver.RaftDriver.speak` raises, and the newest.
+        The oldest protocol version that it speaks, which :meth:`~.driver.RaftDriver.require_protocol` raises, and the newest.
     """
 
     address: str
@@ -68,7 +68,7 @@ class RaftConfig:
     seeks: bool = False
     second_secret: str | None = field(default=None, repr=False)
     founding_delay: float = 0.0
-    linger: float = LINGER
+    linger: float = LINGER_SECONDS
 
     @property
     def others(self) -> tuple[str, ...]:

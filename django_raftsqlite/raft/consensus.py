@@ -18,7 +18,7 @@ from . import clock
 from .config import RaftConfig
 from .log import CONFIGURATION, MAX_ENTRY, LogFault, RaftLog, StateMismatch
 from .members import Members
-from .motions import Step, commit_to_tell, decode_motion, encode_motion
+from .motions import Step, commit_index_for_follower, decode_motion, encode_motion
 from .outbox import Outbox
 from .pinned import MemberNode, NoPoller, Outlet
 from .progress import BATCH_BYTES, BATCH_ENTRIES, Pace, Progress
@@ -421,7 +421,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         now, soonest = clock.now(), inf
         for peer, progress in self._progress.items():
             entries = self._SyncObj__raftNextIndex[self.nodes[peer]] <= self.log.last_index and progress.open
-            if entries or progress.told < self._SyncObj__raftCommitIndex:
+            if entries or progress.sent_commit < self._SyncObj__raftCommitIndex:
                 left = self._pace.due(peer, progress, entries=entries) - now
                 if left <= 0:
                     self._send_entries(peer, quiet=True)
@@ -582,15 +582,15 @@ class Consensus(SyncObj):  # type: ignore[misc]
         node, progress = self._node(peer), self._progress[peer]
         if node not in self._SyncObj__connectedNodes or (quiet and progress.behind):
             return
-        progress.told, progress.sent_at = self._SyncObj__raftCommitIndex, clock.now()
+        progress.sent_commit, progress.sent_at = self._SyncObj__raftCommitIndex, clock.now()
         while True:
             # The log begins with an entry that is committed, so there is always an entry before.
             start = max(self._SyncObj__raftNextIndex[node], self.log.first_index + 1)
             wanted = progress.open and not progress.behind
             entries = self.log.batch(start, BATCH_BYTES, BATCH_ENTRIES) if wanted else []
-            committed = progress.told
+            committed = progress.sent_commit
             if self.log.motions:
-                committed = commit_to_tell(self.log.motions, committed, start - 1 + len(entries))
+                committed = commit_index_for_follower(self.log.motions, committed, start - 1 + len(entries))
             sent = self._outbox.send(
                 peer,
                 {

@@ -23,7 +23,7 @@ class Listener(Protocol):
     def on_commit(self, index: int, term: int, payload: bytes) -> None:
         """Every committed index from ``applied + 1`` on, in order. An empty payload is an entry of Raft's own."""
 
-    def on_told(self) -> None:
+    def on_commit_announced(self) -> None:
         """Follows :meth:`on_commit`, after the followers were notified of the commit.
 
         This is the place to wake other threads, since they take the interpreter lock from this one.
@@ -63,7 +63,7 @@ class Delivery:
     def __init__(self, listener: Listener) -> None:
         self._listener = listener
         self._reads: dict[int, Done] = {}
-        self._asked = 0
+        self._last_read_id = 0
         self._answers: deque[tuple[Done, int | None]] = deque()
         self.commits: deque[tuple[int, int, bytes]] = deque()
 
@@ -73,8 +73,8 @@ class Delivery:
 
     def read(self, done: Done) -> Done:
         """A read begins; what is returned takes its answer, of which the first counts."""
-        self._asked += 1
-        token = self._asked
+        self._last_read_id += 1
+        token = self._last_read_id
         self._reads[token] = done
         return lambda index: self._answer(token, index)
 
@@ -83,12 +83,12 @@ class Delivery:
         if done is not None:
             self._answers.append((done, index))
 
-    def give_up_reads(self) -> None:
+    def fail_reads(self) -> None:
         """Nobody answers any more: all reads that wait are told so."""
         for token in list(self._reads):
             self._answer(token, None)
 
-    def hand_on_entries(self) -> str | None:
+    def deliver_entries(self) -> str | None:
         """Tell what is committed; what went wrong, if something did."""
         commits = self.commits
         while commits:
@@ -101,7 +101,7 @@ class Delivery:
                 return f"entry {index} could not be handed on: {error!r}"
         return None
 
-    def hand_on_answers(self) -> None:
+    def deliver_answers(self) -> None:
         """Tell the reads that were answered."""
         answers = self._answers
         while answers:

@@ -34,7 +34,7 @@ from .transport import Transport
 
 logger = logging.getLogger("django_raftsqlite.raft")
 
-_SOONER = 0.001
+_RESCHEDULE_MARGIN_SECONDS = 0.001
 """Seconds by which a tick must be due before the timer's time for that to be set again."""
 
 
@@ -72,7 +72,7 @@ class RaftDriver:
         self._applied = applied
         self._applied_term = applied_term
         self._facts = Facts(facts or {}, {FACT: lambda: "" if self._log is None else marks(self._log)})
-        self._speaks = config.protocols[0]
+        self._supported = config.protocols[0]
         self._thread = LoopThread(f"raftsqlite {name or config.address}", self)
         self._log: RaftLog | None = None
         self._replica: Replica | None = None
@@ -80,16 +80,16 @@ class RaftDriver:
         self._timer: asyncio.TimerHandle | None = None
         self._due, self._stalled = 0.0, -inf
         self._delivery = Delivery(listener)
-        self._settle_wanted = self._settling = self._lingers = False
+        self._settle_wanted = self._request_sender = self._lingers = False
         self._stopping = False
-        self._cut_at = 0
+        self._truncate_at = 0
         self.distance = 0.0
         self._failed: RaftView | None = None
         self.mismatch: str | None = None
         self.removed: str | None = None
         self._followed: object = None
         self._closing_transport: asyncio.Task[None] | None = None
-        self._told: tuple[Any, ...] | None = None
+        self._announced_view: tuple[Any, ...] | None = None
         self._changed = asyncio.Event()
 
     # Any thread
@@ -240,21 +240,21 @@ class RaftDriver:
 
     def compact(self, index: int) -> None:
         """Let the log begin at ``index``, from tick to tick. The state after it is on the disk for good."""
-        self._cut_at = max(self._cut_at, index)
+        self._truncate_at = max(self._truncate_at, index)
 
     @property
     def log_bytes(self) -> int:
         """Return the size of the log's entries on disk; 0 if the log is closed."""
-        return self._look(lambda log: log.used_bytes, 0)
+        return self._query_log(lambda log: log.used_bytes, 0)
 
     @property
     def newest_payload(self) -> int:
         """See :attr:`RaftLog.newest_payload`; a number beyond all entries if the log is closed."""
-        return self._look(lambda log: log.newest_payload, 2**62)
+        return self._query_log(lambda log: log.newest_payload, 2**62)
 
     def index_beyond(self, size: int) -> int:
         """See :meth:`RaftLog.index_beyond`; 0 if the log is closed."""
-        return self._look(lambda log: log.index_beyond(size), 0)
+        return self._query_log(lambda log: log.index_beyond(size), 0)
 
     def entries(self, first: int, last: int, size: int) -> list[tuple[int, int, bytes]]:
         """Entries from ``first`` up to ``last`` as (index, term, payload), at least one if there is one, of about
@@ -268,10 +268,10 @@ class RaftDriver:
                     found.append((index, term, payload_of(command)))
             return len(found)
 
-        self._look(read, 0)
+        self._query_log(read, 0)
         return [entry for entry in found if first <= entry[0] <= last]
 
-    def _look(self, question: Callable[[RaftLog], int], otherwise: int) -> int:
+    def _query_log(self, question: Callable[[RaftLog], int], otherwise: int) -> int:
         if self._log is None or self._log.fault is not None:
             return otherwise
         try:
@@ -369,11 +369,11 @@ class RaftDriver:
         return None if transport is None or transport.tls_server is None else transport.certificates
 
     @property
-    def must_cut(self) -> bool:
-        """See :attr:`Membership.must_cut`."""
-        return self._replica is not None and self._failed is None and self._replica.membership.must_cut
+    def must_truncate(self) -> bool:
+        """See :attr:`Membership.must_truncate`."""
+        return self._replica is not None and self._failed is None and self._replica.membership.must_truncate
 
-    def lacks(self, index: int) -> None:
+    def note_unlogged(self, index: int) -> None:
         """See :func:`note_unlogged`."""
         self._with_replica(lambda replica: note_unlogged(replica.log, index))
 
@@ -389,20 +389,20 @@ class RaftDriver:
 
     def expect_protocol(self, protocol: int) -> None:
         """As the leader, admit nobody until the group uses this version of the protocol."""
-        if protocol > self._speaks:
+        if protocol > self._supported:
             self._with_replica(Replica.expect_protocol)
 
-    def speak(self, protocol: int) -> None:
+    def require_protocol(self, protocol: int) -> None:
         """The group uses this version of the protocol from now on: nobody is let in who does not speak it."""
-        if protocol > self._speaks:
-            self._speaks = protocol
+        if protocol > self._supported:
+            self._supported = protocol
             if self._transport is not None:
-                self._transport.speak(protocol)
-            self._with_replica(lambda replica: replica.speak(protocol))
+                self._transport.require_protocol(protocol)
+            self._with_replica(lambda replica: replica.require_protocol(protocol))
             self._with_replica(self._use_flat_file)
 
     def _use_flat_file(self, replica: Replica) -> None:
-        if self._speaks >= FLAT_SINCE and self.config.durable:
+        if self._supported >= FLAT_SINCE and self.config.durable:
             try:
                 replica.log.use_flat_file()
             except OSError as error:
@@ -416,9 +416,9 @@ class RaftDriver:
         """See :meth:`Membership.allow_promotion`."""
         self._routinely(lambda replica: replica.membership.allow_promotion(peers))
 
-    def hinder(self, index: int) -> None:
-        """See :meth:`Installation.hinder`."""
-        self._with_replica(lambda replica: replica.installation.hinder(index))
+    def set_stuck(self, index: int) -> None:
+        """See :meth:`Installation.set_stuck`."""
+        self._with_replica(lambda replica: replica.installation.set_stuck(index))
 
     @property
     def leader_silent(self) -> bool:
@@ -428,16 +428,16 @@ class RaftDriver:
         return replica is not None and not (stalled or replica.leader_alive)
 
     @property
-    def hears_a_quorum(self) -> bool:
+    def has_quorum_contact(self) -> bool:
         """Whether this member leads and heard of a quorum so lately that hardly another one has been elected (Raft
         thesis section 4.2.3). No proof: nothing is safe because of it. Loop thread."""
         replica = self._replica
-        return replica is not None and self._failed is None and replica.hears_a_quorum
+        return replica is not None and self._failed is None and replica.has_quorum_contact
 
     @property
-    def giving_way(self) -> bool:
+    def yielding(self) -> bool:
         """A reluctant leader is about to hand over: for a moment nothing new should be proposed."""
-        return self._replica is not None and self._failed is None and self._replica.handover.giving_way
+        return self._replica is not None and self._failed is None and self._replica.handover.yielding
 
     def fail(self, reason: str) -> None:
         """Stop this member because the layer above cannot continue, as after a fault of the log."""
@@ -453,7 +453,7 @@ class RaftDriver:
         check_members(config, log)
         check_decision(log, self._applied)
         if log.had_motions:
-            self._speaks = max(self._speaks, MOTIONS_SINCE)
+            self._supported = max(self._supported, MOTIONS_SINCE)
         if config.listens:
             lower_switch_interval()
             self._transport = Transport(config, self._identity(log, frozenset(config.others), fresh=True), self)
@@ -492,7 +492,7 @@ class RaftDriver:
             others=others,
             cluster=log.get_meta(CLUSTER) or b"",
             secret=config.secret,
-            protocols=(max(config.protocols[0], self._speaks), config.protocols[1]),
+            protocols=(max(config.protocols[0], self._supported), config.protocols[1]),
             tls=config.certificate is not None,
             facts=self._facts,
             compare=self._differences,
@@ -510,8 +510,8 @@ class RaftDriver:
         replica = self._replica
         parted = parting(self._log, told)
         if parted is None and replica is not None and here.cluster == there.cluster:
-            replica.founding.told_log_end(there.source, *log_end(told))
-            parted = replica.told_commit(there.source, *newest)
+            replica.founding.note_peer_log_end(there.source, *log_end(told))
+            parted = replica.note_peer_commit(there.source, *newest)
         if parted is not None:
             yield Difference(
                 f"the logs of {here.source:.60} and {there.source:.60} diverge after entry {parted[0]}, before "
@@ -527,7 +527,7 @@ class RaftDriver:
         if replica is None or log is None or self._transport is None:
             return
         admission = replica.admission
-        seen = (replica.members, admission.waiting, admission.told_leader, admission.named)
+        seen = (replica.members, admission.waiting, admission.reported_leader, admission.named)
         if seen != self._followed:
             self._followed = seen
             self._transport.follow(self._identity(log, admission.contacts, fresh=admission.begins))
@@ -556,7 +556,7 @@ class RaftDriver:
         finally:
             if self._log is not None:
                 self._log.close()
-        self._delivery.give_up_reads()
+        self._delivery.fail_reads()
 
     async def _hand_over(self, timeout: float) -> None:
         if self._replica is None or timeout <= 0 or self.view.role != "leader":
@@ -635,30 +635,30 @@ class RaftDriver:
 
     def _tick(self) -> None:
         try:
-            self._forgive_stall()
-            self._with_replica(self._cut)
+            self._allow_for_stall()
+            self._with_replica(self._truncate)
             self._with_replica(lambda replica: replica.tick())
             self.distance = 0.0 if self._replica is None else self._replica.distance
             self.settle()
         finally:
-            self._rest()
+            self._schedule_tick()
 
-    def _rest(self) -> None:
+    def _schedule_tick(self) -> None:
         """Let the next tick come when the replica wants it, or a part of the log is to be cut."""
         if self._timer is not None:
             self._timer.cancel()
         replica = self._replica
         if replica is None or self._failed is not None or self._stopping:
             return
-        cuts = replica.first_index < self._cut_at
-        self._due = self.loop.time() + (self.config.heartbeat / 2 if cuts else replica.rest)
+        cuts = replica.first_index < self._truncate_at
+        self._due = self.loop.time() + (self.config.heartbeat / 2 if cuts else replica.next_tick_delay)
         self._timer = self.loop.call_at(self._due, self._tick)
 
-    def _cut(self, replica: Replica) -> None:
-        if replica.first_index < self._cut_at:
-            replica.compact(self._cut_at)
+    def _truncate(self, replica: Replica) -> None:
+        if replica.first_index < self._truncate_at:
+            replica.compact(self._truncate_at)
 
-    def _forgive_stall(self) -> None:
+    def _allow_for_stall(self) -> None:
         """Audit R15: a loop that stood still says so before anything else looks at the time."""
         now = self.loop.time()
         if now - self._due > self.config.heartbeat:
@@ -668,7 +668,7 @@ class RaftDriver:
     def _want_settle(self) -> None:
         if not self._settle_wanted:
             self._settle_wanted = True
-            if not (self._settling or self._thread.calling):  # else one follows anyway
+            if not (self._request_sender or self._thread.calling):  # else one follows anyway
                 self.loop.call_soon(self._settle_if_wanted)
 
     def _settle_if_wanted(self) -> None:
@@ -678,13 +678,13 @@ class RaftDriver:
     def settle(self) -> None:
         """Make durable, send, and deliver what the last events brought about."""
         transport = self._transport
-        self._settling = True
+        self._request_sender = True
         try:
             if transport is not None:
                 transport.cork()
             self._run_calls()
             self._settle_wanted = False
-            self._forgive_stall()
+            self._allow_for_stall()
             if transport is not None:
                 transport.flush()  # entries are on their way while this member's log is made durable
             self._routinely(Replica.flush)
@@ -692,20 +692,20 @@ class RaftDriver:
             eventful = replica is not None and replica.eventful
             if replica is not None and eventful:
                 replica.eventful = False
-                self._routinely(self._look_if_removed)
+                self._routinely(self._check_removal)
                 self._follow_contacts()
                 if replica.log.had_motions:
-                    self.speak(MOTIONS_SINCE)
+                    self.require_protocol(MOTIONS_SINCE)
             self._deliver()
             if replica is not None and (eventful or replica.eventful):
                 self._announce()
-                if self.loop.time() + replica.rest < self._due - _SOONER:
-                    self._rest()
+                if self.loop.time() + replica.next_tick_delay < self._due - _RESCHEDULE_MARGIN_SECONDS:
+                    self._schedule_tick()
             self._expect()
             if transport is not None:
                 transport.uncork()
         finally:
-            self._settling = False
+            self._request_sender = False
             if self._settle_wanted:
                 self.loop.call_soon(self._settle_if_wanted)
 
@@ -713,7 +713,7 @@ class RaftDriver:
         left = replica.announce()
         if left < inf and not self._lingers:
             self._lingers = True
-            self.loop.call_later(max(left, _SOONER), self._lingered)
+            self.loop.call_later(max(left, _RESCHEDULE_MARGIN_SECONDS), self._lingered)
 
     def _lingered(self) -> None:
         self._lingers = False
@@ -723,7 +723,7 @@ class RaftDriver:
         self._thread.run_calls()
         self._listener.on_events()
 
-    def _look_if_removed(self, replica: Replica) -> None:
+    def _check_removal(self, replica: Replica) -> None:
         self.removed = replica.admission.removed
         if self.removed is not None:
             self._fail(self.removed)
@@ -736,15 +736,15 @@ class RaftDriver:
         delivery = self._delivery
         if delivery.commits:
             self._run_calls()  # what came meanwhile may go with what waited for these
-            problem = delivery.hand_on_entries()
+            problem = delivery.deliver_entries()
             if problem is not None:
                 self._fail(problem)
         # After on_commit: the entries that it proposed, if any, have told it as well.
         self._routinely(self._send_what_is_due)
         if self._transport is not None:
             self._transport.flush()
-        self._listener.on_told()
-        delivery.hand_on_answers()
+        self._listener.on_commit_announced()
+        delivery.deliver_answers()
 
     def _announce(self) -> None:
         if self._stopping:
@@ -752,9 +752,9 @@ class RaftDriver:
         assert self._replica is not None
         failed = self._failed
         seen = self._replica.standing.place if failed is None else (failed.role, failed.term)
-        if seen == self._told:
+        if seen == self._announced_view:
             return
-        self._told = seen
+        self._announced_view = seen
         self._changed.set()
         try:
             self._listener.on_view(self.view)

@@ -80,7 +80,7 @@ class Elections:
         self._outbox = outbox
         self._admission = admission
         self._founding = founding
-        self._prevote = prevote
+        self._pre_vote = prevote
         self._reluctance = reluctance
         self._leader_heard = float("-inf")
         self._followed: tuple[str, int] | None = None  # the latest leader and its term, even after a timeout
@@ -108,7 +108,7 @@ class Elections:
         moment = clock.now() - seconds
         return self._raft.log.members.quorum(self._raft.heard_since(moment))
 
-    def told_commit(self, peer: str, index: int, term: int) -> tuple[int, int] | None:
+    def note_peer_commit(self, peer: str, index: int, term: int) -> tuple[int, int] | None:
         """A member of this group has committed entry ``index`` of ``term``.
 
         Nobody who has less may lead from now on. In Raft none would be elected; but people put disks back to old
@@ -156,7 +156,7 @@ class Elections:
         """Record that the leader of ``term`` was heard at ``moment``."""
         self._followed, self._leader_heard = (leader, term), moment
         self._grace_given = False
-        self._prevote.end()
+        self._pre_vote.end()
         self._reluctance.led()
 
     def answered(self) -> None:
@@ -186,7 +186,7 @@ class Elections:
             soon = clock.now() + (raft.election_timeout() - raft.least_timeout) / 2
             raft.election_deadline = min(raft.election_deadline, soon)
 
-    def forgive_stall(self, now: float) -> None:
+    def allow_for_stall(self, now: float) -> None:
         """Give the loop one heartbeat's time to read what the peers sent while it stood still.
 
         Once per silence: a machine that is always late must still hold elections and step down (audit R15).
@@ -218,18 +218,18 @@ class Elections:
                 raft.election_deadline = now + raft.election_timeout()
                 raft.lose_leader()
             return
-        raft.may_campaign = raft.transfer_pending or self._prevote.won
+        raft.may_campaign = raft.transfer_pending or self._pre_vote.won
         if raft.may_campaign or raft.election_deadline >= now or not self._peers.sessions:
             return
         timeout = raft.election_timeout()
         raft.election_deadline = now + timeout
         raft.lose_leader()
         if not self._reluctance.holds_back(now, timeout):
-            self._ask()
+            self._request_pre_votes()
 
-    def _ask(self) -> None:
+    def _request_pre_votes(self) -> None:
         raft, term = self._raft, self._raft.term + 1
-        self._prevote.begin(term)
+        self._pre_vote.begin(term)
         for peer in sorted(self._peers.recognised & raft.log.members.voters):
             question = {
                 "type": "pre_vote",
@@ -241,10 +241,10 @@ class Elections:
 
     def granted(self, peer: str, term: int) -> bool:
         """A peer would vote for this member; whether the election is to begin."""
-        self._prevote.grant(peer, term)
-        if self._prevote.won:
+        self._pre_vote.grant(peer, term)
+        if self._pre_vote.won:
             self._raft.election_deadline = float("-inf")
-        return self._prevote.won
+        return self._pre_vote.won
 
     def answer(self, peer: str, message: Message) -> None:
         """Tell a peer whether this member would vote for it."""

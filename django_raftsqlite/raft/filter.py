@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 
 from .log import MAX_ENTRY
-from .members import ID_BYTES, LONGEST_ADDRESS, MOST
+from .members import ID_BYTES, LONGEST_ADDRESS, MAX_MEMBERS
 
 Message = dict[str, Any]
 
@@ -81,7 +81,7 @@ def _is_address(value: object) -> bool:
 
 
 def _is_addresses(value: object) -> bool:
-    return isinstance(value, list | tuple) and len(value) <= MOST and all(map(_is_address, value))
+    return isinstance(value, list | tuple) and len(value) <= MAX_MEMBERS and all(map(_is_address, value))
 
 
 def _is_id(value: object) -> bool:

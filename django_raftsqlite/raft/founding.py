@@ -61,7 +61,7 @@ class Founding:
             return clock.now() >= self._began + self._config.founding_delay and not self.callers()
         return not self.missing()
 
-    def told_log_end(self, peer: str, term: int, index: int) -> None:
+    def note_peer_log_end(self, peer: str, term: int, index: int) -> None:
         """Note the last entry that a peer named in its handshake."""
         self._log_ends[peer] = (term, index)
 

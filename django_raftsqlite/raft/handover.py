@@ -12,11 +12,11 @@ from . import clock
 from .consensus import Consensus
 from .peers import Peers
 
-HOLD_BACK = 4.0
+HOLD_BACK_TIMEOUTS = 4.0
 """How many election timeouts a reluctant member leaves to the others: a group of its like gets a leader, too."""
 CLOSE = 256
 """How many entries an heir may lack when the leader begins to give way: what a moment without new ones brings it."""
-REST = 10.0
+RETRY_TIMEOUTS = 10.0
 """Election timeouts between two attempts: each costs the group a moment in which it takes nothing."""
 
 
@@ -53,14 +53,14 @@ class Reluctance:
         if not self.reluctant:
             return False
         if self._stands_at is None:
-            self._stands_at = now + (HOLD_BACK - 1) * drawn
+            self._stands_at = now + (HOLD_BACK_TIMEOUTS - 1) * drawn
         return now < self._stands_at
 
-    def giving_way(self, now: float) -> bool:
+    def yielding(self, now: float) -> bool:
         """Whether the leader takes nothing new, so that an heir gets all it has."""
         return self._attempt is not None and now < self._attempt + self.timeout
 
-    def heir(self, now: float, last_index: int, matches: Iterable[tuple[str, int]]) -> str | None:
+    def successor(self, now: float, last_index: int, matches: Iterable[tuple[str, int]]) -> str | None:
         """The peer that is to take over now; for an established leader.
 
         ``matches`` tells how far the peers in reach have the log on their disks.
@@ -73,10 +73,10 @@ class Reluctance:
         if not close:
             self._attempt = None
             return None
-        if self._attempt is None or now >= self._attempt + REST * self.timeout:
+        if self._attempt is None or now >= self._attempt + RETRY_TIMEOUTS * self.timeout:
             self._attempt = now
         match, peer = close[-1]
-        return peer if match == last_index and self.giving_way(now) else None
+        return peer if match == last_index and self.yielding(now) else None
 
     def deposed(self) -> None:
         """This member does not lead."""
@@ -94,27 +94,27 @@ class Handover:
         self._raft = raft
         self._peers = peers
         self._reluctance = reluctance
-        self._wish: tuple[str | None, int, float] | None = None
+        self._request: tuple[str | None, int, float] | None = None
 
     def begin(self, to: str | None) -> None:
         """Leader only: hand over to a voter, or to the most suitable one, within an election timeout.
 
-        Nothing new should be proposed meanwhile (:attr:`giving_way`), so that it gets all there is.
+        Nothing new should be proposed meanwhile (:attr:`yielding`), so that it gets all there is.
         """
-        self._wish = (to, self._raft.term, clock.now() + self._raft.least_timeout)
-        self._go_on()
+        self._request = (to, self._raft.term, clock.now() + self._raft.least_timeout)
+        self._advance()
 
     def tick(self, now: float) -> None:
         """Let time pass."""
-        self._give_way(now)
-        self._go_on()
+        self._yield_leadership(now)
+        self._advance()
 
-    def _go_on(self) -> None:
-        if self._wish is None:
+    def _advance(self) -> None:
+        if self._request is None:
             return
-        to, term, deadline = self._wish
+        to, term, deadline = self._request
         if not self._raft.is_leader or self._raft.term != term or clock.now() > deadline:
-            self._wish = None
+            self._request = None
         elif to is None:
             self.to_whoever_is_ready()
         elif to in self._peers.recognised:
@@ -137,25 +137,25 @@ class Handover:
     @property
     def under_way(self) -> bool:
         """A voter is to take over, or may be asked to at any time."""
-        return self._wish is not None or (self._raft.is_leader and self._reluctance.reluctant)
+        return self._request is not None or (self._raft.is_leader and self._reluctance.reluctant)
 
     @property
-    def giving_way(self) -> bool:
+    def yielding(self) -> bool:
         """The leader is about to hand over: for a moment nothing new should be proposed."""
         if not self._raft.is_leader:
             return False
-        if self._wish is not None or not self._raft.is_voter:
+        if self._request is not None or not self._raft.is_voter:
             return True
-        return self._reluctance.giving_way(clock.now())
+        return self._reluctance.yielding(clock.now())
 
-    def _give_way(self, now: float) -> None:
+    def _yield_leadership(self, now: float) -> None:
         """Hand a reluctant leader's office to a willing member."""
         if not self._raft.established:
             self._reluctance.deposed()
             return
-        heir = self._reluctance.heir(now, self._raft.last_index, self._matches())
-        if heir is not None:
-            self._raft.transfer(heir)
+        successor = self._reluctance.successor(now, self._raft.last_index, self._matches())
+        if successor is not None:
+            self._raft.transfer(successor)
 
     def _matches(self) -> list[tuple[str, int]]:
         voters = self._raft.log.members.voters

@@ -132,16 +132,16 @@ class Facts(Mapping[str, str]):
 
     def __init__(self, lasting: Mapping[str, str], asked: Mapping[str, Callable[[], str]]) -> None:
         self._lasting = lasting
-        self._asked = asked
+        self._computed = asked
 
     def __getitem__(self, name: str) -> str:
-        return self._asked[name]() if name in self._asked else self._lasting[name]
+        return self._computed[name]() if name in self._computed else self._lasting[name]
 
     def __iter__(self) -> Iterator[str]:
-        return iter({**self._lasting, **self._asked})
+        return iter({**self._lasting, **self._computed})
 
     def __len__(self) -> int:
-        return len({**self._lasting, **self._asked})
+        return len({**self._lasting, **self._computed})
 
 
 class Difference(NamedTuple):
@@ -323,7 +323,7 @@ class Handshake:
         return self._theirs.member
 
     @property
-    def same_group(self) -> bool:
+    def same_cluster(self) -> bool:
         """Whether both are of one group, as far as both know; see :class:`Identity`."""
         return self._theirs is not None and self._theirs.cluster == self._identity.cluster != b""
 
@@ -463,17 +463,17 @@ def _protocols(value: object) -> tuple[int, int]:
     raise HandshakeError("it does not say which versions of the protocol it speaks", tell=True)
 
 
-def _check_protocols(theirs: str, speaks: tuple[int, int], ours: str, spoken: tuple[int, int]) -> None:
-    if speaks[0] <= spoken[1] and spoken[0] <= speaks[1]:
+def _check_protocols(theirs: str, supported: tuple[int, int], ours: str, spoken: tuple[int, int]) -> None:
+    if supported[0] <= spoken[1] and spoken[0] <= supported[1]:
         return
-    (old, least), (new, most) = sorted([(theirs, speaks), (ours, spoken)], key=lambda each: each[1])
+    (old, least), (new, most) = sorted([(theirs, supported), (ours, spoken)], key=lambda each: each[1])
     raise HandshakeError(
         f"upgrade {old} first: it speaks protocol {_versions(least)}, and {new} speaks {_versions(most)}", tell=True
     )
 
 
-def _versions(speaks: tuple[int, int]) -> str:
-    oldest, newest = speaks
+def _versions(supported: tuple[int, int]) -> str:
+    oldest, newest = supported
     return str(newest) if oldest == newest else f"{oldest} to {newest}"
 
 

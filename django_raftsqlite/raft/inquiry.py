@@ -16,7 +16,7 @@ from .frames import FrameDecoder, FrameEncoder, FrameError
 from .handshake import MAGIC, Identity
 from .history import FACT, committed
 
-_PATIENCE = 3.0
+_TIMEOUT_SECONDS = 3.0
 """Seconds for each step (connection, TLS, hello), so that a distant member is not taken for a lost one."""
 
 
@@ -26,11 +26,11 @@ def who_answers(config: RaftConfig, addresses: Collection[str]) -> dict[str, int
     Only hellos are exchanged: no session begins, and neither side proves or changes anything.
     """
     with ThreadPoolExecutor(max_workers=8, thread_name_prefix="raftsqlite inquiry") as pool:
-        answers = zip(addresses, pool.map(lambda address: _ask(config, address), addresses), strict=True)
+        answers = zip(addresses, pool.map(lambda address: _query(config, address), addresses), strict=True)
         return {address: answer[0] for address, answer in answers if answer is not None}
 
 
-def _ask(config: RaftConfig, address: str) -> tuple[int | None] | None:
+def _query(config: RaftConfig, address: str) -> tuple[int | None] | None:
     """Return one member's answer in a tuple; None if nobody answers, or if it is not a member."""
     # Every member says its hello to a node that belongs to no group yet: it may ask to be admitted.
     asks = Identity(
@@ -45,12 +45,12 @@ def _ask(config: RaftConfig, address: str) -> tuple[int | None] | None:
     try:
         with ExitStack() as stack:
             host, port = split_address(address)
-            sock = stack.enter_context(socket.create_connection((host, port), timeout=_PATIENCE))
+            sock = stack.enter_context(socket.create_connection((host, port), timeout=_TIMEOUT_SECONDS))
             context = tls_context(config, server=False)
             if context is not None:
                 sock = stack.enter_context(context.wrap_socket(sock, server_hostname=host))
             sock.sendall(FrameEncoder().encode(asks.hello(address).wire()))
-            decoder, deadline = FrameDecoder(), monotonic() + _PATIENCE
+            decoder, deadline = FrameDecoder(), monotonic() + _TIMEOUT_SECONDS
             while (message := decoder.read()) is None:
                 sock.settimeout(max(deadline - monotonic(), 0.001))
                 data = sock.recv(4096)

@@ -20,7 +20,7 @@ class Installation:
 
     ``halted``: what was handed over last may not have been applied, and nothing more is handed over until a snapshot
     is installed. The member still stores, votes and acknowledges, but leaves leadership to others. It does the same
-    while its state machine cannot apply an entry (:meth:`hinder`), except that entries handed over wait.
+    while its state machine cannot apply an entry (:meth:`set_stuck`), except that entries handed over wait.
     ``under_way``: a snapshot is being installed, and nothing is handed over meanwhile.
     """
 
@@ -41,7 +41,7 @@ class Installation:
         self.halted = True
         self._leave_leading()
 
-    def hinder(self, index: int) -> None:
+    def set_stuck(self, index: int) -> None:
         """The state machine cannot apply the entry ``index``; 0: it can again."""
         self._stuck_at = index
         self._leave_leading()
@@ -78,4 +78,4 @@ class Installation:
     def failed(self) -> None:
         """Continue as before: the state machine's file was not changed."""
         self.under_way = False
-        self._replica.look_around()
+        self._replica.request_flush()

@@ -55,10 +55,10 @@ _SALT = "flat_salt"
 """Key of the salt of the flat file's records that continue the log."""
 _BLOCK_ENTRIES = 64
 _BLOCK_BYTES = 1024 * 1024
-_CUT_ENTRIES = 512
-_CUT_BYTES = 1024 * 1024
+_TRUNCATE_ENTRIES = 512
+_TRUNCATE_BYTES = 1024 * 1024
 """What :meth:`RaftLog.compact` drops at once, so that it keeps no heartbeat waiting."""
-_LOOK_ENTRIES = 20_000
+_SCAN_ENTRIES = 20_000
 _PAGE_BYTES = 4096
 _FRAME_BYTES = _PAGE_BYTES + 24  # a page in the -wal
 _WAL_HEADER_BYTES = 32
@@ -389,12 +389,12 @@ class RaftLog(Journal):  # type: ignore[misc]
             self._unsynced.append(row)
             self.dirty = True
         self.last_index = idx
-        if self.milestones.pass_by(idx, term, checksum):
+        if self.milestones.record(idx, term, checksum):
             self.set_meta(_MILESTONES, self._packed_milestones())
         self._remember((command, idx, term))
-        self._heed(command, idx)
+        self._track_special_entry(command, idx)
 
-    def _heed(self, command: bytes, idx: int) -> None:
+    def _track_special_entry(self, command: bytes, idx: int) -> None:
         """Take note of a new entry that is a configuration or a motion."""
         if command[:1] == CONFIGURATION:
             try:
@@ -554,11 +554,11 @@ class RaftLog(Journal):  # type: ignore[misc]
                 f"the log was to be truncated at {index}, but only {self._commit} is known to be committed"
             )
         rows = self._query(
-            "SELECT idx, length(command) FROM entry WHERE idx < ? ORDER BY idx LIMIT ?", (index, _CUT_ENTRIES)
+            "SELECT idx, length(command) FROM entry WHERE idx < ? ORDER BY idx LIMIT ?", (index, _TRUNCATE_ENTRIES)
         )
         size, first = 0, self.first_index
         for found, length in rows:
-            if size > _CUT_BYTES:
+            if size > _TRUNCATE_BYTES:
                 break
             size, first = size + length, found + 1
         self._write("DELETE FROM entry WHERE idx < ?", (first,))
@@ -618,7 +618,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         """The first index such that the entries before it have ``size`` bytes; or a lower one, to bound the work."""
         last = self.first_index
         for index, length in self._query(
-            "SELECT idx, length(command) FROM entry ORDER BY idx LIMIT ?", (_LOOK_ENTRIES,)
+            "SELECT idx, length(command) FROM entry ORDER BY idx LIMIT ?", (_SCAN_ENTRIES,)
         ):
             last = index
             if size <= 0:

@@ -12,7 +12,7 @@ import msgpack
 from ..common.addresses import parse_address
 
 ID_BYTES = 16
-MOST = 64
+MAX_MEMBERS = 64
 """Members of one group."""
 LONGEST_ADDRESS = 512
 
@@ -131,8 +131,8 @@ class Members:
             raise ChangeRefused(f"{address} is a {member.role} already")
         if member is not None:
             return self._with(replace(m, role=role) if m is member else m for m in self.all)
-        if len(self.all) >= MOST:
-            raise ChangeRefused(f"a cluster has {MOST} members at most")
+        if len(self.all) >= MAX_MEMBERS:
+            raise ChangeRefused(f"a cluster has {MAX_MEMBERS} members at most")
         return self._with([*self.all, Member(address, role, member_id)])
 
     def readmit(self, address: str, member_id: bytes) -> Members:
@@ -175,7 +175,7 @@ class Members:
     def decode(cls, index: int, data: bytes) -> Members:
         """Raises ValueError for what :meth:`encode` cannot have given."""
         try:
-            rows = msgpack.unpackb(data, strict_map_key=True, max_array_len=MOST)
+            rows = msgpack.unpackb(data, strict_map_key=True, max_array_len=MAX_MEMBERS)
             members = tuple(Member(address, Role(role), member_id) for address, role, member_id in rows)
         except (TypeError, ValueError, msgpack.UnpackException) as error:
             raise ValueError(f"the members of entry {index} cannot be read: {error}") from error

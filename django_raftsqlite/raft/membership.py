@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("django_raftsqlite.raft")
 
-ASK_EVERY = 0.2
+JOIN_INTERVAL_SECONDS = 0.2
 """Seconds between two questions to be admitted."""
 INTRODUCE_SECONDS = 2.0
 """Seconds between two messages in which a follower names its leader to another follower."""
@@ -160,7 +160,7 @@ class Membership:
         self._noticed: dict[str, int] = {}
         self._introduced = float("-inf")
         self._requests: dict[bytes, int] = {}
-        self._asked = float("-inf")
+        self._requested_at = float("-inf")
         self.sessions_stale = False
         self.closed_in: int | None = None
         self._promotable: frozenset[str] | None = None
@@ -178,7 +178,7 @@ class Membership:
         changed = make(members)
         for address in changed.by_address.keys() - members.by_address.keys():
             check_address(address)
-        if len(changed.all) > len(members.all) and self.must_cut:
+        if len(changed.all) > len(members.all) and self.must_truncate:
             raise ChangeRefused("the log does not have all of the database yet, and is being truncated", passing=True)
         heard = raft.heard_since(clock.now() - 2 * raft.least_timeout)
         # Of whom the answers will count, so that the change can be committed.
@@ -206,7 +206,7 @@ class Membership:
             raise ChangeRefused(f"the leader is still waiting for an answer from {silent}; try again", passing=True)
 
     @property
-    def must_cut(self) -> bool:
+    def must_truncate(self) -> bool:
         """The database has what never came through the log: the log has to begin after that before anybody joins, so
         that who comes gets a snapshot."""
         return self._log.first_index <= int(self._log.get_meta(UNLOGGED) or 0)
@@ -214,23 +214,23 @@ class Membership:
     def tick(self, now: float) -> None:
         """Let time pass."""
         # A session from before this node recorded its founders proves nothing; it is about to end.
-        if self._peers.strangers and not self.sessions_stale and self._admission.give_up_founding():
+        if self._peers.strangers and not self.sessions_stale and self._admission.abandon_founding():
             self._log.sync()
             self._replica.review()
-        self._ask_to_be_admitted(now)
+        self._request_admission(now)
         if self._raft.is_leader:
             self._lead(now)
-        self._tell_strangers()
+        self._notify_non_members()
         self._introduce_leader(now)
         self._admission.review_introduction(led_by_member=self._raft.leader in self._log.members)
-        self._look_if_removed()
+        self._check_removal()
 
-    def _ask_to_be_admitted(self, now: float) -> None:
-        if not self._admission.waiting or now - self._asked < ASK_EVERY:
+    def _request_admission(self, now: float) -> None:
+        if not self._admission.waiting or now - self._requested_at < JOIN_INTERVAL_SECONDS:
             return
-        question = self._admission.asks()
+        question = self._admission.join_request()
         if question is not None:
-            self._asked = now
+            self._requested_at = now
             for peer in sorted(self._peers.sessions):
                 self._outbox.send(peer, dict(question))
 
@@ -283,7 +283,7 @@ class Membership:
         """Handle a member's refusal of a session, which names a committed configuration that lacks this node."""
         self.receive(peer, "not_member", {"index": index, "id": b""})
 
-    def _tell_strangers(self) -> None:
+    def _notify_non_members(self) -> None:
         """Those that are no members any more, or have another disk, are told once in a session and configuration."""
         members, peers = self._log.members, self._peers
         if not self._settled:
@@ -316,7 +316,7 @@ class Membership:
         for peer in sorted(self._peers.recognised - {leader}):
             self._outbox.send(peer, {**_NO_ADMISSION, "leader": leader})
 
-    def _look_if_removed(self) -> None:
+    def _check_removal(self) -> None:
         """The committed configuration may be one that this node does not belong to."""
         members, known = self._log.members, self._admission
         if known.waiting or known.removed is not None or members.index <= known.admitted_at or self._raft.is_leader:

@@ -33,7 +33,7 @@ class Milestones:
             raise ValueError("the first entries of the terms are not in order")
         return cls([each for each in known if each[0] <= last])
 
-    def pass_by(self, index: int, term: int, checksum: int) -> bool:
+    def record(self, index: int, term: int, checksum: int) -> bool:
         """An entry follows all others; whether it is one of them."""
         if len(self.all) >= self.OF_TERM and self.all[-self.OF_TERM][1] == term:
             return False

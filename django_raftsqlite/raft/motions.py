@@ -67,7 +67,7 @@ def verdicts(motions: Iterable[Motion], committed: int) -> dict[int, Verdict]:
     return {subject: verdict for subject, verdict in found.items() if verdict.held or verdict.carried}
 
 
-def commit_to_tell(motions: Iterable[Motion], committed: int, held: int) -> int:
+def commit_index_for_follower(motions: Iterable[Motion], committed: int, held: int) -> int:
     """Return the commit index for a follower whose log ends at ``held``: it stays before any entry of which the
     follower lacks a motion."""
     return min([committed, *(motion.subject - 1 for motion in motions if motion.index > held)])

@@ -11,7 +11,7 @@ BATCH_BYTES = 1024 * 1024
 BATCH_ENTRIES = 4096
 WINDOW_BYTES = 4 * BATCH_BYTES
 """What is under way to one peer and not acknowledged at most."""
-IDLE_AFTER = 1.0
+IDLE_AFTER_SECONDS = 1.0
 """Seconds without a new entry after which a group is idle."""
 
 
@@ -24,11 +24,11 @@ class Progress:
     waits for the entries up to ``awaited``.
     """
 
-    __slots__ = ("awaited", "behind", "in_flight", "in_flight_bytes", "probing", "sent_at", "told")
+    __slots__ = ("awaited", "behind", "in_flight", "in_flight_bytes", "probing", "sent_at", "sent_commit")
 
     def __init__(self) -> None:
         self.behind = False
-        self.told = self.awaited = 0
+        self.sent_commit = self.awaited = 0
         self.sent_at = -inf
         self.restart()
 
@@ -92,10 +92,10 @@ class Pace:
 
     def idle(self, now: float) -> bool:
         """Whether the log has not grown for a while."""
-        return now - self._appended > IDLE_AFTER
+        return now - self._appended > IDLE_AFTER_SECONDS
 
     def due(self, peer: str, progress: Progress, *, entries: bool) -> float:
         """When a peer must be sent the ``entries`` that it lacks, or else the commit index."""
-        if not self._burst or progress.told < progress.awaited or (entries and peer in self.needed):
+        if not self._burst or progress.sent_commit < progress.awaited or (entries and peer in self.needed):
             return -inf
         return progress.sent_at + self._linger

@@ -102,7 +102,7 @@ class ReadRounds:
         self._peers = peers
         self._outbox = outbox
         self._heartbeat = heartbeat
-        self._asked = 0.0
+        self._sent_at = 0.0
 
     def add(self, done: Done) -> None:
         """A read arrives at a member that leads."""
@@ -113,15 +113,15 @@ class ReadRounds:
         """Begin a round if reads wait for one, and an entry of the leader's own term is committed."""
         while self._reads.waiting and not self._reads.in_flight and self._raft.established:
             first_seq = self._outbox.seq + 1
-            self._ask(sorted(self._peers.recognised))
+            self._send_round(sorted(self._peers.recognised))
             self._reads.begin(first_seq, self._raft.commit_index)
 
-    def ask_again(self, now: float) -> None:
+    def resend(self, now: float) -> None:
         """Repeat a question that may have been lost with its session; the round continues with new ones."""
-        if self._reads.in_flight and now - self._asked >= self._heartbeat:
-            self._ask([peer for peer in sorted(self._peers.recognised) if self._reads.unconfirmed(peer)])
+        if self._reads.in_flight and now - self._sent_at >= self._heartbeat:
+            self._send_round([peer for peer in sorted(self._peers.recognised) if self._reads.unconfirmed(peer)])
 
-    def _ask(self, peers: list[str]) -> None:
-        self._asked = clock.now()
+    def _send_round(self, peers: list[str]) -> None:
+        self._sent_at = clock.now()
         for peer in peers:
             self._outbox.send(peer, {"type": "probe", "term": self._raft.term})

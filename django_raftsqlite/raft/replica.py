@@ -1,6 +1,6 @@
 """One member of a Raft group without threads, sockets or asyncio: the transport and the driver are around it.
 
-:class:`Standing` is what the driver and the other parts of the node see of it.
+:class:`MemberCondition` is what the driver and the other parts of the node see of it.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ from .roundtrips import Pings, RoundTrips
 
 REST = 4
 """Heartbeats between two ticks of a member that has nothing to do."""
-_AFTER = 0.0001
+_DEADLINE_MARGIN_SECONDS = 0.0001
 """Seconds: a deadline has passed when it is later than that."""
-NOTE_EVERY = 1.0
+NOTE_INTERVAL_SECONDS = 1.0
 """Seconds after which the commit index is stored in the log; a power failure may lose that much of it."""
 
 
@@ -78,7 +78,7 @@ class Replica:
         self._receiving = receiving
         self._seen = Members.none()
         self._filter = Filter()
-        self._prevote = PreVote(self._may_lead)
+        self._pre_vote = PreVote(self._may_lead)
         self._reads = ReadIndex(self._quorum)
         self._reluctance = Reluctance(config.election_timeout, reluctant=config.reluctant)
         self._round_trips = RoundTrips()
@@ -108,7 +108,7 @@ class Replica:
             self._outbox,
             admission=self.admission,
             founding=self.founding,
-            prevote=self._prevote,
+            prevote=self._pre_vote,
             reluctance=self._reluctance,
         )
         self._rounds = ReadRounds(self._reads, self._raft, self._peers, self._outbox, heartbeat=config.heartbeat)
@@ -133,14 +133,14 @@ class Replica:
             round_trips=self._round_trips,
             replica=self,
         )
-        self.standing = Standing(
+        self.standing = MemberCondition(
             config,
             self._raft,
             self._peers,
             admission=self.admission,
             founding=self.founding,
             elections=self._elections,
-            prevote=self._prevote,
+            prevote=self._pre_vote,
             round_trips=self._round_trips,
         )
         self.review()
@@ -216,7 +216,7 @@ class Replica:
         return self._elections.leader_alive
 
     @property
-    def hears_a_quorum(self) -> bool:
+    def has_quorum_contact(self) -> bool:
         """This member leads, and heard of a quorum within the shortest election timeout that a member has, if their
         settings are the same."""
         return self.is_leader and self._elections.heard_quorum(self.config.election_timeout)
@@ -260,9 +260,9 @@ class Replica:
         self._elections.disconnected(peer)
         self._after()
 
-    def told_commit(self, peer: str, index: int, term: int) -> tuple[int, int] | None:
-        """See :meth:`Elections.told_commit`."""
-        return self._elections.told_commit(peer, index, term)
+    def note_peer_commit(self, peer: str, index: int, term: int) -> tuple[int, int] | None:
+        """See :meth:`Elections.note_peer_commit`."""
+        return self._elections.note_peer_commit(peer, index, term)
 
     def refused(self, peer: str, why: str | None) -> None:
         """Note why there is no session with ``peer``: one of the two refuses the other. None: that is over."""
@@ -369,7 +369,7 @@ class Replica:
     # Time
 
     @property
-    def rest(self) -> float:
+    def next_tick_delay(self) -> float:
         """In how many seconds :meth:`tick` is to be called.
 
         When the next heartbeat or an election may be due; every half heartbeat while something waits for time alone.
@@ -378,20 +378,20 @@ class Replica:
         ticked = now if self._last_tick is None else self._last_tick
         due = ticked + self._heartbeat / 2
         if not (self._can_apply() or self.admission.waiting or self.handover.under_way):
-            due = max(due, min(self._raft.next_step + _AFTER, ticked + REST * self._heartbeat))
+            due = max(due, min(self._raft.next_step + _DEADLINE_MARGIN_SECONDS, ticked + REST * self._heartbeat))
         return due - now
 
     def tick(self, *, late: bool = False) -> None:
-        """Let time pass; to be called after each :attr:`rest`. ``late``: the caller's loop stalled (audit R15)."""
+        """Let time pass; to be called after each :attr:`next_tick_delay`. ``late``: the caller's loop stalled (audit R15)."""
         now = clock.now()
         if late or (self._last_tick is not None and now - self._last_tick > (REST + 1) * self._heartbeat):
-            self._elections.forgive_stall(now)
+            self._elections.allow_for_stall(now)
         self._last_tick = now
         self._work = True
         self._count_bytes(now)
         self._pings.tick(now)
-        self._rounds.ask_again(now)
-        if now - self._noted > NOTE_EVERY:
+        self._rounds.resend(now)
+        if now - self._noted > NOTE_INTERVAL_SECONDS:
             self._noted = now
             self.log.note_commit()
         self.flush()
@@ -408,13 +408,13 @@ class Replica:
             if silence < self._raft.least_timeout and self._elections.bytes_arrived(peer, now - silence):
                 self._pings.send(peer)
 
-    def speak(self, protocol: int) -> None:
+    def require_protocol(self, protocol: int) -> None:
         """The group uses this version of the protocol."""
         self._pings.protocol = protocol
         self.membership.closed_in = None
 
     def expect_protocol(self) -> None:
-        """As the leader, admit nobody until :meth:`speak`, or until the term ends."""
+        """As the leader, admit nobody until :meth:`require_protocol`, or until the term ends."""
         self.membership.closed_in = self.term
 
     def flush(self) -> None:
@@ -444,7 +444,7 @@ class Replica:
         """See :meth:`Consensus.awaited_by`."""
         self._raft.awaited_by(peer)
 
-    def look_around(self) -> None:
+    def request_flush(self) -> None:
         """Have the next :meth:`flush` look for work, such as entries that were held back."""
         self._work = True
 
@@ -506,15 +506,15 @@ class Replica:
             self._reads.fail()
         if self._outbox.transfer_term is not None and self._outbox.transfer_term < self.term:
             self._outbox.transfer_term = None
-        if self._prevote.term is not None and self._prevote.term <= self.term:
-            self._prevote.end()
+        if self._pre_vote.term is not None and self._pre_vote.term <= self.term:
+            self._pre_vote.end()
 
 
 Place = tuple[str, int, str | None, frozenset[str], bool, Members, bool, str | None]
 """Role, term, leader, connected peers, established, members, waiting to be admitted, problem."""
 
 
-class Standing:
+class MemberCondition:
     """Looks at a member's parts and changes nothing."""
 
     def __init__(
@@ -535,7 +535,7 @@ class Standing:
         self._admission = admission
         self._founding = founding
         self._elections = elections
-        self._prevote = prevote
+        self._pre_vote = prevote
         self._round_trips = round_trips
 
     @property
@@ -549,7 +549,7 @@ class Standing:
         elif raft.is_leader:
             role = "leader"
         else:
-            role = "candidate" if raft.is_candidate or self._prevote.term is not None else "follower"
+            role = "candidate" if raft.is_candidate or self._pre_vote.term is not None else "follower"
         leader = raft.leader
         connected = self._peers.recognised
         if leader is not None and leader not in connected and leader in self._peers.sessions:

@@ -18,15 +18,15 @@ from .peers import Peers
 SINCE = 2
 """The version of the protocol that knows the question and its answer."""
 
-MULTIPLE = 10.0
+ROUND_TRIP_FACTOR = 10.0
 """Round trips in an election timeout: "an order of magnitude" (Raft paper section 5.6)."""
-LONGEST = 4.0
+MAX_TIMEOUT_SECONDS = 4.0
 """Seconds; beyond, a lost leader would cost more than an election too many."""
 
 _SAMPLES = 8
 _FIRST = 4
 _SOON, _LATER, _SELDOM, _GIVE_UP = 0.1, 1.0, 5.0, 10.0
-_NEAR = 0.01
+_NEAR_SECONDS = 0.01
 """Seconds. A peer whose latest answer came sooner is asked seldom: no usual timeout depends on its round trip."""
 
 
@@ -39,7 +39,7 @@ class RoundTrips:
 
     def __init__(self) -> None:
         self._samples: dict[str, deque[float]] = {}
-        self._asked: dict[str, tuple[int, float]] = {}
+        self._pending: dict[str, tuple[int, float]] = {}
         self._unanswered: set[str] = set()
 
     def due(self, peer: str, now: float) -> bool:
@@ -47,29 +47,29 @@ class RoundTrips:
 
         One question at a time, unless a peer does not answer: it may not know of its membership yet.
         """
-        if peer not in self._asked:
+        if peer not in self._pending:
             return True
         if peer in self._unanswered:
-            return now - self._asked[peer][1] >= _GIVE_UP
+            return now - self._pending[peer][1] >= _GIVE_UP
         samples: Sequence[float] = self._samples.get(peer, ())
-        pause = _SOON if len(samples) < _FIRST else _SELDOM if samples[-1] < _NEAR else _LATER
-        return now - self._asked[peer][1] >= pause
+        pause = _SOON if len(samples) < _FIRST else _SELDOM if samples[-1] < _NEAR_SECONDS else _LATER
+        return now - self._pending[peer][1] >= pause
 
-    def asked(self, peer: str, seq: int, now: float) -> None:
+    def ping_sent(self, peer: str, seq: int, now: float) -> None:
         """Question ``seq`` was sent."""
-        self._asked[peer] = seq, now
+        self._pending[peer] = seq, now
         self._unanswered.add(peer)
 
     def answered(self, peer: str, seq: int, now: float) -> None:
         """The answer to question ``seq`` is here."""
-        if peer in self._unanswered and self._asked[peer][0] == seq:
+        if peer in self._unanswered and self._pending[peer][0] == seq:
             self._unanswered.discard(peer)
             samples = self._samples.setdefault(peer, deque(maxlen=_SAMPLES))
-            samples.append(max(now - self._asked[peer][1], 0.0))
+            samples.append(max(now - self._pending[peer][1], 0.0))
 
     def disconnected(self, peer: str) -> None:
         """The session is over: the next one is asked at once."""
-        self._asked.pop(peer, None)
+        self._pending.pop(peer, None)
         self._unanswered.discard(peer)
 
     def to(self, peer: str) -> float | None:
@@ -87,7 +87,7 @@ class RoundTrips:
     def election_timeout(self, others: Collection[str], least: float) -> float:
         """The least time without a leader's word before an election: ``least``, or more where a majority is far."""
         trip = self.to_majority(others) or 0.0
-        return max(least, min(MULTIPLE * trip, LONGEST))
+        return max(least, min(ROUND_TRIP_FACTOR * trip, MAX_TIMEOUT_SECONDS))
 
 
 class Pings:
@@ -115,7 +115,7 @@ class Pings:
         """Let time pass."""
         for peer in self._peers.recognised:
             if self._round_trips.due(peer, now) and self.send(peer):
-                self._round_trips.asked(peer, self._outbox.seq, now)
+                self._round_trips.ping_sent(peer, self._outbox.seq, now)
 
     def send(self, peer: str) -> bool:
         """Ping a peer, if the cluster's protocol has pings. Return whether the ping was sent."""

@@ -322,9 +322,9 @@ class Session(asyncio.Protocol):
         return self._handshake.member
 
     @property
-    def same_group(self) -> bool:
+    def same_cluster(self) -> bool:
         """Whether the peer is of this node's group, as far as both knew when the session began."""
-        return self._handshake is not None and self._handshake.same_group
+        return self._handshake is not None and self._handshake.same_cluster
 
     @property
     def warnings(self) -> tuple[str, ...]:

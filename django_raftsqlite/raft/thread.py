@@ -20,7 +20,7 @@ from ..common.priority import PRIORITY
 
 logger = logging.getLogger("django_raftsqlite.raft")
 
-SWITCH_INTERVAL = 0.0005
+SWITCH_INTERVAL_SECONDS = 0.0005
 """Seconds; see :func:`lower_switch_interval`."""
 
 _threads: weakref.WeakSet[LoopThread] = weakref.WeakSet()
@@ -145,7 +145,7 @@ class LoopThread:
         if self._inbox and not expects:
             self._wake(self.loop)
 
-    def leave_to_parent(self) -> None:
+    def abandon_after_fork(self) -> None:
         """In a forked child: close this process's copies of the sockets, without a word to anybody.
 
         While it has them, the port stays taken and the peers do not notice that the parent has ended.
@@ -218,7 +218,7 @@ class LoopThread:
 
 def _leave_to_parent() -> None:
     for thread in list(_threads):
-        thread.leave_to_parent()
+        thread.abandon_after_fork()
     _threads.clear()
 
 
@@ -238,4 +238,4 @@ def lower_switch_interval() -> None:
     global _switch_interval_lowered  # noqa: PLW0603 - the setting is the process's, too
     if not _switch_interval_lowered:
         _switch_interval_lowered = True
-        sys.setswitchinterval(min(sys.getswitchinterval(), SWITCH_INTERVAL))
+        sys.setswitchinterval(min(sys.getswitchinterval(), SWITCH_INTERVAL_SECONDS))

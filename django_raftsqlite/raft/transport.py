@@ -29,16 +29,16 @@ MAX_STRANGERS = 32
 """Connections that have not proven themselves, at any time."""
 
 _FIRST_DELAY, _LONGEST_DELAY = 0.05, 1.0
-_UNASKED = 1.0
+_DIAL_BACK_SECONDS = 1.0
 """Seconds without a session after which the other side dials too, since the peer may not know it any more.
 
 Together with ``_LONGEST_DELAY`` this must be less than the time that a founder with a new disk listens.
 """
-_OVERDUE = 10.0
+_OVERDUE_SECONDS = 10.0
 """Seconds after which a peer that should dial is no longer expected to. Until then, failing to reach it is normal."""
 _FIRST_SHARE = 0.2
 """The share of the handshake timeout after which a dialler first gives up, since a new attempt cures lost packets."""
-_GRACE = 0.3
+_GRACE_SECONDS = 0.3
 _BACKLOG = 100
 
 
@@ -97,7 +97,7 @@ class Transport:
         self._keeper: asyncio.TimerHandle | None = None
         self._closing = False
         self._listening = False
-        self._told: set[tuple[str, str]] = set()
+        self._logged: set[tuple[str, str]] = set()
         self._unfit: dict[str, tuple[str, float]] = {}  # members that were refused: why, and when they last tried
         self._interval = max(0.1, config.election_timeout)
         self._handshake_timeout = handshake_timeout(config.election_timeout)
@@ -119,7 +119,7 @@ class Transport:
         """The peers with a session."""
         return frozenset(self._open)
 
-    def speak(self, protocol: int) -> None:
+    def require_protocol(self, protocol: int) -> None:
         """Let nobody in, or stay, who does not speak this version of the protocol."""
         self.identity = replace(self.identity, protocols=(protocol, self.identity.protocols[1]))
         for session in list(self._all):
@@ -174,9 +174,9 @@ class Transport:
             self._idle.clear()
             loop = asyncio.get_running_loop()
             # A peer that does not read must not keep this node from stopping.
-            patience = loop.call_later(_GRACE, self._abort_all)
+            deadline_clock = loop.call_later(_GRACE_SECONDS, self._abort_all)
             await self._idle.wait()
-            patience.cancel()
+            deadline_clock.cancel()
 
     def send(self, peer: str, message: dict[str, Any]) -> bool:
         """Send to a peer; False when it has no session, or had one and does not read.
@@ -246,10 +246,10 @@ class Transport:
         told = {"raft_event": "session_began", "raft_node": self._config.address, "raft_member": peer}
         logger.info("A session with %s began", peer, extra=told)
         for text in session.warnings:
-            if (peer, text) not in self._told:
-                self._told.add((peer, text))
+            if (peer, text) not in self._logged:
+                self._logged.add((peer, text))
                 logger.warning("%s: %s", peer, text)
-        self._receiver.on_connected(peer, session.member, session.same_group)
+        self._receiver.on_connected(peer, session.member, session.same_cluster)
 
     def unfit(self, peer: str, why: str) -> bool:
         """Whether this member was not refused for that before, since it was last let in."""
@@ -305,10 +305,10 @@ class Transport:
                 missing = max(missing, self._unfit[peer][1])  # it knows this node, and dials
             mine = dials(self._config.address, peer) or not self.identity.cluster
             began = loop.time()
-            if not (mine or (began - missing > _UNASKED and peer not in self._unfit)):
+            if not (mine or (began - missing > _DIAL_BACK_SECONDS and peer not in self._unfit)):
                 await asyncio.sleep(_LONGEST_DELAY * random.uniform(0.5, 1.0))
                 continue
-            report = mine or began - missing > _OVERDUE
+            report = mine or began - missing > _OVERDUE_SECONDS
             level, failure = await self._connect(peer, report=report)
             if failure is None:
                 last = None
@@ -382,7 +382,7 @@ class Transport:
             elif now - session.sent > self._interval / 2:
                 session.keep_alive()
         for peer, (_, when) in list(self._unfit.items()):
-            if now - when > _OVERDUE:
+            if now - when > _OVERDUE_SECONDS:
                 del self._unfit[peer]
                 self._receiver.on_refused(peer, None)
         self.certificates.refresh(now)

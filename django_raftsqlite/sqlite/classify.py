@@ -95,11 +95,11 @@ def classify(connection: apsw.Connection, sql: str) -> Classified:
     try:
         found: Classified = connection.classified[sql]  # type: ignore[attr-defined]
     except (KeyError, AttributeError):
-        return _classify_anew(connection, sql)
+        return _classify_uncached(connection, sql)
     return found
 
 
-def _classify_anew(connection: apsw.Connection, sql: str) -> Classified:
+def _classify_uncached(connection: apsw.Connection, sql: str) -> Classified:
     found = _classify(connection, sql)
     if isinstance(connection, Connection):
         if found.private:
@@ -180,7 +180,7 @@ def _begin(connection: apsw.Connection, sql: str, verb: str) -> Classified:
 
 
 def _control(connection: apsw.Connection, sql: str, verb: str) -> Classified:
-    words = _whole(connection, sql)
+    words = _statement_tokens(connection, sql)
     upper = [word.text.upper() for word in words]
     if verb in {"COMMIT", "END"}:
         return Classified(Kind.COMMIT, "COMMIT")
@@ -193,7 +193,7 @@ def _control(connection: apsw.Connection, sql: str, verb: str) -> Classified:
     return Classified(Kind.ROLLBACK, verb)
 
 
-def _whole(connection: apsw.Connection, sql: str) -> list[Token]:
+def _statement_tokens(connection: apsw.Connection, sql: str) -> list[Token]:
     """The tokens of one statement that SQLite finds well-formed."""
     _prepare(connection, sql)
     return [token for token in tokens(sql) if token.text != ";"]
@@ -205,7 +205,7 @@ def _attach(connection: apsw.Connection, sql: str, verb: str) -> Classified:
 
 
 def _vacuum(connection: apsw.Connection, sql: str, verb: str) -> Classified:
-    words = _whole(connection, sql)
+    words = _statement_tokens(connection, sql)
     if any(word.kind == "word" and word.text.upper() == "INTO" for word in words):
         return Classified(Kind.LOCAL, verb)
     return Classified(Kind.WRITE, verb, solo=True)

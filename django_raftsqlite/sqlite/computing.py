@@ -143,7 +143,7 @@ def build() -> str:
     """Return the parts of SQLite's build and configuration that may affect results or plans, as sorted words."""
     with _connection() as connection:
         options = (option for (option,) in connection.execute("PRAGMA compile_options"))
-        found = {option for option in options if _matters(option.partition("=")[0])}
+        found = {option for option in options if _affects_results(option.partition("=")[0])}
         # Whoever embeds SQLite can forbid these scans for the whole process, and nothing but a plan tells of it.
         connection.execute("CREATE TABLE t(a, b); CREATE INDEX i ON t(a)")
         ((*_, plan),) = connection.execute("EXPLAIN QUERY PLAN SELECT a FROM t")
@@ -152,7 +152,7 @@ def build() -> str:
     return " ".join(sorted(found))
 
 
-def _matters(option: str) -> bool:
+def _affects_results(option: str) -> bool:
     omitted = option.removeprefix("OMIT_")
     return option in _COMPILED.split() or (omitted != option and omitted not in _OMITTED.split())
 
@@ -217,21 +217,21 @@ DEFINITIONS_KEPT: Final = 16_384
 """How many definitions are remembered. Each change of the schema goes through all, so they must fit together."""
 
 
-def borrowed(connection: apsw.Connection) -> frozenset[str]:
+def c_functions_of_schema(connection: apsw.Connection) -> frozenset[str]:
     """Return what the schema leaves to the C library: names as in :func:`mathematics`, and :data:`LOCAL_TIME`.
 
     It looks at columns, defaults, constraints, indexes, triggers and views.
     """
     rows: Any = connection.execute("SELECT sql FROM sqlite_schema WHERE sql IS NOT NULL").fetchall()
-    return frozenset(name for (sql,) in rows for name in _borrowed_by_definition(sql))
+    return frozenset(name for (sql,) in rows for name in _c_functions_of_definition(sql))
 
 
 @lru_cache(maxsize=DEFINITIONS_KEPT)
-def _borrowed_by_definition(sql: str) -> frozenset[str]:
-    return borrowed_by(sql, ())
+def _c_functions_of_definition(sql: str) -> frozenset[str]:
+    return c_functions_of_statement(sql, ())
 
 
-def borrowed_by(sql: str, parameters: Parameters) -> frozenset[str]:
+def c_functions_of_statement(sql: str, parameters: Parameters) -> frozenset[str]:
     """Return the C library functions that a statement depends on.
 
     A very long statement has many rows of one kind, so only its two ends are searched.

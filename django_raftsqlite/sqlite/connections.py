@@ -79,10 +79,10 @@ def open_reader(path: Path, registrars: Iterable[Registrar]) -> Connection:
 
     Raises apsw.CantOpenError if there is no file yet.
     """
-    return _set_up(open_plainly(path), registrars)
+    return _set_up(open_for_inspection(path), registrars)
 
 
-def open_plainly(path: Path) -> Connection:
+def open_for_inspection(path: Path) -> Connection:
     """A read-only connection without functions, to look at what is in a file. Raises apsw.Error."""
     connection = _open(path, apsw.SQLITE_OPEN_READONLY)
     # The last one to close a WAL database checkpoints it, which a read-only one cannot.
@@ -90,8 +90,8 @@ def open_plainly(path: Path) -> Connection:
     return connection
 
 
-def open_beneath(path: Path) -> Connection:
-    """As :func:`open_plainly`, of the file without its -wal; nobody may write to it meanwhile. Raises apsw.Error."""
+def open_without_wal(path: Path) -> Connection:
+    """As :func:`open_for_inspection`, of the file without its -wal; nobody may write to it meanwhile. Raises apsw.Error."""
     # https://sqlite.org/uri.html#uriimmutable
     return _open(path, apsw.SQLITE_OPEN_READONLY | apsw.SQLITE_OPEN_URI, f"{path.absolute().as_uri()}?immutable=1")
 

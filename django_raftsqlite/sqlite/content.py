@@ -19,7 +19,7 @@ from .tables import load_state
 from .text import quoted
 
 BYTES_AT_ONCE = 128 * 1024
-LONGEST_PAUSE = 0.02
+MAX_PAUSE_SECONDS = 0.02
 """Seconds; else a pause is as long as the work before it: others have the processor half of the time at least."""
 _STEPS = 100_000
 """Of SQLite's virtual machine, between two looks at whether to continue."""
@@ -58,7 +58,7 @@ def hash_content(connection: Connection, go_on: Callable[[], object]) -> Content
     may raise to end it. One row is in memory at a time, whatever its size.
     """
     hashing = _Hashing(connection, go_on)
-    connection.set_progress_handler(hashing.look, _STEPS)
+    connection.set_progress_handler(hashing.on_progress, _STEPS)
     try:
         return hashing.run()
     finally:
@@ -68,16 +68,16 @@ def hash_content(connection: Connection, go_on: Callable[[], object]) -> Content
 class _Hashing:
     def __init__(self, connection: Connection, go_on: Callable[[], object]) -> None:
         self._connection = connection
-        self._go_on = go_on
+        self._check_cancelled = go_on
         self._digest = hashlib.blake2b(digest_size=32)
         self._size = 0
         self._problem: str | None = None
         self._ended: BaseException | None = None
 
-    def look(self) -> bool:
+    def on_progress(self) -> bool:
         """SQLite's progress handler: whether to interrupt."""
         try:
-            self._go_on()
+            self._check_cancelled()
         except BaseException as error:
             self._ended = error
         return self._ended is not None
@@ -160,8 +160,8 @@ class _Hashing:
             pack(row)
             if len(packed()) > BYTES_AT_ONCE:
                 self._take(packer)
-                self._go_on()
-                time.sleep(min(monotonic() - began, LONGEST_PAUSE))
+                self._check_cancelled()
+                time.sleep(min(monotonic() - began, MAX_PAUSE_SECONDS))
                 began = monotonic()
         self._take(packer)
 

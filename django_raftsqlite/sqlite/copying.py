@@ -23,7 +23,7 @@ BYTES_AT_ONCE = 2 * 1024 * 1024
 """Copied between two looks at whether to continue; the interpreter is free meanwhile."""
 SYNC_BYTES = 4 * 1024 * 1024
 """Written between two fsyncs, so that no other fsync of the disk waits for all of it at the end."""
-LONGEST_PAUSE = 0.1
+MAX_PAUSE_SECONDS = 0.1
 SPARE_BYTES = 32 * 1024 * 1024
 """Space on the disk that copies leave to others."""
 
@@ -118,7 +118,7 @@ def pace(sync: Callable[[], object]) -> None:
     """Sync, and leave the disk to others for as long as that took."""
     began = monotonic()
     sync()
-    time.sleep(min(monotonic() - began, LONGEST_PAUSE))
+    time.sleep(min(monotonic() - began, MAX_PAUSE_SECONDS))
 
 
 def put_in_place(copy: Path, path: Path, mode: int, go_on: Callable[[], object]) -> Callable[[], None]:

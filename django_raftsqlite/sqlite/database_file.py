@@ -17,7 +17,7 @@ from .functions import Registrar
 from .tables import create
 from .wal import WriteAheadLog
 from .watch import Watch
-from .whole import Whole, fold, known_by
+from .whole import FileIdentity, known_by, merge_wal
 
 
 class DatabaseFile:
@@ -40,7 +40,7 @@ class DatabaseFile:
         self.wal_room = sys.maxsize
         self._durable = durable
         self._page_size = page_size
-        self._written_back: Callable[[Whole], object] = lambda _whole: None
+        self._written_back: Callable[[FileIdentity], object] = lambda _whole: None
 
     def open(self) -> None:
         """Open the file, and create it and our tables if they are missing. Raises apsw.Error."""
@@ -48,7 +48,7 @@ class DatabaseFile:
             self.path, self.registrars, self.mode, self._durable, applies=True, page_size=self._page_size
         )
         try:
-            room.make_use_of(self.path)
+            room.use_best_temporary_folder(self.path)
             create(self.connection)
             self.wal = WriteAheadLog(self.connection, durable=self._durable, written=self.note_written_back)
             self.watch = Watch(self.path, self.connection)
@@ -57,7 +57,7 @@ class DatabaseFile:
             self.connection.close(True)
             raise
 
-    def tell_written_back(self, tell: Callable[[Whole], object]) -> None:
+    def observe_checkpoints(self, tell: Callable[[FileIdentity], object]) -> None:
         """Call ``tell`` with what identifies the file without its WAL, now and whenever all of it is written back."""
         self._written_back = tell
         self.note_written_back()
@@ -123,15 +123,15 @@ class DatabaseFile:
         finally:
             self.connection.execute("ROLLBACK")
 
-    def fold(self) -> Whole | None:
+    def merge_wal(self) -> FileIdentity | None:
         """Leave one whole file, which can be read, copied and moved. Nothing may be applied afterwards.
 
         Return None if somebody else has the file open. The WAL then stays, and as much as possible is written back.
         Scratch must be closed. Raises LostWrite, Damaged and apsw.Error.
         """
-        self.wal.mend()
+        self.wal.repair()
         with self.wal.noticing():
-            whole = fold(self.connection)
+            whole = merge_wal(self.connection)
         if whole is None:
             self.wal.write_back()
         return whole

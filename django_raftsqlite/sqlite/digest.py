@@ -9,7 +9,7 @@ from typing import Any
 import apsw
 import msgpack
 
-from .entry import SEEN_BYTES, Outcome, RequestId, SeenChanges, Way, new_packer, pack
+from .entry import SEEN_BYTES, ChangeFormat, Outcome, RequestId, SeenChanges, new_packer, pack
 from .rowids import LARGEST_BYTES, watching
 from .tables import PREFIX
 from .text import quoted
@@ -17,16 +17,16 @@ from .text import quoted
 _STREAM_ABOVE = 64 * 1024
 """Bytes of a changeset above which it is hashed piece by piece."""
 
-MOST_MEMORY = 8 * 1024 * 1024
+MAX_MEMORY_BYTES = 8 * 1024 * 1024
 """Bytes that the record of a transaction may take: it has the former content of each row that was changed."""
 
-_MOST_FORMER = 2 * MOST_MEMORY
+_MOST_FORMER = 2 * MAX_MEMORY_BYTES
 """Bytes of text and blobs that the changed rows may have held. A record within MOST_MEMORY never has more, even if
 the file stores text in UTF-16."""
 
 _MOST_BY_ROW = 1024 * 1024  # bytes of a changeset
 
-_FIRST_LOOK = 128  # steps of SQLite's virtual machine: about ten rows
+_FIRST_CHECK_STEPS = 128  # steps of SQLite's virtual machine: about ten rows
 
 _SIZE = "CASE WHEN typeof({0}) IN ('text', 'blob') THEN octet_length({0}) ELSE 0 END"  # neither loads the value
 
@@ -63,14 +63,14 @@ class Recorder:
         session.attach()
         self._limit = limit
         if limit is not None:
-            self._look_again_after(_FIRST_LOOK)
+            self._check_after(_FIRST_CHECK_STEPS)
 
     def stop(self) -> None:
         """Stop recording, and forget. Harmless when nothing is recorded."""
         session, self._session = self._session, None
         if session is not None:
             session.close()
-            self._watch_no_more()
+            self._stop_watching()
 
     @property
     def recording(self) -> bool:
@@ -114,19 +114,19 @@ class Recorder:
         if session is None:
             return None
         if not self.complete:
-            return SeenChanges(Way.COUNTED, b"")
+            return SeenChanges(ChangeFormat.COUNTED, b"")
         try:
             return self._seen(session, disturbed)
         except apsw.SQLError:
-            return SeenChanges(Way.COUNTED, b"")
+            return SeenChanges(ChangeFormat.COUNTED, b"")
 
     def _seen(self, session: apsw.Session, disturbed: bool) -> SeenChanges | None:
         if not disturbed:
             digest = hashlib.blake2b(digest_size=32)
             self.feed(digest)
-            return SeenChanges(Way.RECORDED, digest.digest()[:SEEN_BYTES])
+            return SeenChanges(ChangeFormat.RECORDED, digest.digest()[:SEEN_BYTES])
         by_row = self.by_row() if session.changeset_size < _MOST_BY_ROW else None
-        return None if by_row is None else SeenChanges(Way.BY_ROW, by_row)
+        return None if by_row is None else SeenChanges(ChangeFormat.BY_ROW, by_row)
 
     def by_row(self) -> bytes | None:
         """Return a digest of the changes so far that does not depend on their order, which undone changes affect.
@@ -176,24 +176,24 @@ class Recorder:
     # A statement that changes all rows of a large table is one call of SQLite's. It asks us now and then, and seldom,
     # since each time the thread has to wait for the interpreter.
 
-    def look(self) -> None:
+    def check_size(self) -> None:
         """End the record if it has grown too large: to be called between statements."""
         if self._session is not None and self._limit is not None and self._session.memory_used > self._limit:
             self._session.enabled = False
-            self._watch_no_more()
+            self._stop_watching()
 
-    def _look_again_after(self, steps: int) -> None:
+    def _check_after(self, steps: int) -> None:
         self._steps = steps
-        self._connection.set_progress_handler(self._look_within, steps, id=Recorder)
+        self._connection.set_progress_handler(self._check_during_statement, steps, id=Recorder)
 
-    def _look_within(self) -> bool:
+    def _check_during_statement(self) -> bool:
         if self._session is not None and self._limit is not None and self._session.memory_used < self._limit // 4:
-            self._look_again_after(self._steps * 2)
+            self._check_after(self._steps * 2)
         else:
-            self.look()
+            self.check_size()
         return False  # continue
 
-    def _watch_no_more(self) -> None:
+    def _stop_watching(self) -> None:
         if self._limit is not None:
             self._limit = None
             self._connection.set_progress_handler(None, id=Recorder)

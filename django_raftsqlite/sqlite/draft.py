@@ -91,12 +91,12 @@ class Draft:
             if origin is None or request.sequence < origin.low_water:
                 self.parts.drop(request)
 
-    def ask_lock(self, asked: LoggedLockRequest) -> Outcome:
+    def request_lock(self, asked: LoggedLockRequest) -> Outcome:
         """Decide what a process asks of a lock."""
         ledger, state, locks = self.ledger, self.state, self.locks
         ledger.heard_of(asked.request, asked.low_water, state.version, state.time)
-        outcome = locks.decide(asked.wish)
-        self.record(Decision(outcome, changes=locks.told(asked.wish.name)), asked.request)
+        outcome = locks.decide(asked.lock_request)
+        self.record(Decision(outcome, changes=locks.digest_bytes(asked.lock_request.name)), asked.request)
         ledger.keep(asked.request, encode_outcome(outcome), state.version)
         return outcome
 

@@ -126,7 +126,7 @@ class Outcome:
     groups: list[list[Answer]] | None = None
 
 
-class Way(enum.IntEnum):
+class ChangeFormat(enum.IntEnum):
     """How the changes of a transaction are told."""
 
     COUNTED = 0
@@ -143,7 +143,7 @@ class SeenChanges(NamedTuple):
     See :class:`~.digest.Recorder`.
     """
 
-    way: Way
+    way: ChangeFormat
     digest: bytes
 
 
@@ -284,10 +284,10 @@ def without_seen(item: Item) -> tuple[Item, SeenChanges | None]:
     if item.kind is not ItemKind.SEEN:
         return item, None
     try:
-        kind, way = ItemKind(item.payload[0]), Way(item.payload[1])
+        kind, way = ItemKind(item.payload[0]), ChangeFormat(item.payload[1])
     except (IndexError, ValueError) as error:
         raise MalformedEntry(f"what a transaction changed cannot be decoded: {error}") from error
-    end = 2 if way is Way.COUNTED else 2 + SEEN_BYTES
+    end = 2 if way is ChangeFormat.COUNTED else 2 + SEEN_BYTES
     if kind not in {ItemKind.TRANSACTION, ItemKind.PARTED_TRANSACTION} or len(item.payload) < end:
         raise MalformedEntry(f"what an item of the kind {kind.name} changed is told")
     return Item(kind, item.payload[end:]), SeenChanges(way, item.payload[2:end])
@@ -308,7 +308,7 @@ class Entry:
     clock: int = 0
 
 
-def plain(statement: Statement) -> tuple[Any, ...]:
+def statement_to_builtins(statement: Statement) -> tuple[Any, ...]:
     """Return a statement as plain types. Empty fields are left out: older versions do not know counts."""
     return statement[:5] if statement.counts is None else statement
 
@@ -344,7 +344,7 @@ def make_transaction(head: Sequence[Any], statements: Statements) -> Transaction
 
 
 def make_statement(fields: Sequence[Any]) -> Statement:
-    """The inverse of :func:`plain`; raises TypeError."""
+    """The inverse of :func:`statement_to_builtins`; raises TypeError."""
     statement = Statement(*fields)
     return statement if statement.counts is None else statement._replace(counts=Counts(*statement.counts))
 

@@ -50,7 +50,7 @@ class NodeFault(Exception):
         self.retry = retry
 
 
-class NotInGroup(Exception):
+class NotBatchable(Exception):
     """An entry needs a SQLite transaction of its own. Nothing of it was done, and its group may be committed."""
 
 

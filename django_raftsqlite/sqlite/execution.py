@@ -37,7 +37,7 @@ def run(connection: Connection, statement: Statement) -> Result:
     cursor = connection.cursor()
     clock.enter(moment, seed)
     if statement.counts is not None:
-        connection.counters.go_on_from(statement.counts)
+        connection.counters.continue_from(statement.counts)
     try:
         # A cached statement learns of a new schema at its first step, so a query is described after that. Other
         # statements cannot be prepared a second time, which an empty result needs.
@@ -58,7 +58,7 @@ def run(connection: Connection, statement: Statement) -> Result:
     finally:
         clock.leave()
         if statement.counts is not None:
-            connection.counters.told()
+            connection.counters.end_statement()
     if kind.verb == "ANALYZE":
         with connection.counters.uncounted():
             forget_own_statistics(connection)

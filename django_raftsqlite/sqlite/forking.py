@@ -25,13 +25,13 @@ import apsw
 from ..common.unhooked import UnhookedConnection
 from ..exceptions import OperationalError
 
-OPENING_PATIENCE = 5.0
+OPEN_TIMEOUT_SECONDS = 5.0
 """Seconds that a fork waits for another thread to have opened or closed a connection."""
 
 opening = threading.RLock()
 """Held while a connection is opened or closed: no other thread forks meanwhile."""
 
-MUTEX_PATIENCE = 5.0
+MUTEX_TIMEOUT_SECONDS = 5.0
 """Seconds after which a mutex that is held for nanoseconds is taken for one that is never released."""
 
 _paths: set[str] = set()
@@ -91,7 +91,7 @@ def check() -> None:
         if _checked:
             return
         threading.Thread(target=take, name="raftsqlite-forked", daemon=True).start()
-        if not done.wait(MUTEX_PATIENCE):
+        if not done.wait(MUTEX_TIMEOUT_SECONDS):
             raise OperationalError(
                 f"this process ({os.getpid()}) was forked at a moment at which another thread was inside SQLite, and "
                 "can never use it: let it end and fork again, or fork before threads use the database"
@@ -159,7 +159,7 @@ class _UnixFile(ctypes.Structure):
 
 
 def _before() -> None:
-    _thread.holds = opening.acquire(timeout=OPENING_PATIENCE)
+    _thread.holds = opening.acquire(timeout=OPEN_TIMEOUT_SECONDS)
 
 
 def _after_in_parent() -> None:

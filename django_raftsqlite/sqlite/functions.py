@@ -17,7 +17,7 @@ from . import clock
 from .entry import Counts
 from .extensions import Extension, Library, SetupResult, install
 from .names import Names, registrations, scan, without_kind
-from .patterns import APPLY_LIMIT, LIMIT, limited
+from .patterns import APPLY_TIMEOUT_SECONDS, TIMEOUT_SECONDS, limited
 
 Registrar = Callable[["FunctionRegistry"], None]
 
@@ -164,7 +164,7 @@ class StatementCounters:
 
     They must not depend on what ran before on this connection, which differs between nodes (restarts) and between
     scratch and apply. So a transaction begins with all of them at 0 (:meth:`restart`), and a statement that asks for
-    them brings the counts of its author's own connection (:meth:`go_on_from`). `changes()` and `total_changes()` are
+    them brings the counts of its author's own connection (:meth:`continue_from`). `changes()` and `total_changes()` are
     functions of ours; `last_insert_rowid()` is SQLite's, which can be set.
     """
 
@@ -173,7 +173,9 @@ class StatementCounters:
         self._connection = weakref.ref(connection)
         self._start = self._began = 0
         self._nothing: int | None = None
-        self._told: tuple[int, int] | None = None  # what SQLite says of changes() before any, and what it stands for
+        self._changes_baseline: tuple[int, int] | None = (
+            None  # what SQLite says of changes() before any, and what it stands for
+        )
 
     def restart(self, *, marked: bool = False) -> None:
         """A transaction begins: all are 0.
@@ -194,17 +196,17 @@ class StatementCounters:
         assert connection is not None
         return connection.total_changes() - self._began
 
-    def go_on_from(self, counts: Counts) -> None:
-        """Until :meth:`told` is called, a statement sees these, and what it changes itself."""
+    def continue_from(self, counts: Counts) -> None:
+        """Until :meth:`end_statement` is called, a statement sees these, and what it changes itself."""
         connection = self._connection()
         assert connection is not None
         connection.set_last_insert_rowid(counts.rowid)
-        self._told = (connection.changes(), counts.changes)
+        self._changes_baseline = (connection.changes(), counts.changes)
         self._start = connection.total_changes() - counts.total
 
-    def told(self) -> None:
+    def end_statement(self) -> None:
         """The statement is over."""
-        self._told = None
+        self._changes_baseline = None
 
     def inserted(self) -> int | None:
         """The rowid of the last row that was inserted, if there was one."""
@@ -218,7 +220,11 @@ class StatementCounters:
         connection = self._connection()
         assert connection is not None
         now = connection.changes()
-        return self._told[1] if self._told is not None and self._told[0] == now else now
+        return (
+            self._changes_baseline[1]
+            if self._changes_baseline is not None and self._changes_baseline[0] == now
+            else now
+        )
 
     @contextmanager
     def uncounted(self) -> Iterator[None]:
@@ -233,7 +239,7 @@ class StatementCounters:
         _forget_changes(connection)
 
     def total_changes(self) -> int:
-        """`total_changes()`: since :meth:`restart`, or with what :meth:`go_on_from` was told."""
+        """`total_changes()`: since :meth:`restart`, or with what :meth:`continue_from` was told."""
         connection = self._connection()
         assert connection is not None
         return connection.total_changes() - self._start
@@ -268,7 +274,7 @@ def register(
             scalar(name, _uuid_function(version, dashes="-" in str(original())), 0)
     search = registry.registered("regexp", 2)
     if search is not None and _is_djangos(search):
-        regexp: Callable[..., Any] = limited(search, APPLY_LIMIT if applies else LIMIT)
+        regexp: Callable[..., Any] = limited(search, APPLY_TIMEOUT_SECONDS if applies else TIMEOUT_SECONDS)
         connection.create_scalar_function("regexp", regexp, 2, deterministic=True)
     for name, narg, bounded in _BOUNDED:
         original = registry.registered(name, narg)

@@ -1,7 +1,7 @@
 """Locks of the group: who has which, and who waits for it, as the log has decided it.
 
 They are items of the log, not rows of anybody's tables: they leave the base of transactions alone. Their time is
-that of the log, but counts at most :data:`LONGEST_STEP` between two entries. So it stands still while nothing can
+that of the log, but counts at most :data:`MAX_STEP_MS` between two entries. So it stands still while nothing can
 enter the log, and a lock ends only after the log has lived for a whole lease without a renewal, whoever leads
 meanwhile.
 """
@@ -18,7 +18,7 @@ from .entry import Fence, ItemKind, Outcome, RequestId, Result, Status, pack, un
 from .errors import MalformedEntry
 from .tables import PREFIX
 
-LONGEST_STEP = 1000
+MAX_STEP_MS = 1000
 """Milliseconds that pass for locks between two entries, however far apart they are."""
 
 NEW_LINEAGE = 2**32
@@ -30,16 +30,16 @@ CLOCK_TOKENS_SINCE = 4
 EARLIEST_CLOCK, LATEST_CLOCK = 2**40, 2**43
 """Milliseconds since the Unix epoch, in 2004 and 2248: a clock outside of them is wrong."""
 
-OVERDUE = 0.5
+OVERDUE_SHARE = 0.5
 """Part of a lease after which a renewal counts as late."""
 
-MOST = 10_000
+MAX_CLAIMS = 10_000
 """Claims, held and waiting, of the whole group."""
 
 LONGEST_NAME = 200
 """Characters of a name, and of what a claim says of its owner."""
 
-LONGEST_LEASE = 86_400_000
+MAX_LEASE_MS = 86_400_000
 """Milliseconds."""
 
 _TABLE = f"{PREFIX}lock"
@@ -103,22 +103,22 @@ class LoggedLockRequest(NamedTuple):
 
     request: RequestId
     low_water: int
-    wish: LockRequest
+    lock_request: LockRequest
 
 
 @dataclass(slots=True)
 class SentLockRequest:
     """A wish as its author sends it; what :class:`~.parts.Encoded` is to a transaction."""
 
-    wish: LockRequest
+    lock_request: LockRequest
     pieces: list[bytes] = field(default_factory=list)
 
     def named(self, request: RequestId, low_water: int) -> tuple[ItemKind, bytes]:
         """The item for the log."""
-        return ItemKind.LOCK, pack((*request, low_water, *self.wish))
+        return ItemKind.LOCK, pack((*request, low_water, *self.lock_request))
 
 
-def decode_asked(data: bytes) -> LoggedLockRequest:
+def decode_lock_request(data: bytes) -> LoggedLockRequest:
     """The inverse of :meth:`SentLockRequest.named`; raises MalformedEntry."""
     try:
         origin, sequence, low_water, act, name, owner, lease, who = unpack(data)
@@ -128,7 +128,7 @@ def decode_asked(data: bytes) -> LoggedLockRequest:
             raise ValueError("a name is too long, or too short")
         if any(type(each) is not int or not 0 <= each < 2**63 for each in (sequence, low_water, lease)):
             raise ValueError("a number is out of range")
-        if lease > LONGEST_LEASE:
+        if lease > MAX_LEASE_MS:
             raise ValueError("a lease is too long")
         return LoggedLockRequest(
             RequestId(origin, sequence), low_water, LockRequest(LockAction(act), name, owner, lease, who)
@@ -139,7 +139,7 @@ def decode_asked(data: bytes) -> LoggedLockRequest:
 
 def is_renewal(kind: ItemKind, payload: bytes) -> bool:
     """Return whether an item renews a lock that is held."""
-    return kind is ItemKind.LOCK and decode_asked(payload).wish.act is LockAction.RENEW
+    return kind is ItemKind.LOCK and decode_lock_request(payload).lock_request.act is LockAction.RENEW
 
 
 @dataclass(slots=True)
@@ -166,7 +166,7 @@ class Locks:
     def step(self, before: int, time: int) -> None:
         """Let the time pass from one entry to the next, before any claim is changed."""
         if self._known.lines:  # else nobody can tell
-            self._stood += max(time - before - LONGEST_STEP, 0)
+            self._stood += max(time - before - MAX_STEP_MS, 0)
         self.now = time - self._stood
 
     def line(self, name: str) -> Line:
@@ -178,29 +178,31 @@ class Locks:
         """The committed claims to all locks that are not over."""
         return [claim for name in self._known.lines for claim in self.line(name)]
 
-    def decide(self, wish: LockRequest) -> Outcome:
+    def decide(self, request: LockRequest) -> Outcome:
         """Do what is asked. The result is one row: the token (0 unless it is held), and whose turn it is."""
-        line = self.line(wish.name)
-        mine = next((claim for claim in line if claim.owner == wish.owner), None)
+        line = self.line(request.name)
+        mine = next((claim for claim in line if claim.owner == request.owner), None)
         others = tuple(claim for claim in line if claim is not mine)
-        if wish.act is LockAction.RELEASE:
+        if request.act is LockAction.RELEASE:
             mine = None
         elif mine is not None:
-            mine = mine._replace(until=max(mine.until, self.now + wish.lease), lease=wish.lease)
-        elif wish.act is LockAction.TAKE or (wish.act is LockAction.TRY and not others):
-            if self._room() <= 0:
-                return Outcome(Status.ERROR, code=apsw.SQLITE_FULL, message=f"there are {MOST} locks already")
-            mine = Claim(wish.name, self._next(), False, wish.owner, self.now + wish.lease, wish.lease, wish.who)
+            mine = mine._replace(until=max(mine.until, self.now + request.lease), lease=request.lease)
+        elif request.act is LockAction.TAKE or (request.act is LockAction.TRY and not others):
+            if self._free_slots() <= 0:
+                return Outcome(Status.ERROR, code=apsw.SQLITE_FULL, message=f"there are {MAX_CLAIMS} locks already")
+            mine = Claim(
+                request.name, self._next(), False, request.owner, self.now + request.lease, request.lease, request.who
+            )
         first = not any(claim.held or claim.number < mine.number for claim in others) if mine is not None else False
-        if mine is not None and not mine.held and first and wish.act is not LockAction.RENEW:
+        if mine is not None and not mine.held and first and request.act is not LockAction.RENEW:
             mine = mine._replace(number=self._next(), held=True)  # now, and not before: who asks is there
         if mine is not None:
             others = tuple(sorted((*others, mine), key=lambda claim: (not claim.held, claim.number)))
-        self._changed[wish.name] = others
+        self._changed[request.name] = others
         token = mine.number if mine is not None and mine.held else 0
         return Outcome(Status.DONE, Result(None, [(token, others[0].who if others else "")]))
 
-    def plain(self) -> list[dict[str, Any]]:
+    def to_builtins(self) -> list[dict[str, Any]]:
         """All locks that are held or waited for, as plain types. ``seconds`` are those left of the lease."""
         return [
             {
@@ -215,7 +217,7 @@ class Locks:
             if (line := self.line(name))
         ]
 
-    def told(self, name: str) -> bytes:
+    def digest_bytes(self, name: str) -> bytes:
         """The claims to a lock as bytes, for the digest."""
         return pack(self._changed.get(name, ()))
 
@@ -262,12 +264,12 @@ class Locks:
         self._last += 1
         return self._last
 
-    def _room(self) -> int:
+    def _free_slots(self) -> int:
         """For how many more claims there is room, now that those that are over are forgotten."""
         names = self._known.lines.keys() | self._changed.keys()
         lines = {name: self.line(name) for name in sorted(names)}
         self._changed |= {name: () for name, line in lines.items() if not line}
-        return MOST - sum(map(len, lines.values()))
+        return MAX_CLAIMS - sum(map(len, lines.values()))
 
 
 def load_known(connection: apsw.Connection) -> LockState:
@@ -296,7 +298,7 @@ def read_left(connection: apsw.Connection, fence: Fence) -> int | None:
     claims = [claim for claim in read_claims(connection, fence.name) if claim.held and claim.number == fence.token]
     ((time,),) = connection.execute("SELECT time FROM _raftsqlite_state").fetchall()
     left = sum(claim.until for claim in claims) + load_number(connection, "stood") - int(time)  # type: ignore[arg-type]
-    return left - 2 * LONGEST_STEP if claims and left > 0 else None
+    return left - 2 * MAX_STEP_MS if claims and left > 0 else None
 
 
 def load_number(connection: apsw.Connection, key: str) -> int:

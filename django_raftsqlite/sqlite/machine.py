@@ -13,7 +13,7 @@ import apsw
 
 from . import room
 from .aborts import Abort, RequestFault, Work, cause_of
-from .computing import borrowed
+from .computing import c_functions_of_schema
 from .connections import PAGE_SIZE, Connection, TimeLimit
 from .content import pin
 from .database_file import DatabaseFile
@@ -36,10 +36,10 @@ from .entry import (
     encode_outcome,
     without_seen,
 )
-from .errors import Distrust, MalformedEntry, NodeFault, NotInGroup
+from .errors import Distrust, MalformedEntry, NodeFault, NotBatchable
 from .functions import Registrar
 from .ledger import Ledger
-from .locks import Locks, LockState, LoggedLockRequest, decode_asked, load_known
+from .locks import Locks, LockState, LoggedLockRequest, decode_lock_request, load_known
 from .parts import Incomplete, Part, Parted, PartTable, decode_part, decode_parted
 from .replacing import Replacer
 from .restoring import Restore, decode_restore
@@ -102,7 +102,7 @@ class StateMachine:
         mode: int = 0o600,
         durable: bool = True,
         page_size: int = PAGE_SIZE,
-        speaks: int | None = None,
+        supported: int | None = None,
     ) -> None:
         """Open ``path``, or create it with ``mode`` and ``page_size``. An existing database is taken over as it is.
 
@@ -112,9 +112,9 @@ class StateMachine:
         """
         self.file = DatabaseFile(path, registrars, mode=mode, durable=durable, page_size=page_size)
         self.replacer = Replacer(self)
-        self._speaks = NEWEST if speaks is None else speaks
-        self._grouping = self._brief = False
-        self._group: Draft | None = None
+        self._supported = NEWEST if supported is None else supported
+        self._batching = self._brief = False
+        self._batch: Draft | None = None
         self._failed: Mapping[int, Outcome] = {}
         self._last_abort = 0
         self._committing = False
@@ -144,12 +144,12 @@ class StateMachine:
         self._archive = load_archive(self._connection)
         self._locks = load_known(self._connection)
         self.last_abort = load_last_abort(self._connection)
-        self._borrowed = borrowed(self._connection)
+        self._c_functions = c_functions_of_schema(self._connection)
 
     def reset(self) -> None:
         """Read the state from a file whose content was replaced, and forget all that was cached about the old one."""
         self.load()
-        self._runner.forget_all()
+        self._runner.reset_caches()
         self.file.accept()
 
     def pin(self) -> Connection:
@@ -198,8 +198,8 @@ class StateMachine:
 
     @property
     def latest(self) -> State:
-        """The state after the latest entry, which within :meth:`group` is not committed yet."""
-        return self._state if self._group is None else self._group.state
+        """The state after the latest entry, which within :meth:`batch` is not committed yet."""
+        return self._state if self._batch is None else self._batch.state
 
     @property
     def archive(self) -> Archive | None:
@@ -223,14 +223,14 @@ class StateMachine:
         return self._state.protocol
 
     @property
-    def borrowed(self) -> frozenset[str]:
-        """Return what the schema leaves to the C library (:func:`~.computing.borrowed`); any thread."""
-        return self._borrowed
+    def c_functions(self) -> frozenset[str]:
+        """Return what the schema leaves to the C library (:func:`~.computing.c_functions_of_schema`); any thread."""
+        return self._c_functions
 
     @property
-    def borrowed_by_writes(self) -> frozenset[str]:
+    def c_functions_of_writes(self) -> frozenset[str]:
         """Return what writes have left to the C library since the file was opened; any thread."""
-        return self._runner.borrowed
+        return self._runner.c_functions
 
     @property
     def parted(self) -> int:
@@ -299,7 +299,7 @@ class StateMachine:
         self.file.close()
 
     @contextmanager
-    def group(self, *, brief: bool = False) -> Iterator[None]:
+    def batch(self, *, brief: bool = False) -> Iterator[None]:
         """Let the entries that are applied in this block share BEGIN and COMMIT, and nothing else.
 
         Their outcomes count only when the block has ended. After any exception, all of them are undone, and are to be
@@ -308,17 +308,17 @@ class StateMachine:
         ``brief`` is for a thread that must not be held up: only plain INSERTs of one row join, under a
         :class:`~.connections.TimeLimit`, and a checkpoint is left to the next entry that is applied without it.
         """
-        self._grouping, self._brief = True, brief
+        self._batching, self._brief = True, brief
         try:
             with TimeLimit(self._connection, BRIEF_SECONDS) if brief else nullcontext():
                 yield
-            if self._group is not None:
-                self._commit(self._group)
+            if self._batch is not None:
+                self._commit(self._batch)
         except BaseException as error:
             self._recover(error)
             raise
         finally:
-            self._grouping, self._brief, self._group, self.work = False, False, None, None
+            self._batching, self._brief, self._batch, self.work = False, False, None, None
         if not brief:
             self.file.wal.committed()
 
@@ -336,16 +336,16 @@ class StateMachine:
         The request at the position ``failed`` is not executed: it ends with an error, by people's decision. Nor
         are those of ``aborts``, the group's decisions about this entry by their own log indexes.
 
-        An entry that is in the file already gives nothing. Outside of :meth:`group`, raises NodeFault and nothing
+        An entry that is in the file already gives nothing. Outside of :meth:`batch`, raises NodeFault and nothing
         else: then the file is as it was after the entry before, and the call may be made again (at once, where
         ``retry`` is true). It is a RequestFault if one request is to blame.
         """
         if index <= self._state.applied_index:
             return []
-        if self._group is None and self._connection.in_transaction:
+        if self._batch is None and self._connection.in_transaction:
             self._recover()
         self._runner.statement = ""
-        if self._grouping:
+        if self._batching:
             return self._join(index, term, decode_entry(data))
         forced: dict[int, Decision | None] = {}
         self._failed = {abort.position: abort.outcome for abort in (aborts or {}).values()}
@@ -353,7 +353,7 @@ class StateMachine:
         if failed is not None:
             self._failed[failed] = _DECIDED
         try:
-            self.file.wal.mend()
+            self.file.wal.repair()
             answers = self._apply(index, term, decode_entry(data), forced)
         except Exception as error:
             work, committing, self.work = self.work, self._committing, None
@@ -377,7 +377,7 @@ class StateMachine:
         if isinstance(error, NodeFault):
             return error
         trouble = fault(error)
-        trouble.retry = trouble.retry or (room.of_disks(error) and room.make_use_of(self.file.path))
+        trouble.retry = trouble.retry or (room.of_disks(error) and room.use_best_temporary_folder(self.file.path))
         trouble.__cause__ = error
         return trouble
 
@@ -463,19 +463,19 @@ class StateMachine:
 
     def _join(self, index: int, term: int, entry: Entry) -> list[tuple[RequestId, Outcome]]:
         """Apply an entry within the SQLite transaction of its group."""
-        items, draft = self._decode(entry), self._group
+        items, draft = self._decode(entry), self._batch
         for _, _, asked in items:
             if not isinstance(asked, Transaction) or not self._runner.may_share(asked):
-                raise NotInGroup
+                raise NotBatchable
             if self._brief and not self._runner.is_brief(asked):
-                raise NotInGroup
+                raise NotBatchable
         if entry.solo or (self._brief and self.file.wal.needs_disk):
-            raise NotInGroup
+            raise NotBatchable
         if draft is None:
             if not self._brief:
-                self.file.wal.mend()
+                self.file.wal.repair()
             self.file.watch.check_files()
-            draft = self._group = self._draft(index, term, entry)
+            draft = self._batch = self._draft(index, term, entry)
             self._runner.begin({})
             self.file.watch.check_data_version(thorough=not self._brief)
         else:
@@ -495,7 +495,7 @@ class StateMachine:
             outcome = self._settled(draft, asked.request)
             if outcome is None:
                 if isinstance(asked, LoggedLockRequest):
-                    outcome = draft.ask_lock(asked)
+                    outcome = draft.request_lock(asked)
                 elif position in self._failed:
                     outcome = draft.abort(asked, self._failed[position])
                 elif isinstance(asked, Part):
@@ -525,7 +525,7 @@ class StateMachine:
         self._origins = draft.ledger.merged()
         self._parted = draft.parts.held
         self._archive = draft.archive
-        self._borrowed = borrowed(self._connection) if draft.redefined else self._borrowed
+        self._c_functions = c_functions_of_schema(self._connection) if draft.redefined else self._c_functions
 
     def _solo(
         self, index: int, term: int, entry: Entry, asked: _Request | None, forced: dict[int, Decision | None]
@@ -575,9 +575,9 @@ class StateMachine:
     def _decode(self, entry: Entry) -> list[_Decoded]:
         """Decode the items; stop before what a newer version of this program has put into the log."""
         since = max(1, CLOCK_SINCE if entry.clock else 1, *map(_since, entry.items))
-        if since > self._speaks:
+        if since > self._supported:
             raise NodeFault(
-                f"the cluster uses protocol {since} from here on, and this node speaks {self._speaks} at most: "
+                f"the cluster uses protocol {since} from here on, and this node speaks {self._supported} at most: "
                 "upgrade django-raftsqlite on it"
             )
         return [(item, seen, _wanted(item)) for item, seen in map(without_seen, entry.items)]
@@ -678,7 +678,7 @@ def _wanted(item: Item) -> _Request | None:
     if item.kind is ItemKind.RESTORE:
         return decode_restore(item.payload)
     if item.kind is ItemKind.LOCK:
-        return decode_asked(item.payload)
+        return decode_lock_request(item.payload)
     return None
 
 

@@ -18,7 +18,7 @@ from typing import Any, BinaryIO
 
 import apsw
 
-from .connections import Connection, open_plainly
+from .connections import Connection, open_for_inspection
 from .functions import Registrar, register
 
 _NAME = "raftsqlite-overlay"
@@ -124,7 +124,7 @@ def open_overlay(path: Path, registrars: Iterable[Registrar]) -> Iterator[Connec
 
     Raises apsw.Error and OSError.
     """
-    with ExitStack() as files, closing(open_plainly(path)) as reader:
+    with ExitStack() as files, closing(open_for_inspection(path)) as reader:
         reader.execute("BEGIN")
         reader.pragma("schema_version")
         index = files.enter_context(Path(f"{reader.filename}-shm").open("rb", buffering=0))  # outlives the reader

@@ -26,7 +26,7 @@ from .entry import (
     make_statement,
     make_transaction,
     new_packer,
-    plain,
+    statement_to_builtins,
     transaction_head,
 )
 from .errors import MalformedEntry, NodeFault
@@ -130,7 +130,7 @@ def _chunks(transaction: Transaction, packer: msgpack.Packer) -> Iterator[bytes]
     # An empty array is one byte; the header of the statements takes its place.
     yield packer.pack((*head, ()))[:-1] + packer.pack_array_header(len(transaction.statements))
     for statement in transaction.statements:
-        yield packer.pack(plain(statement))
+        yield packer.pack(statement_to_builtins(statement))
 
 
 def encode_part(part: Part) -> bytes:
@@ -171,7 +171,7 @@ class StoredStatements:
     """Statements that are decoded from the parts each time they are gone through.
 
     What they do (``verbs``, see :class:`~.text.Traits`), how many they are and what stands before them (``head``) is
-    known after :meth:`look_through`.
+    known after :meth:`validate`.
     """
 
     def __init__(self, read: Callable[[], Iterator[bytes]], size: int) -> None:
@@ -181,7 +181,7 @@ class StoredStatements:
         self._count = 0
         self.verbs: frozenset[str] = frozenset()
 
-    def look_through(self, pieces: Iterator[bytes]) -> None:
+    def validate(self, pieces: Iterator[bytes]) -> None:
         """Decode all of it once."""
         self.verbs = frozenset({traits(statement.sql).verb for statement in self._decode(pieces)})
 
@@ -252,7 +252,7 @@ class PartTable:
         verified = self._verified(parted)
         transaction: Transaction | MalformedEntry
         try:
-            statements.look_through(verified)
+            statements.validate(verified)
             transaction = make_transaction(statements.head, statements)
         except MalformedEntry as error:
             transaction = error

@@ -26,12 +26,12 @@ from typing import Any, Final, NamedTuple
 from ..common.interpreter import interpreter
 from . import matcher
 
-LIMIT: Final = 5.0
+TIMEOUT_SECONDS: Final = 5.0
 """Seconds for one text, where somebody reads or tries a write."""
-APPLY_LIMIT: Final = 120.0
+APPLY_TIMEOUT_SECONDS: Final = 120.0
 """Seconds for one text when a write is applied, which was tried: beyond them this node is stuck."""
 
-_STEPS: Final = 3e7
+_FAST_STEPS: Final = 3e7
 """What :mod:`re` tries in about a tenth of a second."""
 _MANY: Final = 1000
 _REPEATS: Final = frozenset(["MAX_REPEAT", "MIN_REPEAT", "POSSESSIVE_REPEAT"])
@@ -49,12 +49,12 @@ def limited(search: Search, limit: float) -> Search:
         if not isinstance(pattern, str) or value is None:
             return search(pattern, value)
         text = value if isinstance(value, str) else str(value)
-        if _price(pattern).of(text) <= _STEPS:
+        if _price(pattern).of(text) <= _FAST_STEPS:
             return search(pattern, text)
         try:
             process = _take()
         except OSError:
-            if limit < APPLY_LIMIT:
+            if limit < APPLY_TIMEOUT_SECONDS:
                 raise
             return search(pattern, text)  # it was tried before it was committed
         return process.search(pattern, text, limit)

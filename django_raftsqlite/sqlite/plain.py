@@ -17,7 +17,7 @@ from typing import Any, Final
 import apsw
 
 from .classify import Classified, may_count
-from .computing import DEFINITIONS_KEPT, borrowed_by
+from .computing import DEFINITIONS_KEPT, c_functions_of_statement
 from .connections import Connection
 from .entry import DEFINITIONS_SINCE
 from .expressions import COSTLY, SEARCHING, any_long, is_bounded
@@ -66,7 +66,7 @@ class Schema:
     counting: bool
     borrowing: dict[str, frozenset[str]]
 
-    def is_plain(self, sql: str, found: Classified, parameters: Any = ()) -> bool:
+    def is_direct(self, sql: str, found: Classified, parameters: Any = ()) -> bool:
         """Whether a write may go into the log untried."""
         verb = found.keyword
         if found.selects or (not found.functions.isdisjoint(SEARCHING) and any_long(parameters)):
@@ -92,7 +92,7 @@ class Schema:
     def _removes_keys(self, sql: str, found: Classified) -> bool:
         return found.keyword == "DELETE" or "REPLACE" in sql.upper() or not found.updated.isdisjoint(self.keys)
 
-    def borrowed_for(self, found: Classified) -> frozenset[str]:
+    def c_functions_for(self, found: Classified) -> frozenset[str]:
         """Return what the schema may have the C library compute for an INSERT, UPDATE or DELETE."""
         if not self.borrowing or not found.dml:
             return frozenset()
@@ -234,4 +234,4 @@ def _calls(sql: str) -> Iterator[str]:
 @lru_cache(maxsize=DEFINITIONS_KEPT)
 def _examine(sql: str) -> tuple[frozenset[str], bool, bool, frozenset[str]]:
     """Return a definition's calls, whether they are bounded, whether it counts, and what it borrows."""
-    return frozenset(_calls(sql)), is_bounded(sql), may_count(sql), borrowed_by(sql, ())
+    return frozenset(_calls(sql)), is_bounded(sql), may_count(sql), c_functions_of_statement(sql, ())

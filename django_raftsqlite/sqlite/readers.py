@@ -22,7 +22,7 @@ class Borrower(Protocol):
     def free_snapshots(self, *, drain_before: float, end_before: float, far_above: bool) -> list[Snapshot]:
         """See :meth:`ReaderPool.free_snapshots`."""
 
-    def let_go(self) -> None:
+    def release_idle_reader(self) -> None:
         """Give back a connection on which nothing is being read. Any thread; waits for no other."""
 
 
@@ -139,4 +139,4 @@ class ReaderPool:
         with self._registry:
             borrowers = list(self._borrowers)
         for borrower in borrowers:
-            borrower.let_go()
+            borrower.release_idle_reader()

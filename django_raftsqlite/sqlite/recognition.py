@@ -19,7 +19,7 @@ _DUMPS = ("PRAGMA", "BEGIN", "CREATE TABLE", "INSERT INTO")
 _HEAD = 512
 
 
-def find_unlike(path: Path) -> str | None:
+def explain_non_database(path: Path) -> str | None:
     """Return why a file is not a SQLite database, and what to do about it; None if it looks like one."""
     with path.open("rb") as file:
         head = file.read(_HEAD)

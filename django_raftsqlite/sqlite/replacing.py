@@ -17,7 +17,7 @@ from .entry import DEFINITIONS_SINCE, LOCKS_SINCE, Outcome, Status, encode_outco
 from .errors import NodeFault
 from .locks import CLOCK_TOKENS_SINCE, Locks, load_known
 from .parts import Incomplete
-from .restoring import Restore, give_state, left_tokens, put_together, unfit
+from .restoring import Restore, assemble, left_tokens, unfit, write_state
 from .tables import (
     NO_LINEAGE,
     NO_REQUEST,
@@ -61,7 +61,7 @@ class Replacer:
         LostWrite, NoSpace, apsw.Error, and NodeFault for a copy that is not newer, or has another layout.
         """
         self._file.watch.check()
-        self._file.wal.mend()
+        self._file.wal.repair()
         self._machine.statement = "a copy of another node's database"
         try:
             self._copy_pages(copy, go_on)
@@ -147,7 +147,7 @@ class Replacer:
         staged = self._file.path.with_name(f"{self._file.path.name}-restore")
         state, ledger, locks, request = draft.state, draft.ledger, draft.locks, restore.request
         try:
-            put_together(draft.parts.content(restore.parted), staged, self._file.mode)
+            assemble(draft.parts.content(restore.parted), staged, self._file.mode)
             problem = unfit(staged, self._file.layout)
             if problem is not None:
                 return Decision(Outcome(Status.ERROR, code=apsw.SQLITE_NOTADB, message=problem))
@@ -169,7 +169,7 @@ class Replacer:
                     save_definitions(connection, state.definitions)
                 locks.save(connection)
 
-            give_state(staged, self._file.connection, save)
+            write_state(staged, self._file.connection, save)
             self._file.watch.check_before()
             self._copy_pages(staged, lambda: None)
         except Incomplete as incomplete:

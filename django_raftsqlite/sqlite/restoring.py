@@ -30,7 +30,7 @@ from .errors import MalformedEntry
 from .functions import Registrar, register
 from .locks import load_number
 from .parts import PART_BYTES, Parted
-from .recognition import find_unlike, uri_of
+from .recognition import explain_non_database, uri_of
 from .tables import PREFIX, create, forget_own_statistics
 
 _KEPT = ("_raftsqlite_origin", "_raftsqlite_outcome", "_raftsqlite_meta", "_raftsqlite_protocol")
@@ -94,7 +94,7 @@ class FilePieces:
     def __init__(self, path: Path, size: int, told: Callable[[int], object]) -> None:
         self._path = path
         self._size = size
-        self._told = told
+        self._on_progress = told
 
     def __len__(self) -> int:
         return max(-(-self._size // PART_BYTES), 1)
@@ -103,7 +103,7 @@ class FilePieces:
         with self._path.open("rb") as file:
             file.seek(number * PART_BYTES)
             data = file.read(PART_BYTES)
-        self._told(min(number * PART_BYTES, self._size))
+        self._on_progress(min(number * PART_BYTES, self._size))
         if len(data) != min(self._size - number * PART_BYTES, PART_BYTES):
             raise ValueError(f"{self._path} became shorter while it was read")
         return data
@@ -144,7 +144,7 @@ def prepare(source: Path, target: Path, layout: Layout, registrars: Iterable[Reg
     Its content is checked (PRAGMA integrity_check); the package's own tables are left out. ``source`` may be open
     elsewhere, and may have a -wal. ``target`` must not exist. Raises UnfitFile, OSError, apsw.Error.
     """
-    unlike = find_unlike(source)
+    unlike = explain_non_database(source)
     if unlike is not None:
         raise UnfitFile(unlike)
     os.close(files.create(target, mode))
@@ -215,7 +215,7 @@ def _end_keys(connection: apsw.Connection) -> None:
 # The side of apply --------------------------------------------------------------------------------------------
 
 
-def put_together(pieces: Iterator[bytes], target: Path, mode: int) -> None:
+def assemble(pieces: Iterator[bytes], target: Path, mode: int) -> None:
     """Write a file from its parts; whoever reads it need not find it after a crash. Raises OSError, what the parts
     raise; then the target is gone."""
     target.unlink(missing_ok=True)
@@ -248,7 +248,7 @@ def left_tokens(path: Path) -> int:
     return int(rows[0][0])
 
 
-def give_state(path: Path, former: apsw.Connection, save: Callable[[apsw.Connection], object]) -> None:
+def write_state(path: Path, former: apsw.Connection, save: Callable[[apsw.Connection], object]) -> None:
     """Give a file what the package is to know about itself there: what stays of ``former``, and what ``save`` writes.
 
     Raises apsw.Error.

@@ -74,7 +74,7 @@ def needed(database: Path) -> int:
     return max(database.stat().st_size, LEAST)
 
 
-def lacking(database: Path) -> str | None:
+def temporary_space_warning(database: Path) -> str | None:
     """Return a warning if temporary files may find too little space, wherever they go. Raises OSError."""
     place, wanted = best_place(database), needed(database)
     if place.free >= wanted:
@@ -85,7 +85,7 @@ def lacking(database: Path) -> str | None:
     )
 
 
-def make_use_of(database: Path) -> bool:
+def use_best_temporary_folder(database: Path) -> bool:
     """Have this process's SQLite put its temporary files where :func:`best_place` says; whether that is another
     folder than before."""
     try:

@@ -11,7 +11,7 @@ import apsw
 from ..common.disks import free_bytes
 from . import wal
 from .connections import Connection, open_writer
-from .digest import MOST_MEMORY, Recorder
+from .digest import MAX_MEMORY_BYTES, Recorder
 from .entry import COUNTS_SINCE, SINCE, Base, ItemKind, Result, SeenChanges, Statement
 from .errors import NodeFault, StatementError, convert_error
 from .execution import run
@@ -33,7 +33,7 @@ class Scratch:
     Its commit hook refuses, so nothing done here can reach the file or the apply connection's plans, cursors or
     counters. It holds SQLite's write lock, so its user rolls it back before the apply connection begins.
 
-    Within one SQLite transaction several of ours may lie on top of each other: :meth:`put_on_top` begins the next
+    Within one SQLite transaction several of ours may lie on top of each other: :meth:`begin_on_top` begins the next
     one, :meth:`keep` lets it stay, :meth:`undo` takes it away.
 
     One thread at a time, any thread in turn; :meth:`interrupt` from any thread at any time.
@@ -90,7 +90,7 @@ class Scratch:
             busy = isinstance(error, (apsw.BusyError, apsw.LockedError, apsw.InterruptError))
             raise NodeFault(f"no transaction on scratch: {error}", retry=busy) from error
 
-    def put_on_top(self, state: Mapping[str, int]) -> None:
+    def begin_on_top(self, state: Mapping[str, int]) -> None:
         """Begin the next transaction on top of what is here, with its state pragmas but for ``foreign_keys``."""
         connection = self._connection
         self._pragmas.set_within(state)
@@ -162,7 +162,7 @@ class Scratch:
         elif verb == "ROLLBACK":  # TO a savepoint
             self._disturbed = True
         elif self._records and not self._recorder.recording and verb in DML:
-            self._recorder.start(MOST_MEMORY)
+            self._recorder.start(MAX_MEMORY_BYTES)
         try:
             return run(self._connection, statement)
         except Exception as error:
@@ -175,7 +175,7 @@ class Scratch:
                 self._disturbed = True  # COMMIT does not send it
             raise converted from error
         finally:
-            self._recorder.look()
+            self._recorder.check_size()
 
     def deferred_violations(self) -> int:
         """0 exactly when no foreign key is left open (SQLITE_DBSTATUS_DEFERRED_FKS)."""

@@ -9,9 +9,9 @@ from itertools import islice
 
 import apsw
 
-from .computing import borrowed_by
+from .computing import c_functions_of_statement
 from .connections import Connection
-from .digest import MOST_MEMORY, Recorder, feed_outcome, feed_schema
+from .digest import MAX_MEMORY_BYTES, Recorder, feed_outcome, feed_schema
 from .entry import (
     BOUNDED_SINCE,
     COUNTS_SINCE,
@@ -20,6 +20,7 @@ from .entry import (
     SEEN_BYTES,
     TRIED_SINCE,
     Answer,
+    ChangeFormat,
     Outcome,
     RequestId,
     Result,
@@ -28,7 +29,6 @@ from .entry import (
     Statements,
     Status,
     Transaction,
-    Way,
     result_digest,
 )
 from .errors import Damaged, NodeFault, StatementError
@@ -40,7 +40,7 @@ from .rowids import LARGEST_BYTES, Rowids
 from .tables import announce_statistics
 from .text import CONTROL, DDL, DEFINING, DML, tokens, traits
 
-MOST_ROWS = 500
+MAX_ROWS = 500
 """How many rows a transaction that was not tried first may change for all of them to be in the digest."""
 
 _RETRIED = (apsw.BusyError, apsw.LockedError, apsw.InterruptError, apsw.ProtocolError)
@@ -97,7 +97,7 @@ class TransactionRunner:
     """Runs transactions on the apply connection. Between two of them, nothing that a statement can see is left over.
 
     ``statement`` is the text of the one that runs, or ran last; ``borrowed`` is what all INSERTs, UPDATEs
-    and DELETEs have had the C library compute (:func:`~.computing.borrowed_by`).
+    and DELETEs have had the C library compute (:func:`~.computing.c_functions_of_statement`).
     """
 
     def __init__(self, connection: Connection) -> None:
@@ -109,7 +109,7 @@ class TransactionRunner:
         self._changed_schema = False
         self._protocol = 0
         self.statement = ""
-        self.borrowed: frozenset[str] = frozenset()
+        self.c_functions: frozenset[str] = frozenset()
 
     def begin(self, state: Mapping[str, int]) -> None:
         """Begin the SQLite transaction of an entry; ``state`` are the pragmas of a solo one."""
@@ -148,7 +148,7 @@ class TransactionRunner:
         if self._changed_schema:
             self._reload_schema()
 
-    def forget_all(self) -> None:
+    def reset_caches(self) -> None:
         """The whole content of the file is another."""
         self._rowids.forget()
         self._reload_schema()
@@ -243,7 +243,7 @@ class TransactionRunner:
             return self._recorded(run, None)
         if seen is None:
             return self._one_row(run, transaction) or self._bounded(run)
-        return self._counted(run()) if seen.way is Way.COUNTED else self._recorded(run, seen)
+        return self._counted(run()) if seen.way is ChangeFormat.COUNTED else self._recorded(run, seen)
 
     def _recorded(self, run: Callable[[], Decision], seen: SeenChanges | None) -> Decision:
         """Run it, with all rows that it changes in the digest; not as its author saw it, and it is undone."""
@@ -253,7 +253,9 @@ class TransactionRunner:
             if decision.changed:
                 decision.changes = self._changes()
                 if seen is not None:
-                    found = self._recorder.by_row() if seen.way is Way.BY_ROW else decision.changes[:SEEN_BYTES]
+                    found = (
+                        self._recorder.by_row() if seen.way is ChangeFormat.BY_ROW else decision.changes[:SEEN_BYTES]
+                    )
                     if found != seen.digest:
                         self._undo()
                         return _different("not the rows that its author saw change, or not in the same way")
@@ -284,12 +286,12 @@ class TransactionRunner:
         Which are few is the same on all nodes; how much memory they take is not, and a large record is thrown away
         while it grows. If the rows are few, they are then measured, and recorded again unless they are too large.
         """
-        self._recorder.start(MOST_MEMORY)
+        self._recorder.start(MAX_MEMORY_BYTES)
         try:
             decision = run()
-            if not decision.changed or self._connection.counters.written() > MOST_ROWS:
+            if not decision.changed or self._connection.counters.written() > MAX_ROWS:
                 return self._counted(decision)
-            self._recorder.look()
+            self._recorder.check_size()
             if self._recorder.complete:
                 decision.changes = self._changes()
                 return decision
@@ -348,7 +350,7 @@ class TransactionRunner:
             if result is not None:
                 rowcounts.append(result.rowcount)
                 answer = result if autocommit else None
-            self._recorder.look()
+            self._recorder.check_size()
         # RELEASE of a savepoint within a transaction does not check what COMMIT would.
         if self._open_foreign_keys():
             self._undo()
@@ -377,7 +379,7 @@ class TransactionRunner:
                 answers.append(undone.error)
                 kept = undone.kept and len(statements) == 1  # as in autocommit, see OR FAIL above
                 break
-            self._recorder.look()
+            self._recorder.check_size()
         if kept and self._open_foreign_keys():
             answers[-1], kept = _DEFERRED_FAILED, False
         if not kept:
@@ -392,7 +394,7 @@ class TransactionRunner:
         if (verb in CONTROL and not _is_rollback_to(statement.sql)) or verb == "VACUUM":
             raise _Undone(StatementError(apsw.SQLITE_ERROR, f"{verb} cannot be part of a replicated transaction"))
         if verb in DML:  # a definition counts for as long as it is in the schema
-            self.borrowed |= borrowed_by(statement.sql, statement.parameters)
+            self.c_functions |= c_functions_of_statement(statement.sql, statement.parameters)
         if suspected and self._rowids.exhausted(statement.sql):
             raise _Undone(_NO_ROWID_LEFT)
         try:

@@ -82,12 +82,12 @@ def _struct_of(name: str | None) -> _Struct | None:
     return struct if all(told.get(field) == value for field, value in struct.values().items()) else None
 
 
-def _tell_time(_vfs: int | None, found: ctypes._Pointer[ctypes.c_int64]) -> int:
+def _report_time(_vfs: int | None, found: ctypes._Pointer[ctypes.c_int64]) -> int:
     found[0] = _julian_ms()
     return apsw.SQLITE_OK
 
 
-_current_time = _CurrentTime(_tell_time)
+_current_time = _CurrentTime(_report_time)
 
 
 def _in_c() -> bool:

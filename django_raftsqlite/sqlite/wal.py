@@ -31,7 +31,7 @@ _CHECKED_HEADER = Struct(">I 4x I 4x 8s")  # magic, page size, salts
 _SUMS = Struct(">2I")
 
 
-def begun_anew(path: Path) -> bool:
+def was_restarted(path: Path) -> bool:
     """Return whether the WAL was restarted without a commit since.
 
     This happens when the first transaction after a complete checkpoint outgrows its page cache and is rolled back.
@@ -110,7 +110,7 @@ class WriteAheadLog:
     An fsync that fails says so once. The system then takes for written what is not, so the next fsync succeeds and
     proves nothing: a checkpoint would write pages to the file while the WAL that has them whole is not on the disk,
     and the Raft log would be cut behind entries that a power failure takes away. So ``lost`` has the system's word on
-    it, nothing is written back, and :meth:`sync` fails, until :meth:`mend` has written all of the WAL once more.
+    it, nothing is written back, and :meth:`sync` fails, until :meth:`repair` has written all of the WAL once more.
 
     SQLite's own automatic checkpoints throw their errors away, hence :meth:`committed`. ``written`` is called when
     the file may have been written to. :meth:`sync` and ``size`` are for any thread, all else is for the connection's.
@@ -158,7 +158,7 @@ class WriteAheadLog:
 
     @property
     def needs_disk(self) -> bool:
-        """Whether :meth:`mend` or :meth:`committed` has work to do."""
+        """Whether :meth:`repair` or :meth:`committed` has work to do."""
         return self.lost is not None or self._pages >= CHECKPOINT_PAGES
 
     def committed(self) -> None:
@@ -226,7 +226,7 @@ class WriteAheadLog:
             if self.lost is not None:
                 raise OSError(str(self._lost_write()))
 
-    def mend(self) -> None:
+    def repair(self) -> None:
         """Write and sync the WAL again after a failed fsync. The caller must have rolled back the scratch connection.
 
         Raises LostWrite if that fails too, and Damaged if the system's cache no longer holds what was written.

@@ -12,7 +12,7 @@ import apsw
 
 from .connections import Connection
 from .errors import ForeignWrite
-from .wal import begun_anew
+from .wal import was_restarted
 
 
 class Watch:
@@ -54,7 +54,7 @@ class Watch:
         if found != self._data_version and only_own_commits():
             self._data_version = found
 
-    def looks_changed(self) -> bool:
+    def may_have_changed(self) -> bool:
         """Whether :meth:`check` may find something; cheap, and keeps nobody waiting. Raises ForeignWrite,
         apsw.Error.
         """
@@ -95,7 +95,7 @@ class Watch:
         # a complete checkpoint: it begins the WAL again.
         found = self._read_data_version()
         if found != self._data_version:
-            if not (thorough and begun_anew(self._wal)):
+            if not (thorough and was_restarted(self._wal)):
                 raise ForeignWrite(f"something else wrote to {self._path}", edited=True)
             self._data_version = found
 

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 from .entry import Item, ItemKind, RequestId, Transaction, decode_transaction, without_seen
 from .errors import MalformedEntry
-from .locks import decode_asked
+from .locks import decode_lock_request
 from .parts import Part, Parted, decode_part, decode_parted
 from .pragmas import STATE
 from .restoring import decode_restore
@@ -69,7 +69,7 @@ def _request(kind: ItemKind, payload: bytes, solo: bool) -> RequestId:
         case ItemKind.LOCK:
             if solo:
                 raise ValueError("what is asked of a lock is not solo")
-            return decode_asked(payload).request
+            return decode_lock_request(payload).request
     raise ValueError(f"{kind.name} is for the leader alone to propose")
 
 

@@ -10,14 +10,14 @@ from typing import NamedTuple
 import apsw
 
 from . import forking
-from .connections import IN_WAL_MODE, Connection, keep_wal, open_beneath, open_plainly
+from .connections import IN_WAL_MODE, Connection, keep_wal, open_for_inspection, open_without_wal
 from .tables import load_state
 
 HEADER_BYTES = 100
 _COUNTED = Struct(">24x I 12x I")  # changes, and those of the schema; a copy by SQLite's backup API begins again
 
 
-class Whole(NamedTuple):
+class FileIdentity(NamedTuple):
     """Identifies a complete file, wherever it was copied to.
 
     SQLite counts in its ``header`` every change by any program to a file that is not in WAL mode
@@ -34,7 +34,7 @@ class Whole(NamedTuple):
         """Whether it was copied from a file that was in use, or is one (https://sqlite.org/fileformat.html)."""
         return self.header[18:20] == IN_WAL_MODE
 
-    def may_follow(self, earlier: Whole) -> bool:
+    def may_succeed(self, earlier: FileIdentity) -> bool:
         """Whether a file that was once known by ``earlier`` may have become this one, by nothing but use."""
         if self.applied == earlier.applied and self.digest != earlier.digest:
             return False
@@ -42,7 +42,7 @@ class Whole(NamedTuple):
         return self.applied >= earlier.applied and all(then <= since for then, since in zip(before, now, strict=True))
 
 
-def fold(connection: Connection) -> Whole | None:
+def merge_wal(connection: Connection) -> FileIdentity | None:
     """Put all of the WAL into the file, take the -wal away, and leave WAL mode.
 
     None where another connection is on the file: then the -wal stays. Raises apsw.Error.
@@ -58,35 +58,35 @@ def fold(connection: Connection) -> Whole | None:
     return known_by(connection) if modes == [("delete",)] else None
 
 
-def look(path: Path) -> Whole:
+def identify(path: Path) -> FileIdentity:
     """Identify a file that no connection of a node uses, without changing it. Raises apsw.Error."""
-    connection = open_plainly(path)
+    connection = open_for_inspection(path)
     try:
         return known_by(connection)
     finally:
         connection.close()
 
 
-def look_beneath(path: Path) -> Whole | None:
+def identify_without_wal(path: Path) -> FileIdentity | None:
     """Identify a file without its -wal, which is not read; None if it cannot be read like that."""
-    with suppress(apsw.Error), closing(open_beneath(path)) as connection:
+    with suppress(apsw.Error), closing(open_without_wal(path)) as connection:
         return known_by(connection)
     return None
 
 
-def sound_beneath(path: Path) -> bool:
+def is_intact_without_wal(path: Path) -> bool:
     """Whether a file is whole without its -wal. Takes as long as to read it."""
-    with suppress(apsw.Error), closing(open_beneath(path)) as connection:
+    with suppress(apsw.Error), closing(open_without_wal(path)) as connection:
         return bool(connection.execute("PRAGMA quick_check(1)").fetchall() == [("ok",)])
     return False
 
 
-def known_by(connection: Connection) -> Whole:
+def known_by(connection: Connection) -> FileIdentity:
     """Identify a file whose -wal is empty, or written back. Raises apsw.Error."""
     # Through SQLite's own descriptor: to close another one would drop the locks of this process.
     _, header = connection.read("main", 0, 0, HEADER_BYTES)
     try:
         state = load_state(connection)
     except apsw.SQLError:
-        return Whole(header, -1, b"")
-    return Whole(header, state.applied_index, state.digest)
+        return FileIdentity(header, -1, b"")
+    return FileIdentity(header, state.applied_index, state.digest)

@@ -25,7 +25,7 @@ from ..gateway.batches import Asked
 from .backend import GroupStorage
 from .store import TABLES, Entry, Store, clean_name
 
-SLACK = 1.0
+SLACK_SECONDS = 1.0
 """Seconds by which the time of a file may differ from that of the row that names it."""
 
 GAPS = OwnTable(
@@ -62,12 +62,12 @@ class History:
         store.database.catch_up()
         self._store, self._moment, self._began = store, moment, time.time()
         self._deleted: dict[str, list[Version]] = {}
-        for row in self._rows(TABLES, f"{_DELETED} AND changed > ?", moment - SLACK):
+        for row in self._rows(TABLES, f"{_DELETED} AND changed > ?", moment - SLACK_SECONDS):
             self._deleted.setdefault(row[1], []).append(Version(Entry(*row[:5]), row[5]))
         absent = self._rows(GAPS, "SELECT file FROM raftsqlite_files_gaps WHERE since <= ?1 AND ?1 < until", moment)
         self._absent = {file for (file,) in absent}
 
-    def holder(self, name: str, *, slack: float = SLACK) -> Version | None:
+    def holder(self, name: str, *, slack: float = SLACK_SECONDS) -> Version | None:
         """Return the file that had the name at the moment, or else within ``slack`` seconds of it."""
         versions = list(self._deleted.get(name, ()))
         if (present := self._store.find(name, ask_leader=False)) is not None:
@@ -83,7 +83,7 @@ class History:
         """Give each name back to its file of the moment. ``named`` are the names in the site's restored rows."""
         outcome, needed = Outcome(), set(named)
         for name in sorted(needed | self._deleted.keys()):
-            holder = self.holder(name, slack=SLACK if name in needed else 0.0)
+            holder = self.holder(name, slack=SLACK_SECONDS if name in needed else 0.0)
             present = self._store.find(name, ask_leader=False)
             if holder is not None:
                 if holder.deleted != inf:

@@ -36,8 +36,8 @@ LONGEST_NAME = 1024
 NAMES_TRIED = 100
 DELETED_AT_ONCE = 8
 """Chunks that one statement deletes. Every node holds them in memory for the digest."""
-ABANDONED_AFTER = 24 * 3600
-SWEEP_EVERY = 3600
+ABANDONED_AFTER_SECONDS = 24 * 3600
+SWEEP_INTERVAL_SECONDS = 3600
 
 TABLES = OwnTable(
     "raftsqlite_files",
@@ -206,7 +206,7 @@ class Store:
                 self._admit(name, max(size, total), sent=number * CHUNK)
                 digest.update(data)
                 now = time.time()
-                batch: list[Asked] = [(_GROW, (file, len(data), now, now + ABANDONED_AFTER))]
+                batch: list[Asked] = [(_GROW, (file, len(data), now, now + ABANDONED_AFTER_SECONDS))]
                 batch.append((_ADD_CHUNK, (file, number, data)))
                 if last:
                     entry = Entry(file, name, total, digest.hexdigest(), now if modified is None else modified)
@@ -317,7 +317,7 @@ class Store:
     def _sweep_if_due(self) -> None:
         """Look for expired files once an hour, and remove them in a thread, which ends when the node is closed."""
         if monotonic() >= self.database.next_sweep:
-            self.database.next_sweep = monotonic() + SWEEP_EVERY
+            self.database.next_sweep = monotonic() + SWEEP_INTERVAL_SECONDS
             if self._rows("SELECT 1 FROM raftsqlite_files WHERE expires <= ? LIMIT 1", time.time()):
                 threading.Thread(target=self._sweep_quietly, name="raftsqlite-sweep", daemon=True).start()
 

@@ -31,10 +31,10 @@ from ..status import aliases
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-DELAY = 1.0
+DELAY_SECONDS = 1.0
 """Seconds. Servers that load the application before they fork their workers (gunicorn --preload) fork within them."""
 
-LONGEST_PAUSE = 60.0
+MAX_PAUSE_SECONDS = 60.0
 """Seconds between two attempts to open a node."""
 
 
@@ -79,18 +79,18 @@ class Opening:
         self._cancelled.set()
 
     def _run(self) -> None:
-        self._cancelled.wait(DELAY)
+        self._cancelled.wait(DELAY_SECONDS)
         with self._mutex:
             if self._cancelled.is_set():
                 return
             self._opens = True
-        left, pause = awaited_nodes(), DELAY
+        left, pause = awaited_nodes(), DELAY_SECONDS
         while not self._cancelled.is_set():
             left = [node for node in left if not _is_open(node)]
             if not left:
                 return
             self._cancelled.wait(pause)
-            pause = min(2 * pause, LONGEST_PAUSE)
+            pause = min(2 * pause, MAX_PAUSE_SECONDS)
 
 
 def awaited_nodes() -> list[ProcessNode]:

@@ -372,7 +372,7 @@ def attempt(site: Site, script: list[Spoken], author: int, *, atomic: bool) -> t
 @pytest.mark.timeout(1800)
 def test_no_statement_stops_the_group(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """After each one all members write, and are equal; what plain SQLite accepts has the same effect."""
-    monkeypatch.setattr(functions, "LIMIT", PATIENCE)
+    monkeypatch.setattr(functions, "TIMEOUT_SECONDS", PATIENCE)
     counted, became, problems = Counted(monkeypatch), Counter[str](), []
     known = apsw.Connection(":memory:")
     django_functions(FunctionRegistry(known))

@@ -18,7 +18,7 @@ CREATE = 'INSERT INTO "t" ("a") VALUES (?) RETURNING "id"'
 
 @pytest.fixture
 def nodes(tmp_path, monkeypatch):
-    monkeypatch.setattr(applier, "BRIEF_PAUSE", 0)
+    monkeypatch.setattr(applier, "BRIEF_PAUSE_ENTRIES", 0)
     with group(tmp_path, 1) as one:
         one.quiet()
         yield one

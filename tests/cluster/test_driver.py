@@ -348,7 +348,9 @@ def test_the_followers_are_told_of_a_commit_before_other_threads_of_the_leader_a
 
         monkeypatch.setattr(Replica, "announce", recorded)
         newest = b""
-        monkeypatch.setattr(leader, "on_told", lambda: order.append("told") if newest in leader.payloads else None)
+        monkeypatch.setattr(
+            leader, "on_commit_announced", lambda: order.append("told") if newest in leader.payloads else None
+        )
         for number in range(20):  # a heartbeat may have told them already
             newest = b"entry %d" % number
             # On the loop, so that nothing is told in between.
@@ -586,7 +588,7 @@ def test_whoever_does_not_speak_what_the_group_uses_is_sent_away_and_not_let_in_
             wait_until(lambda member=member: len(member.view.connected) == 2, "all meet")
         group.leader()
         for member in new:
-            member.on_loop(lambda driver: driver.speak(2))
+            member.on_loop(lambda driver: driver.require_protocol(2))
         wait_until(lambda: old.view.connected == frozenset(), "it is sent away")
         wait_until(lambda: any("it speaks protocol 1 at most" in line for line in lines(caplog)), "it is said why")
         refused = f"upgrade '{old.address}' first: it speaks protocol 1, and "
@@ -664,7 +666,7 @@ def test_the_switch_interval_is_lowered_once(tmp_path: Path, monkeypatch: pytest
             assert sys.getswitchinterval() == pytest.approx(0.005)
         with Group(tmp_path / "three") as group:
             group.members[0].start()
-            assert sys.getswitchinterval() == pytest.approx(thread_module.SWITCH_INTERVAL)
+            assert sys.getswitchinterval() == pytest.approx(thread_module.SWITCH_INTERVAL_SECONDS)
             sys.setswitchinterval(0.004)
             group.members[1].start()
             assert sys.getswitchinterval() == pytest.approx(0.004)

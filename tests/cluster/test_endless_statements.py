@@ -77,7 +77,7 @@ def test_an_endless_statement_in_a_transaction_ends_when_others_want_to_write(tr
 
 def test_a_pattern_without_an_end_keeps_no_node_from_its_group(trio: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     """In a read, and in a write: a search by Python's `re` would hold the interpreter lock, and with it the node."""
-    monkeypatch.setattr(functions, "LIMIT", 0.5)
+    monkeypatch.setattr(functions, "TIMEOUT_SECONDS", 0.5)
     with connect(trio, trio.leader()) as connection:
         for sql in ("SELECT ? REGEXP '(a+)+$'", "INSERT INTO t VALUES (? REGEXP '(a+)+$')"):
             with pytest.raises(OperationalError, match="a regular expression took more than"):

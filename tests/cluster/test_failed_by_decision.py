@@ -40,7 +40,7 @@ def at_its_end(folder: Path, count: int) -> Iterator[Group]:
 @pytest.fixture(autouse=True)
 def stops_soon(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node that is stopped ends, whatever it is applying."""
-    monkeypatch.setattr(applier, "LAST_ENTRY", 0.2)
+    monkeypatch.setattr(applier, "CLOSE_TIMEOUT_SECONDS", 0.2)
 
 
 def test_a_group_goes_on_without_the_request_and_with_all_others(tmp_path: Path) -> None:
@@ -79,7 +79,7 @@ def test_a_decision_that_was_interrupted_is_finished_before_the_node_runs_again(
             raise KeyboardInterrupt
 
         with monkeypatch.context() as patched:
-            patched.setattr(recovery, "begin_anew", interrupted)
+            patched.setattr(recovery, "reset_to_single_voter", interrupted)
             with pytest.raises(KeyboardInterrupt):
                 plan.carry_out()
         with pytest.raises(OperationalError, match=r"raft recover.*run it again"):

@@ -47,7 +47,7 @@ def test_an_empty_founder_votes_only_for_the_longest_log(tmp_path, clock, shell,
         other.elect(clock)
         last, _ = other.replica.propose(b"acknowledged")
         assert other.commit_index < last
-        shell.replica.founding.told_log_end("b", *log_end(marks(other.log)))
+        shell.replica.founding.note_peer_log_end("b", *log_end(marks(other.log)))
     shell.receive("c", candidate(question, last - 1))
     assert not shell.sent_of(answer)
     shell.receive("c", candidate(question, last))

@@ -32,9 +32,9 @@ LEASE, LONG = (3.0, 20.0) if SOAK else (0.3, 0.9)
 def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Group]:
     with pytest.MonkeyPatch.context() as patches:
         if not SOAK:
-            patches.setattr(applied, "LONGEST_STEP", 50)
-            patches.setattr(locks, "ASK_EVERY", 0.1)
-            patches.setattr(locks, "AGAIN", 0.01)
+            patches.setattr(applied, "MAX_STEP_MS", 50)
+            patches.setattr(locks, "REQUEST_INTERVAL_SECONDS", 0.1)
+            patches.setattr(locks, "RETRY_SECONDS", 0.01)
         folder = tmp_path_factory.mktemp("locks")
         with group(folder, 3, durable=False, lease_timeout=600.0, election_timeout=3.0) as nodes:
             nodes.quiet()

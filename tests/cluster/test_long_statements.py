@@ -167,7 +167,7 @@ def test_who_waits_for_a_large_transaction_to_be_sent_waits_longer(
 ) -> None:
     """As for a long statement: its lease may be held for longer than the others' timeout."""
     # On a busy machine a part comes later than it is sent; what is waited for is the same.
-    monkeypatch.setattr("django_raftsqlite.node.group.leader.SENDING", 10.0)
+    monkeypatch.setattr("django_raftsqlite.node.group.leader.SENDING_SECONDS", 10.0)
     author, leader = trio.nodes[trio.follower()], trio.nodes[trio.leader()]
     part = author.origin.part
     slow = threading.Event()
@@ -210,7 +210,7 @@ def test_transactions_of_others_go_on_while_a_node_has_yet_to_apply_up_to_its_le
 
     background = Background()
     background.run(late)
-    sequencer = trio.host(trio.leader())._core.leader.sequencer
+    sequencer = trio.host(trio.leader())._leader_client.leader.sequencer
     eventually(lambda: sequencer.holder and sequencer.holder.source == trio.peers[slow], "it has the lease")
     for number in range(20):
         node = trio.nodes[others[number % 2]]
@@ -234,7 +234,7 @@ def test_a_transaction_whose_node_does_not_catch_up_in_time_is_told_so(tmp_path:
         write(other, LONG)
         background = Background()
         background.run(lambda: trio.nodes[slow].begin({}, reason="late", timeout=3.0))
-        sequencer = trio.host(trio.leader())._core.leader.sequencer
+        sequencer = trio.host(trio.leader())._leader_client.leader.sequencer
         eventually(lambda: sequencer.holder and sequencer.holder.source == trio.peers[slow], "it has the lease")
         other.begin({}, reason="other", timeout=DEADLINE).rollback()
         background.join()

@@ -148,7 +148,7 @@ def test_transactions_of_all_nodes_run_one_after_the_other(trio: Group) -> None:
 def test_writes_wait_while_a_transaction_holds_the_lease_and_the_error_names_the_holder(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("django_raftsqlite.node.calls.ANSWER_GRACE", 10.0)  # the leader's word comes, if late
+    monkeypatch.setattr("django_raftsqlite.node.calls.ANSWER_GRACE_SECONDS", 10.0)  # the leader's word comes, if late
     with group(tmp_path, 3, lease_timeout=None) as trio:
         write(trio.nodes[0], "CREATE TABLE t (x)")
         session = trio.nodes[1].begin({}, reason="UPDATE the_holders_statement", timeout=5)
@@ -178,7 +178,7 @@ def test_an_idle_holder_loses_the_lease_while_others_wait_and_its_application_is
 
 def past_the_lease(node: ProcessNode, sql: str) -> None:
     """Write without regard to who has the lease, as a COMMIT does that an earlier leader was sent."""
-    encode = node.settling.encoder((statement(sql),), None, {}, solo=False)
+    encode = node.request_sender.encoder((statement(sql),), None, {}, solo=False)
     request = node.origin.create(encode, solo=False, lease=b"of an earlier leader")
     request.sent = True
     assert node.backend().execute(request, timeout=10).status is Status.DONE
@@ -223,7 +223,7 @@ def test_a_transaction_whose_base_is_gone_is_refused_by_apply(trio: Group) -> No
     base = session.base
     past_the_lease(writer, "INSERT INTO t VALUES (2, 'newer')")
 
-    encode = node.settling.encoder((sent,), base, {}, solo=False)
+    encode = node.request_sender.encoder((sent,), base, {}, solo=False)
     request = node.origin.create(encode, solo=False, lease=session._session.claim)
     assert node.backend().execute(request, timeout=5).status is Status.CONFLICT
     session.rollback()
@@ -390,7 +390,9 @@ def increment_locked(node: ProcessNode, readers: Readers, table: str, timeout: f
 
 def test_the_commits_of_a_run_leave_before_its_lease(trio: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     """However many of a node's transactions wait, and wherever its run ends: what the next one reads has them."""
-    monkeypatch.setattr("django_raftsqlite.node.group.sequencer.RUN", 0.002)  # so that it ends while others wait
+    monkeypatch.setattr(
+        "django_raftsqlite.node.group.sequencer.RUN_SECONDS", 0.002
+    )  # so that it ends while others wait
     write(trio.nodes[0], "CREATE TABLE counter (id INTEGER PRIMARY KEY, x)")
     write(trio.nodes[0], "INSERT INTO counter VALUES (1, 0)")
     failures: list[BaseException] = []
@@ -420,7 +422,7 @@ def test_what_a_transaction_has_locked_stays_locked_while_leadership_moves(
 ) -> None:
     """Every new leader grants the lease to whom it belongs, and lets nobody write past it."""
     monkeypatch.setattr(
-        "django_raftsqlite.node.group.leader.RECLAIM", 20.0
+        "django_raftsqlite.node.group.leader.RECLAIM_SECONDS", 20.0
     )  # at most: until all have told what they hold
     with group(tmp_path, 3, lease_timeout=None) as trio:
         write(trio.nodes[0], "CREATE TABLE t (id INTEGER PRIMARY KEY, x)")
@@ -550,23 +552,23 @@ def test_a_group_of_one_elects_itself_at_once_and_finds_its_data_again(tmp_path:
 def test_a_node_at_rest_looks_around_soon_once_somebody_waits(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(host, "SETTLES", 0.0)
+    monkeypatch.setattr(host, "SETTLE_SECONDS", 0.0)
     with group(tmp_path, 1) as one:
         node = one.host(0)
-        eventually(lambda: node._rests, "it rests")
+        eventually(lambda: node._idle, "it rests")
         found: Future[tuple[bool, float]] = Future()
 
         def wait_and_look() -> None:
-            node._look_in(host.REST)
-            node._turns.take(Turn("a test", "SELECT 1"))
+            node._schedule_tick(host.IDLE_TICK_SECONDS)
+            node._lease_queue.take(Turn("a test", "SELECT 1"))
             node.on_events()
             assert node._timer is not None
-            found.set_result((node._rests, node._timer.when() - node._driver.loop.time()))
+            found.set_result((node._idle, node._timer.when() - node._driver.loop.time()))
 
         node._driver.call(wait_and_look)
         rests, seconds = found.result(10)
         assert not rests
-        assert seconds <= host.TICK
+        assert seconds <= host.TICK_SECONDS
 
 
 @pytest.fixture
@@ -609,7 +611,7 @@ def test_a_request_of_an_origin_that_is_closed_goes_out_anew_only_if_it_was_sent
     with group(tmp_path, 1) as alone:
         node = alone.nodes[0]
         write(node, "CREATE TABLE t (x)")
-        encode = node.settling.encoder((statement("INSERT INTO t VALUES (1)"),), None, {}, solo=False)
+        encode = node.request_sender.encoder((statement("INSERT INTO t VALUES (1)"),), None, {}, solo=False)
         node.origin.renew(node.origin.id)  # the group does not know the next one
         request = node.origin.create(encode, solo=False)
         with pytest.raises(OriginClosed):
@@ -626,7 +628,7 @@ def test_what_was_given_up_is_not_executed_after_a_later_batch(hosted: ProcessNo
     batches = sender(hosted, 10.0)
     batches.execute([("INSERT INTO t VALUES (1, 0)", ())])
     ordered = hosted.ordered()
-    encode = ordered.settling.encoder((statement("UPDATE t SET x = 1"),), None, {}, solo=False)
+    encode = ordered.request_sender.encoder((statement("UPDATE t SET x = 1"),), None, {}, solo=False)
     held_up = ordered.origin.create(encode, solo=False)
     ordered.origin.forget(held_up)
     batches.execute([(later, ())])

@@ -24,7 +24,7 @@ def test_a_leader_asks_in_each_session_what_is_on_a_disk(clock: Clock, shell: Sh
 def test_nobody_leads_who_lacks_what_another_member_has_committed(clock: Clock, shell: Shell) -> None:
     """b has entries up to 9, and this disk and c's went back: together they are a majority, and forgot."""
     question = {"type": "pre_vote", "term": 5, "last_log_index": 8, "last_log_term": 1}
-    shell.replica.told_commit("b", 9, 1)
+    shell.replica.note_peer_commit("b", 9, 1)
     shell.receive("c", question)
     assert not shell.sent_of("pre_vote_reply")
     shell.wake(clock)
@@ -37,7 +37,7 @@ def test_recover_is_suggested_only_if_a_majority_is_out_of_reach(clock: Clock, s
     shell.elect(clock)
     shell.receive("b", acknowledge(2))
     shell.receive("c", {"type": "higher_term", "term": 5})
-    shell.replica.told_commit("b", 9, 1)
+    shell.replica.note_peer_commit("b", 9, 1)
     assert shell.replica.view.problem is None
     shell.replica.disconnected("b")
     problem = str(shell.replica.view.problem)

@@ -20,7 +20,7 @@ Start = Callable[..., Group]
 
 @pytest.fixture
 def start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Start]:
-    monkeypatch.setattr(preference, "STEADY", 0.2)
+    monkeypatch.setattr(preference, "STEADY_SECONDS", 0.2)
     with ExitStack() as stack:
 
         def started(*priorities: int, zones: str = "abc") -> Group:
@@ -63,7 +63,9 @@ def test_the_highest_priority_leads_until_an_operator_chooses_another_voter(star
     group.nodes[2].close()
     group.restart(2)
     eventually(lambda: all(node.status()["priorities_paused"] for node in group.nodes), "all know of the transfer")
-    eventually(lambda: group.nodes[0].status()["priorities_paused"] < preference.PAUSE - 2, "a handover would be due")
+    eventually(
+        lambda: group.nodes[0].status()["priorities_paused"] < preference.PAUSE_SECONDS - 2, "a handover would be due"
+    )
     assert (group.leader(), group.nodes[0].status()["term"]) == (0, term)
     text = render("default", group.nodes[1].status())
     assert "if 'a' is lost, no majority is left" in text and "because of a transfer" in text

@@ -53,7 +53,7 @@ def questions(monkeypatch: pytest.MonkeyPatch, trio: Group) -> Callable[[], int]
     """How many ReadIndex questions the followers ask from now on; the leader's core has its handlers in a table."""
     ready = [trio.host(number)._measures for number in range(len(trio.nodes))]
     eventually(lambda: all(measures._ready for measures in ready), "each has asked once, to know when it is ready")
-    handlers = trio.host(trio.leader())._core._handlers
+    handlers = trio.host(trio.leader())._leader_client._handlers
     asked: list[None] = []
     handler = handlers["node.barrier"]
 
@@ -99,7 +99,7 @@ def test_many_bounded_readers_share_the_leaders_word(
     in_threads(8, read_often)
     assert asked() == 1, "a leader read had told it already"
     host = trio.host(trio.follower())
-    monkeypatch.setattr(host._core.staleness, "_as_of", float("-inf"))
+    monkeypatch.setattr(host._leader_client.staleness, "_as_of", float("-inf"))
     follower._as_of = guest._as_of = float("-inf")
     in_threads(8, read_often)
     # A thread may have looked at the age before an answer came, and asked after it: but never all sixteen.
@@ -124,7 +124,7 @@ def test_the_question_is_asked_again_before_anybody_has_to_wait(trio: Group, mon
     asked = questions(monkeypatch, trio)
     host = trio.host(trio.follower())
     host.read_barrier(timeout=10)
-    staleness = host._core.staleness
+    staleness = host._leader_client.staleness
     assert staleness.age() < HOUR
     before = asked()
     monkeypatch.setattr(staleness, "_as_of", staleness._as_of - 0.6 * HOUR)

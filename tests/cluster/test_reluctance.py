@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.raft.handover import CLOSE, HOLD_BACK, REST, Reluctance
+from django_raftsqlite.raft.handover import CLOSE, HOLD_BACK_TIMEOUTS, RETRY_TIMEOUTS, Reluctance
 from tests.support.nodes import Group, eventually, read, write
 from tests.support.simulation import Simulation
 
@@ -46,7 +46,7 @@ def test_a_group_of_reluctant_members_alone_gets_a_leader(tmp_path: Path, seed: 
         began = simulation.now
         simulation.elect()
         timeout = simulation.members["a"].config.election_timeout
-        assert simulation.now - began >= HOLD_BACK * timeout, "they left it to others first"
+        assert simulation.now - began >= HOLD_BACK_TIMEOUTS * timeout, "they left it to others first"
         position = simulation.propose(b"x")
         assert position is not None
         simulation.run_until(lambda: len(simulation.members["a"].state) >= position[0])
@@ -108,7 +108,7 @@ def test_a_reluctant_leader_that_takes_nothing_new_meanwhile_hands_over_under_lo
         for number in range(2000):
             if simulation.leader() == heir:
                 break
-            if not simulation[leader].handover.giving_way:
+            if not simulation[leader].handover.yielding:
                 simulation.propose(b"%d" % number, leader)
             simulation.run(0.001)
         assert simulation.leader() == heir
@@ -131,13 +131,13 @@ def test_a_member_that_is_not_reluctant_neither_holds_back_nor_gives_way() -> No
     rule = Reluctance(0.4, reluctant=False)
     rule.willing = frozenset("b")
     assert not rule.holds_back(0.0, 0.4)
-    assert rule.heir(0.0, 5, [("b", 5)]) is None and not rule.giving_way(0.0)
+    assert rule.successor(0.0, 5, [("b", 5)]) is None and not rule.yielding(0.0)
 
 
 def test_a_reluctant_member_waits_anew_after_it_heard_of_a_leader() -> None:
     rule = Reluctance(0.4, reluctant=True)
     assert rule.holds_back(0.0, 0.4)
-    assert not rule.holds_back(0.4 * (HOLD_BACK - 1), 0.8)
+    assert not rule.holds_back(0.4 * (HOLD_BACK_TIMEOUTS - 1), 0.8)
     rule.led()
     assert rule.holds_back(100.0, 0.4)
 
@@ -145,16 +145,16 @@ def test_a_reluctant_member_waits_anew_after_it_heard_of_a_leader() -> None:
 def test_a_leader_stops_for_an_heir_only_briefly_and_only_when_that_one_is_close() -> None:
     rule = Reluctance(0.4, reluctant=True)
     rule.willing = frozenset("bc")
-    assert rule.heir(0.0, 10_000, [("b", 5)]) is None
-    assert not rule.giving_way(0.0), "it has far too little"
-    assert rule.heir(0.0, 10_000, [("b", 9_999), ("d", 10_000)]) is None
-    assert rule.giving_way(0.0)
-    assert rule.heir(0.1, 10_000, [("b", 10_000), ("d", 10_000)]) == "b"
-    assert not rule.giving_way(0.4), "it did not take over: the group goes on"
-    assert rule.heir(0.5, 10_000, [("b", 10_000)]) is None
-    assert rule.heir(0.4 * REST, 10_000, [("c", 10_000)]) == "c", "and later again"
+    assert rule.successor(0.0, 10_000, [("b", 5)]) is None
+    assert not rule.yielding(0.0), "it has far too little"
+    assert rule.successor(0.0, 10_000, [("b", 9_999), ("d", 10_000)]) is None
+    assert rule.yielding(0.0)
+    assert rule.successor(0.1, 10_000, [("b", 10_000), ("d", 10_000)]) == "b"
+    assert not rule.yielding(0.4), "it did not take over: the group goes on"
+    assert rule.successor(0.5, 10_000, [("b", 10_000)]) is None
+    assert rule.successor(0.4 * RETRY_TIMEOUTS, 10_000, [("c", 10_000)]) == "c", "and later again"
     rule.deposed()
-    assert not rule.giving_way(0.4 * REST)
+    assert not rule.yielding(0.4 * RETRY_TIMEOUTS)
 
 
 def test_a_node_of_a_command_gives_leadership_to_a_node_of_a_server(tmp_path: Path) -> None:

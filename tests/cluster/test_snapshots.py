@@ -330,7 +330,7 @@ def test_what_another_program_wrote_to_the_leaders_file_never_gets_into_a_copy(
     with group(tmp_path, 3, **SMALL) as nodes:
         away = away_and_behind(nodes)
         leader = nodes.leader()
-        monkeypatch.setattr(applier, "CHECK_EVERY", 3600.0)
+        monkeypatch.setattr(applier, "CHECK_INTERVAL_SECONDS", 3600.0)
         # It waits for the next entry, or to be asked, from now on.
         write(nodes.nodes[leader], "INSERT INTO t(a) VALUES (1)")
         nodes.settle()

@@ -103,8 +103,8 @@ def test_the_others_notice_nothing_of_a_member_that_is_stuck(nodes: Group, troub
 def test_a_node_refuses_writes_from_the_moment_its_status_says_so(nodes, trouble, monkeypatch):
     victim = nodes.follower()
     host, asked = nodes.host(victim), threading.Event()
-    tell_loop = host.on_hindered
-    monkeypatch.setattr(host, "on_hindered", lambda stuck: (asked.wait(DEADLINE), tell_loop(stuck)))
+    tell_loop = host.on_stuck_changed
+    monkeypatch.setattr(host, "on_stuck_changed", lambda stuck: (asked.wait(DEADLINE), tell_loop(stuck)))
     trouble.of = {victim}
     write(nodes.nodes[victim], "INSERT INTO other VALUES ('before')")
     write(nodes.nodes[nodes.leader()], "INSERT INTO t VALUES (1)")
@@ -125,14 +125,14 @@ def test_a_node_accepts_writes_again_before_it_reports_that_it_has_recovered(nod
     write(nodes.nodes[nodes.leader()], "INSERT INTO t VALUES (1)")
     eventually(lambda: trouble.stuck(victim), "it says so")
     host, reported = nodes.host(victim), []
-    tell_loop, applied = host.on_hindered, nodes.nodes[victim].status()["applied_index"]
+    tell_loop, applied = host.on_stuck_changed, nodes.nodes[victim].status()["applied_index"]
 
     def look_first(stuck):
         if stuck is None:
             reported.append(nodes.nodes[victim].status())
         tell_loop(stuck)
 
-    monkeypatch.setattr(host, "on_hindered", look_first)
+    monkeypatch.setattr(host, "on_stuck_changed", look_first)
     trouble.of = set()
     eventually(lambda: reported, "it recovers")
     assert reported[0]["stuck"] and reported[0]["applied_index"] == applied
@@ -273,7 +273,7 @@ def test_a_member_that_is_stuck_for_long_asks_for_a_copy(
     nodes: Group, trouble: Trouble, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its machine may never be able to do what the others' can."""
-    monkeypatch.setattr(report, "COPY_AFTER", 1.0)
+    monkeypatch.setattr(report, "COPY_AFTER_SECONDS", 1.0)
     victim = nodes.follower()
     sound = nodes.nodes[nodes.leader()]
     trouble.of = {victim}

@@ -427,7 +427,9 @@ def test_a_handshake_is_not_held_back_by_a_cork(configs: list[RaftConfig]) -> No
     run(main)
 
 
-@pytest.mark.parametrize("change", [Transport.renew, lambda transport: transport.speak(2)], ids=["group", "protocol"])
+@pytest.mark.parametrize(
+    "change", [Transport.renew, lambda transport: transport.require_protocol(2)], ids=["group", "protocol"]
+)
 def test_a_handshake_that_said_what_is_no_longer_so_is_not_finished(
     configs: list[RaftConfig], change: Callable[[Transport], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -25,14 +25,14 @@ PRAGMA foreign_keys = ON;
 def test_the_first_writes_of_a_new_cluster_are_applied_by_the_newest_rules(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    asked, lacking, tick = threading.Event(), Protocol.lacking, Protocol.tick
+    asked, lacking, tick = threading.Event(), Protocol.blockers, Protocol.tick
     # The leader is slow to raise the protocol: it does so only when a writer has begun to wait for it.
     monkeypatch.setattr(Protocol, "tick", lambda self, view: asked.is_set() and tick(self, view))
     with (
         group(tmp_path, 3, durable=False) as three,
         closing(dbapi.connect(three.configs[0], node=three.nodes[0], timeout=DEADLINE)) as connection,
     ):
-        monkeypatch.setattr(Protocol, "lacking", lambda self, version: asked.set() or lacking(self, version))
+        monkeypatch.setattr(Protocol, "blockers", lambda self, version: asked.set() or lacking(self, version))
         connection.execute("CREATE TABLE tag(id INTEGER PRIMARY KEY)")
         connection.execute(f"INSERT INTO tag VALUES ({2**63 - 1})")
         with pytest.raises(OperationalError, match="largest rowid"):

@@ -53,7 +53,7 @@ from django.db import connection
 from django_raftsqlite import node_status
 from django_raftsqlite.backups import archived_log
 from store.models import *
-archived_log.LOOK_EVERY = 0.05
+archived_log.POLL_SECONDS = 0.05
 
 def raft(words):
     said, status = io.StringIO(), 0

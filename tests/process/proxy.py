@@ -21,7 +21,7 @@ class Valve:
         self.open = asyncio.Event()
         self.open.set()
 
-    async def pump(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def dispatch(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Pass bytes on in their order, each piece ``delay`` after it came."""
         loop = asyncio.get_running_loop()
         pieces: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue()
@@ -130,8 +130,8 @@ class Network:
                 writer.close()
                 return
             else:
-                forth = self._valve(source, target).pump(reader, there_writer)
-                back = self._valve(target, source).pump(there_reader, writer)
+                forth = self._valve(source, target).dispatch(reader, there_writer)
+                back = self._valve(target, source).dispatch(there_reader, writer)
                 # cut() ends it, which asyncio's server would take for a fault.
                 with contextlib.suppress(asyncio.CancelledError):
                     await asyncio.gather(forth, back)

@@ -70,7 +70,7 @@ def test_after_each_restore_every_row_finds_its_own_file(site):
 
     # A file that was swept is reported, and its row never gives the later file with that name.
     annas = site("files.keep_deleted = 0", "now()")
-    site("from django_raftsqlite.storage import history", "history.SLACK = 0.0", "cancel('Anna')")
+    site("from django_raftsqlite.storage import history", "history.SLACK_SECONDS = 0.0", "cancel('Anna')")
     site.raft("files sweep")
     site("order('Emil', 'scan.pdf')")
     assert re.search("files lacks files that rows name.*'scan.pdf'", site.raft(f"restore --to {annas} --yes"))
@@ -123,7 +123,7 @@ def test_the_drill_runs_once_a_week_where_there_is_room_and_status_tells(site, k
     site(
         "from django_raftsqlite.node.log import archive_watch",
         "from django_raftsqlite.node.telemetry import measures",
-        "archive_watch.READ_EVERY = measures.LOOK_EVERY = 0",
+        "archive_watch.READ_INTERVAL_SECONDS = measures.DISK_CHECK_INTERVAL_SECONDS = 0",
         "import shutil",
         "usage = shutil.disk_usage",
         "from django_raftsqlite.management import drills",

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.node.log.snapshot_source import KEPT
+from django_raftsqlite.node.log.snapshot_source import KEEP_SECONDS
 
 from .chaos import Chaos
 from .cluster import Cluster, ClusterNode, check_files, wait_until
@@ -35,7 +35,7 @@ def start(new_cluster: NewCluster, network: Network, **options: Any) -> Cluster:
     return cluster
 
 
-DROPPED_WITHIN = 1.5 * KEPT
+DROPPED_WITHIN = 1.5 * KEEP_SECONDS
 """Seconds. A copy that nobody asks for any more is kept for a while, and what follows it in the log."""
 
 

@@ -6,7 +6,7 @@ from itertools import product
 
 import pytest
 
-from django_raftsqlite.storage.store import ABANDONED_AFTER, CHUNK
+from django_raftsqlite.storage.store import ABANDONED_AFTER_SECONDS, CHUNK
 
 from .cluster import ProcessEnded, RemoteError, wait_until
 from .uploads import Generated, checksum
@@ -52,7 +52,7 @@ def test_a_kill_at_any_step_leaves_a_whole_file_or_none(group, victim):
             leader.start()
         assert {each.call("read", name=name) for each in group} <= possible
     stored = sum(group[0].call("read", name=name) is not None for name in steps)
-    assert group[1].call("sweep", seconds_later=ABANDONED_AFTER) == [1 + stored, 1 + stored * WRITES]
+    assert group[1].call("sweep", seconds_later=ABANDONED_AFTER_SECONDS) == [1 + stored, 1 + stored * WRITES]
     group.converge()
 
 

@@ -416,7 +416,7 @@ class Client:
 
         def ask(act: LockAction) -> None:
             wish = LockRequest(act, "lock", owner, LEASE, self.name)
-            tokens.append(self._share.ask_lock(wish, timeout=self.simulation.scenario.timeout)[0])
+            tokens.append(self._share.request_lock(wish, timeout=self.simulation.scenario.timeout)[0])
 
         upgrading = any(machine.old for machine in self.simulation.there)
         try:

@@ -106,7 +106,7 @@ class Applying(StateMachine):
         if before < index:
             checks = self.machine.simulation.checks
             applied = checks.after(self, index, outcomes)
-            if self._grouping:
+            if self._batching:
                 self._uncommitted.append(applied)
             else:
                 checks.applied(self.machine, applied)

@@ -322,7 +322,7 @@ class Transport:
         self._corked = False
         self._unsent: list[tuple[Session, bytes]] = []
 
-    def speak(self, protocol: int) -> None:
+    def require_protocol(self, protocol: int) -> None:
         """Nobody is let in any more who does not speak it. A member stays, so that a wrong choice shows.
 
         An older node that still asks to be admitted loses its session, as with the real transport.

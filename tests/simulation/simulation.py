@@ -97,7 +97,7 @@ class Simulation:
         self.restores = Restores(self, self.chance("lineages"))
         self.storage = Storage(self)
         self.archived = self.moments = 0
-        self.winding_down = self.settling = False
+        self.winding_down = self.request_sender = False
         self.ready = False
         self.busy: dict[Client, float] = {}
         self._shares: dict[Process, Share] = {}
@@ -348,20 +348,20 @@ def run(scenario: Scenario, *, keep_trace: bool = False, switched_off: Callable[
 def _settings(simulation: Simulation) -> list[tuple[Any, str, Any]]:
     scenario = simulation.scenario
     settings: list[tuple[Any, str, Any]] = [
-        (applier, "BRIEF_PAUSE", 0),  # else the mixed workload would leave the loop hardly anything to apply
+        (applier, "BRIEF_PAUSE_ENTRIES", 0),  # else the mixed workload would leave the loop hardly anything to apply
         (applier, "explain", lambda error, _machine: str(error)),  # how much room there is would be another text
-        (attempts, "FIRST_PAUSE", 0.5),
-        (attempts, "LONGEST_PAUSE", 2.0),
+        (attempts, "FIRST_PAUSE_SECONDS", 0.5),
+        (attempts, "MAX_PAUSE_SECONDS", 2.0),
         (reserve, "SIZE", 64),
         (log, "HEADROOM", 0),  # else the log would outlast every full disk
-        (stuck, "LONGEST_PAUSE", 2.0),
-        (report, "COPY_AFTER", 1.5),
+        (stuck, "MAX_PAUSE_SECONDS", 2.0),
+        (report, "COPY_AFTER_SECONDS", 1.5),
         (startup, "StateMachine", state_machines(simulation)),
         (wal, "CHECKPOINT_PAGES", scenario.checkpoint_pages),
         (consensus, "APPLY_PER_TICK", scenario.apply_per_tick),
     ]
     if scenario.log_entries < 1000:
-        settings += [(compaction, "LOOK_EVERY", 0.1), (snapshot_source, "PATIENCE", 0.1)]
+        settings += [(compaction, "CHECK_INTERVAL_SECONDS", 0.1), (snapshot_source, "OFFER_DELAY_SECONDS", 0.1)]
     if scenario.bulky:  # the disks are some hundred times smaller than real ones
         settings += [(disk_space, "MIN_FLOOR_BYTES", 256 * 1024), (disk_space, "MIN_LIMIT_BYTES", 128 * 1024)]
     if scenario.bulky and scenario.small_parts:
@@ -369,7 +369,7 @@ def _settings(simulation: Simulation) -> list[tuple[Any, str, Any]]:
     if scenario.restores:
         settings.append((restoring, "PART_BYTES", 20_000))
     if scenario.archive:
-        settings += [(archive, "SEGMENT_BYTES", 3000), (archive, "LONGEST_RETRY", 1.0)]
+        settings += [(archive, "SEGMENT_BYTES", 3000), (archive, "MAX_RETRY_SECONDS", 1.0)]
     if scenario.small_batches:
         settings += [(consensus, "BATCH_BYTES", 2000), (progress, "WINDOW_BYTES", 5000)]
     if scenario.small_parts:

@@ -105,7 +105,7 @@ class Storage:
         return "" if process is None else process.name
 
     def _call(self) -> None:
-        if self._simulation.settling:
+        if self._simulation.request_sender:
             return
         self._world.sleep(self._random.expovariate(1 / self._slow))
         if self.down or self._random.random() < FAILS:
@@ -121,7 +121,7 @@ class Storage:
         assert machine.host is not None and machine.host._archiver is not None
         archived = machine.host._archiver.archived
         assert archived is not None
-        reach = machine.host._core.heard()
+        reach = machine.host._leader_client.reports()
         self._world.note(f"{machine.address} says that the archive lacks {archived + 1} to {gap - 1}")
         for other in self._simulation.there:
             if other.host is None or other.replica is None or other.address not in reach or other.host.failed:

@@ -167,7 +167,7 @@ def leads_without_quorum() -> list[Patch]:
 
 
 def no_grace() -> list[Patch]:
-    return [(Elections, "forgive_stall", lambda _self, _now: None)]
+    return [(Elections, "allow_for_stall", lambda _self, _now: None)]
 
 
 def reads_unconfirmed() -> list[Patch]:
@@ -382,7 +382,7 @@ def foreign_writes_unnoticed() -> list[Patch]:
     return [
         (Watch, "check_data_version", lambda _self, **_options: None),
         (Watch, "check_files", lambda _self: None),
-        (Watch, "looks_changed", lambda _self: False),
+        (Watch, "may_have_changed", lambda _self: False),
     ]
 
 
@@ -399,7 +399,7 @@ def contents_uncompared() -> list[Patch]:
 
 
 def digests_uncompared() -> list[Patch]:
-    return [(divergence, "_sound", lambda _told: False)]
+    return [(divergence, "_is_healthy", lambda _told: False)]
 
 
 def installs_unnoted() -> list[Patch]:
@@ -530,7 +530,7 @@ def failed_where_stuck() -> list[Patch]:
 
 
 def stuck_entries_passed_over() -> list[Patch]:
-    original = Applier._applied_it
+    original = Applier._apply_one
 
     def applied(self: Any, *arguments: Any) -> bool:
         done = original(self, *arguments)
@@ -538,7 +538,7 @@ def stuck_entries_passed_over() -> list[Patch]:
             self._go_on()
         return done or not self.guard.halted
 
-    return [(Applier, "_applied_it", applied)]
+    return [(Applier, "_apply_one", applied)]
 
 
 def aborts_unpromised() -> list[Patch]:
@@ -573,7 +573,7 @@ def histories_uncompared() -> list[Patch]:
 
 
 def terms_forgotten() -> list[Patch]:
-    return [(Milestones, "pass_by", lambda _milestones, _index, _term, _checksum: False)]
+    return [(Milestones, "record", lambda _milestones, _index, _term, _checksum: False)]
 
 
 def commits_unnoted() -> list[Patch]:
@@ -581,4 +581,4 @@ def commits_unnoted() -> list[Patch]:
 
 
 def lacking_leaders() -> list[Patch]:
-    return [(Elections, "told_commit", lambda _elections, _peer, _index, _term: None)]
+    return [(Elections, "note_peer_commit", lambda _elections, _peer, _index, _term: None)]

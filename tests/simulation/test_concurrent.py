@@ -77,7 +77,7 @@ def test_waiting_for_a_lock_counts_as_waiting():
             create(connection)  # the process is known to the cluster from now on
             cluster.world.sleep(0.5)
             began = cluster.world.now
-            assert connection.node.ask_lock(wish, timeout=5.0)[0]
+            assert connection.node.request_lock(wish, timeout=5.0)[0]
             return cluster.world.now - began
 
         locker = cluster.begin(cluster.third, take_later)
@@ -104,7 +104,7 @@ def test_an_operator_can_end_a_transaction_that_has_stepped_aside():
         holder = cluster.begin(cluster.first, checkout(cluster, "holder"))
         cluster.let_pass(0.2)
         host = cluster.first.host
-        ((name, *_),) = host._transactions.plain()
+        ((name, *_),) = host._transactions.to_report()
         cluster.do(cluster.third, create)
         assert (
             "was ended" in cluster.do(cluster.first, lambda _: host.end_transaction(name, "test", timeout=1)).result

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.raft.roundtrips import LONGEST, MULTIPLE
+from django_raftsqlite.raft.roundtrips import MAX_TIMEOUT_SECONDS, ROUND_TRIP_FACTOR
 from tests.support.simulation import Simulation
 
 from .scenario import make
@@ -101,7 +101,7 @@ def test_a_leader_stays_for_an_hour_however_far_the_members_are_apart(tmp_path: 
         term, elections = simulation[leader].term, len(simulation.leaders)
         for address in trips:
             timeout = simulation[address].view.election_timeout
-            assert timeout == pytest.approx(max(LEAST, MULTIPLE * milliseconds / 1000), rel=0.2)
+            assert timeout == pytest.approx(max(LEAST, ROUND_TRIP_FACTOR * milliseconds / 1000), rel=0.2)
         minutes(simulation, trips, passing)
         assert simulation.leader() == leader
         assert {simulation[address].term for address in trips} == {term}
@@ -153,7 +153,7 @@ def test_a_leader_is_replaced_within_a_bounded_number_of_round_trips(tmp_path: P
             leader = simulation.elect()
             simulation.run(10.0)
             timeout = simulation[leader].view.election_timeout
-            assert timeout <= LONGEST
+            assert timeout <= MAX_TIMEOUT_SECONDS
             simulation.crash(leader)
             began = simulation.now
             simulation.run_until(lambda leader=leader: simulation.leader() not in (None, leader), seconds=60.0)

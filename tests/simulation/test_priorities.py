@@ -41,7 +41,7 @@ def test_a_preferred_member_that_keeps_crashing_waits_longer_each_time() -> None
 def test_the_only_voter_that_reaches_all_keeps_leading_until_the_link_is_back(
     priority: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(preference, "PAUSE", 4.0)
+    monkeypatch.setattr(preference, "PAUSE_SECONDS", 4.0)
     with ranked(CALM, [2, priority, 1]) as simulation:
         simulation.run()
         preferred, middle, third = simulation.machines
@@ -53,7 +53,7 @@ def test_the_only_voter_that_reaches_all_keeps_leading_until_the_link_is_back(
         simulation.task(middle, transfer, "the middle machine leads", 5.0)
         simulation.network.cut(preferred.address, third.address)
         elections = simulation.checks.elections
-        simulation.world.run(simulation.world.now + preference.PAUSE + 2 * LONGEST_WAIT)
+        simulation.world.run(simulation.world.now + preference.PAUSE_SECONDS + 2 * LONGEST_WAIT)
         assert simulation.leader() is middle and simulation.checks.elections == elections
         simulation.network.heal()
         simulation.wait(lambda: simulation.leader() is preferred, 20.0, "the preferred machine leads")

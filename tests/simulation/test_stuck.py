@@ -53,7 +53,7 @@ def catch_up(cluster):
 @pytest.fixture
 def cluster():
     """A cluster with the real delays before a stuck member takes a copy, or tries a deadly request again."""
-    real = [(report, "COPY_AFTER"), (attempts, "FIRST_PAUSE"), (attempts, "LONGEST_PAUSE")]
+    real = [(report, "COPY_AFTER_SECONDS"), (attempts, "FIRST_PAUSE_SECONDS"), (attempts, "MAX_PAUSE_SECONDS")]
     values = [getattr(*each) for each in real]
     with scripted(timeout=5.0) as made, pytest.MonkeyPatch.context() as patched:
         for each, value in zip(real, values, strict=True):

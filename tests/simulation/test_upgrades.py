@@ -30,7 +30,9 @@ def test_a_protocol_that_is_used_before_all_speak_it_is_found() -> None:
 
     def hasty() -> Any:
         return mock.patch.object(
-            Protocol, "_spoken", lambda protocol: dict.fromkeys(protocol._raft.view.members.by_address, 2)
+            Protocol,
+            "_supported_by_members",
+            lambda protocol: dict.fromkeys(protocol._raft.view.members.by_address, 2),
         )
 
     report = run(replace(make(0), upgrade=True, services=False), switched_off=hasty)

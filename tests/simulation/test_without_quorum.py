@@ -25,7 +25,7 @@ NEED_THE_LEADER = [
     lambda on: on.node.begin({}, reason="a transaction", timeout=TIMEOUT),
     lambda on: on.node.read_barrier(timeout=TIMEOUT),
     lambda on: on.node.limit_staleness(1.0, timeout=TIMEOUT),
-    lambda on: on.node.ask_lock(LockRequest(LockAction.TRY, "name", bytes(16), 30_000, "me"), timeout=TIMEOUT),
+    lambda on: on.node.request_lock(LockRequest(LockAction.TRY, "name", bytes(16), 30_000, "me"), timeout=TIMEOUT),
 ]
 
 

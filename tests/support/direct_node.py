@@ -159,11 +159,11 @@ class DirectNode:
             raise
         return self._holder
 
-    def ask_lock(self, wish: LockRequest, *, timeout: float, claim: bytes | None = None) -> tuple[int, str]:
+    def request_lock(self, wish: LockRequest, *, timeout: float, claim: bytes | None = None) -> tuple[int, str]:
         self._fail()
         if claim is not None:
             assert self._holder is not None and self._holder.claim == claim
-            self._holder.take_away(Moved())
+            self._holder.revoke(Moved())
         elif not self._lease.acquire(timeout=timeout):
             raise LeaseTimeout("database is locked")
         try:
@@ -217,7 +217,7 @@ class DirectNode:
         """Commit one statement from elsewhere; a session that is open has lost its place."""
         holder = self._holder
         if holder is not None:
-            holder.take_away(Moved() if moved else LeaseLost("another transaction was committed first"))
+            holder.revoke(Moved() if moved else LeaseLost("another transaction was committed first"))
         self.apply(Transaction(self._request(), 1, (Statement(sql, tuple(parameters) or None, 0, 0),)))
 
     # ---- for the session
@@ -326,7 +326,7 @@ class DirectSession:
             self._scratch.rollback()
             self._node.give_back()
 
-    def take_away(self, error: Exception) -> None:
+    def revoke(self, error: Exception) -> None:
         """Scratch is rolled back under it, as apply does; ``error`` is what it finds next."""
         self._lost = error
         self._scratch.rollback()

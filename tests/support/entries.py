@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import msgpack
 
-from django_raftsqlite.sqlite.entry import Transaction, plain, transaction_head
+from django_raftsqlite.sqlite.entry import Transaction, statement_to_builtins, transaction_head
 
 
 def encode_transaction(transaction: Transaction) -> bytes:
     """Encode a whole transaction at once, as its author does piece by piece."""
-    fields = (*transaction_head(transaction), [plain(statement) for statement in transaction.statements])
+    fields = (
+        *transaction_head(transaction),
+        [statement_to_builtins(statement) for statement in transaction.statements],
+    )
     packed: bytes = msgpack.packb(fields, use_bin_type=True, unicode_errors="surrogatepass")
     return packed

@@ -12,7 +12,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-from django_raftsqlite.http.limits import LONGEST_READ
+from django_raftsqlite.http.limits import MAX_READ_SECONDS
 from tests.process.cluster import TESTPROJECT, node_environment, wait_until
 from tests.support.ports import free_range
 
@@ -76,7 +76,7 @@ class HTTPServer:
 
     def ask(self, path: str, *statements: Any, **headers: str) -> tuple[int, Any]:
         """Status and answer of a GET, or with statements of a POST. Raises OSError and HTTPException."""
-        connection = HTTPConnection("127.0.0.1", self.port, timeout=LONGEST_READ + TIMEOUT)
+        connection = HTTPConnection("127.0.0.1", self.port, timeout=MAX_READ_SECONDS + TIMEOUT)
         try:
             if statements:
                 sent = {name.replace("_", "-"): value for name, value in headers.items()}

@@ -222,8 +222,8 @@ class Simulation:
             return None
         try:
             result = action(member.replica)
-            if self.now + member.replica.rest < member.due - 0.001:
-                self._tick_in(address, max(member.replica.rest, 0.0) * self.random.uniform(1.0, 1.1))
+            if self.now + member.replica.next_tick_delay < member.due - 0.001:
+                self._tick_in(address, max(member.replica.next_tick_delay, 0.0) * self.random.uniform(1.0, 1.1))
             return result
         except PowerCut:
             self.crash(address)

@@ -16,7 +16,7 @@ import yaml
 
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.management.commands import raft
-from django_raftsqlite.management.served import NODE_STOP
+from django_raftsqlite.management.served import NODE_STOP_SECONDS
 
 ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "deploy"
@@ -109,10 +109,12 @@ def test_gunicorn_takes_the_command_line_of_the_image(tmp_path: Path) -> None:
 def test_every_platform_gives_the_web_server_and_then_the_node_the_time_to_end() -> None:
     image = options_of_image()
     assert int(image.command[image.command.index("--graceful-timeout") + 1]) < image.grace
-    assert {service["stop_grace_period"] for service in compose().values()} == {f"{image.grace + NODE_STOP:g}s"}
+    assert {service["stop_grace_period"] for service in compose().values()} == {
+        f"{image.grace + NODE_STOP_SECONDS:g}s"
+    }
     (web,) = pod_template()["containers"]
     until_no_requests_come = int(web["lifecycle"]["preStop"]["exec"]["command"][1])
-    assert pod_template()["terminationGracePeriodSeconds"] == until_no_requests_come + image.grace + NODE_STOP
+    assert pod_template()["terminationGracePeriodSeconds"] == until_no_requests_come + image.grace + NODE_STOP_SECONDS
 
 
 def test_members_are_found_before_they_are_ready_and_started_together() -> None:

@@ -6,7 +6,14 @@ from math import inf
 import pytest
 
 from django_raftsqlite.common import priority
-from django_raftsqlite.common.priority import LONGEST_WAIT, NAP_EVERY, PAUSE, WRITES_LAST, Priority, ReadThrottle
+from django_raftsqlite.common.priority import (
+    MAX_WAIT_SECONDS,
+    NAP_INTERVAL_SECONDS,
+    PAUSE_SECONDS,
+    WRITES_LAST_SECONDS,
+    Priority,
+    ReadThrottle,
+)
 from tests.support.clocks import Clock, set_time
 from tests.support.forks import in_child
 from tests.support.nodes import eventually
@@ -64,11 +71,11 @@ def test_a_read_after_a_pause_does_not_wait(clock, waits):
     courtesy = ReadThrottle()
     for _ in range(5):
         courtesy.give_way()
-        clock.now += 2 * PAUSE
+        clock.now += 2 * PAUSE_SECONDS
     assert waits == []
 
 
-@pytest.mark.parametrize("each", [0.0002, 0.004, PAUSE / 2])
+@pytest.mark.parametrize("each", [0.0002, 0.004, PAUSE_SECONDS / 2])
 def test_a_series_of_reads_spends_at_most_half_of_its_time_waiting(clock, waits, each):
     courtesy = ReadThrottle()
     for _ in range(100):
@@ -76,20 +83,20 @@ def test_a_series_of_reads_spends_at_most_half_of_its_time_waiting(clock, waits,
         clock.now += each
     assert len(waits) == 99
     assert sum(waits) <= 100 * each
-    assert max(waits) <= LONGEST_WAIT
+    assert max(waits) <= MAX_WAIT_SECONDS
 
 
 def test_readers_nap_now_and_then_and_only_while_writes_are_expected(clock):
     naps = []
     set_time(Priority, monotonic=lambda: clock.now, sleep=naps.append)
     state = Priority()
-    assert not state.hold_back(clock.now, LONGEST_WAIT)
+    assert not state.hold_back(clock.now, MAX_WAIT_SECONDS)
     state.expect_writes()
-    assert not state.hold_back(clock.now, NAP_EVERY / 2), "it has not been reading for long enough"
-    assert state.hold_back(clock.now, LONGEST_WAIT)
-    assert not state.hold_back(clock.now + NAP_EVERY / 2, LONGEST_WAIT)
-    assert state.hold_back(clock.now + NAP_EVERY * 2, LONGEST_WAIT)
-    assert not state.hold_back(clock.now + WRITES_LAST * 2, LONGEST_WAIT)
+    assert not state.hold_back(clock.now, NAP_INTERVAL_SECONDS / 2), "it has not been reading for long enough"
+    assert state.hold_back(clock.now, MAX_WAIT_SECONDS)
+    assert not state.hold_back(clock.now + NAP_INTERVAL_SECONDS / 2, MAX_WAIT_SECONDS)
+    assert state.hold_back(clock.now + NAP_INTERVAL_SECONDS * 2, MAX_WAIT_SECONDS)
+    assert not state.hold_back(clock.now + WRITES_LAST_SECONDS * 2, MAX_WAIT_SECONDS)
     assert len(naps) == 2
 
 

@@ -24,10 +24,10 @@ from ...locks import Held, lock
 from ...statistics import analyze
 
 LOCK = "django_raftsqlite.migrate"
-LEASE = 10.0
+LEASE_SECONDS = 10.0
 """Seconds. If the process that migrates is killed, the next one begins after about as long."""
-WAIT = 3600.0
-ASK_EVERY = 1.0
+WAIT_SECONDS = 3600.0
+POLL_SECONDS = 1.0
 
 _migrating: ContextVar[frozenset[str]] = ContextVar("migrating", default=frozenset())
 """The aliases whose lock the caller holds. A migration or a receiver of its signals may call this command."""
@@ -65,9 +65,9 @@ class Command(Overridden):
         parser.add_argument(
             "--lock-wait",
             type=float,
-            default=WAIT,
+            default=WAIT_SECONDS,
             metavar="SECONDS",
-            help=f"How long to wait while another process migrates this database. Defaults to {WAIT:g}.",
+            help=f"How long to wait while another process migrates this database. Defaults to {WAIT_SECONDS:g}.",
         )
 
     def handle(self, *args: Any, **options: Any) -> Any:
@@ -83,7 +83,7 @@ class Command(Overridden):
         with ExitStack() as stack:
             stack.callback(setattr, self, "_connection", None)
             stack.callback(_migrating.reset, _migrating.set(_migrating.get() | {alias}))
-            self._lock(stack, options.get("lock_wait", WAIT), verbose=verbose)
+            self._lock(stack, options.get("lock_wait", WAIT_SECONDS), verbose=verbose)
             with self._transaction:
                 output = super().handle(*args, **options)
             if self._no_leader is None:
@@ -109,7 +109,7 @@ class Command(Overridden):
                 with connection.wrap_database_errors:
                     node = gateway(connection.alias)
                     node.read_barrier(timeout=node.config.timeout)
-                self._held = stack.enter_context(lock(LOCK, lease=LEASE, wait=0, using=connection.alias))
+                self._held = stack.enter_context(lock(LOCK, lease=LEASE_SECONDS, wait=0, using=connection.alias))
             except (LockTimeout, LeaseTimeout, CommitOutcomeUnknown, HostLost, Unavailable) as error:
                 if isinstance(error, Unavailable) and error.reason != "too slow":
                     self._no_leader = str(error)
@@ -121,7 +121,7 @@ class Command(Overridden):
                 if verbose:
                     self._say("Waiting for another migrate, or for a long transaction.")
                     verbose = False
-                time.sleep(ASK_EVERY)
+                time.sleep(POLL_SECONDS)
                 continue
             except NotSupportedError:
                 self.stderr.write("A member's release has no locks yet, so run migrate on one machine only.")

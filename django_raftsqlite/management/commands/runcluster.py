@@ -38,7 +38,7 @@ from django_raftsqlite.node.registry import attach_node
 from django_raftsqlite.status import aliases as our_aliases
 
 COLOURS = ("cyan", "green", "yellow", "magenta", "blue", "red")
-PROBE_TIMEOUT = 1.0
+PROBE_TIMEOUT_SECONDS = 1.0
 
 
 class Command(BaseCommand):
@@ -220,7 +220,7 @@ def _configs(node: PlannedNode) -> dict[str, NodeConfig]:
         merge(settings, _settings_of(node, alias))
         settings[MERGED] = True
     return {
-        alias: dataclasses.replace(configure(alias, settings, databases).node, timeout=PROBE_TIMEOUT)
+        alias: dataclasses.replace(configure(alias, settings, databases).node, timeout=PROBE_TIMEOUT_SECONDS)
         for alias, settings in databases.items()
     }
 
@@ -234,5 +234,5 @@ def _manage() -> list[str]:
 
 def _listens(port: int) -> bool:
     with socket.socket() as probe:
-        probe.settimeout(PROBE_TIMEOUT)
+        probe.settimeout(PROBE_TIMEOUT_SECONDS)
         return probe.connect_ex((LOOPBACK, port)) == 0

@@ -12,7 +12,7 @@ from time import monotonic  # noqa: TID251 - no project's tests run in this proc
 from typing import Any
 
 STAGE = Path(__file__).resolve().parents[2]
-COMMAND_TIMEOUT = 1800.0
+COMMAND_TIMEOUT_SECONDS = 1800.0
 
 
 class Failure(Exception):
@@ -23,13 +23,13 @@ ERRORS = (Failure, OSError, ValueError, subprocess.TimeoutExpired)
 """What ends a step with a message."""
 
 
-def execute(*words: str | Path, timeout: float = COMMAND_TIMEOUT, cwd: Path = STAGE) -> tuple[int, str, str]:
+def execute(*words: str | Path, timeout: float = COMMAND_TIMEOUT_SECONDS, cwd: Path = STAGE) -> tuple[int, str, str]:
     """Run a command, and return its exit status, its output and its errors."""
     done = subprocess.run(words, cwd=cwd, capture_output=True, timeout=timeout, check=False)  # noqa: S603
     return done.returncode, done.stdout.decode(errors="replace"), done.stderr.decode(errors="replace")
 
 
-def run(*words: str | Path, timeout: float = COMMAND_TIMEOUT, cwd: Path = STAGE, what: str = "") -> str:
+def run(*words: str | Path, timeout: float = COMMAND_TIMEOUT_SECONDS, cwd: Path = STAGE, what: str = "") -> str:
     """Run a command, and return its output. Raises Failure with ``what`` or the command, and its last lines."""
     status, output, errors = execute(*words, timeout=timeout, cwd=cwd)
     if status:

@@ -18,7 +18,7 @@ from .commands import ERRORS, STAGE, Failure, execute, parse_json, run, sync, wa
 from .files import File, Files, lines_of, text_of
 from .service import Service
 
-MIGRATE_TIMEOUT = 86400.0
+MIGRATE_TIMEOUT_SECONDS = 86400.0
 PINNED = re.compile(r"[\w.,\[\]-]+==[^*]+|.*@[0-9a-f]{40}\b.*|--(hash|no-index|find-links|(extra-)?index-url).*|")
 """A line of requirements.txt that installs the same code every time."""
 
@@ -168,7 +168,7 @@ class Machine:
                     "Then deploy again."
                 )
         self.say("migrating")
-        self.say(run(self._manage, "migrate", "--noinput", timeout=MIGRATE_TIMEOUT).rstrip())
+        self.say(run(self._manage, "migrate", "--noinput", timeout=MIGRATE_TIMEOUT_SECONDS).rstrip())
 
     def report(self) -> None:
         """Say which release the machine has, and whether it answers."""

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from .commands import COMMAND_TIMEOUT, Failure, execute, parse_json, run, wait
+from .commands import COMMAND_TIMEOUT_SECONDS, Failure, execute, parse_json, run, wait
 from .files import text_of
 
 
@@ -83,7 +83,7 @@ class Service:
             return None
 
         seconds = self._plan["catch_up_seconds"]
-        run(self._manage, "raft", "status", f"--wait={seconds}", timeout=seconds + COMMAND_TIMEOUT)
+        run(self._manage, "raft", "status", f"--wait={seconds}", timeout=seconds + COMMAND_TIMEOUT_SECONDS)
         self.expect(seconds, problem)
 
     def wait_until_it_answers(self) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ..arguments import Verbs, add_database, add_timeout
 from ..context import Context
-from ..members import CHANGE_TIMEOUT, change_members
+from ..members import CHANGE_TIMEOUT_SECONDS, change_members
 
 
 def add(verbs: Verbs) -> None:
@@ -15,7 +15,7 @@ def add(verbs: Verbs) -> None:
     )
     parser.add_argument("address", metavar="HOST:PORT", help='its OPTIONS["node"]')
     parser.add_argument("--learner", action="store_true", help="never let it vote: a read replica")
-    add_timeout(parser, CHANGE_TIMEOUT)
+    add_timeout(parser, CHANGE_TIMEOUT_SECONDS)
     add_database(parser)
 
 

@@ -7,7 +7,7 @@ import signal
 from ...configuration.following import with_followers
 from ..arguments import Verbs, add_database
 from ..context import Context
-from ..hosting import POLL, Hosting
+from ..hosting import POLL_SECONDS, Hosting
 from ..service import StopSignals
 
 
@@ -27,7 +27,7 @@ def run(context: Context) -> None:
     with Hosting(with_followers(context.alias), context.write) as hosting:
         told = ""
         try:
-            while not stop.within(POLL if told else 0.0):
+            while not stop.within(POLL_SECONDS if told else 0.0):
                 hosting.check()
                 if hosting.summary != told:
                     told = hosting.summary

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from ..arguments import Verbs, add_database, add_timeout
 from ..context import Context
-from ..members import CHANGE_TIMEOUT, change_members
+from ..members import CHANGE_TIMEOUT_SECONDS, change_members
 
 
 def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
     parser = verbs.add_parser("remove", help="remove a member, whether it is running or not")
     parser.add_argument("address", metavar="HOST:PORT", help='its OPTIONS["node"]')
-    add_timeout(parser, CHANGE_TIMEOUT)
+    add_timeout(parser, CHANGE_TIMEOUT_SECONDS)
     add_database(parser)
 
 

@@ -35,11 +35,11 @@ from ..child import Service
 from ..context import Context, configuration_of
 from ..control import ControlFile, reload_running
 from ..fingerprint import differences, fingerprint
-from ..hosting import POLL, Hosting
-from ..served import GRACE, RESTART, WEB, Backup, Outcome, Services
+from ..hosting import POLL_SECONDS, Hosting
+from ..served import GRACE_SECONDS, RESTART, WEB, Backup, Outcome, Services
 
 MOST_WORKERS = 256
-RELOAD_TIMEOUT = 3600.0
+RELOAD_TIMEOUT_SECONDS = 3600.0
 """Seconds. The running process has shorter deadlines of its own."""
 APPLICATION = re.compile(r"([^\W\d][\w.]*):([^\W\d]\w*)(?:\(.*)?|([^\W\d][\w.]*\.[wa]sgi)")
 """How gunicorn, uvicorn, daphne and others name an application: ``shop.asgi:application``, or ``shop.wsgi``."""
@@ -60,9 +60,9 @@ def add(verbs: Verbs) -> None:
     parser.add_argument(
         "--grace",
         type=float,
-        default=GRACE,
+        default=GRACE_SECONDS,
         metavar="SECONDS",
-        help=f"how long a child may take to end after SIGTERM; default: {GRACE:g}",
+        help=f"how long a child may take to end after SIGTERM; default: {GRACE_SECONDS:g}",
     )
     parser.add_argument(
         "--backup-at",
@@ -93,7 +93,7 @@ def run(context: Context) -> None:
     if FINGERPRINT in os.environ:
         _check_new_code(context, json.loads(os.environ[FINGERPRINT]))
     elif context.options["reload"]:
-        reload_running(configuration_of(aliases()[0]).node, RELOAD_TIMEOUT)
+        reload_running(configuration_of(aliases()[0]).node, RELOAD_TIMEOUT_SECONDS)
         context.inform("the children were restarted with the new code")
     else:
         _serve(context)
@@ -171,13 +171,13 @@ def _serve(context: Context) -> None:
         try:
             services.start()
             context.notify(f"READY=1\nSTATUS={hosting.summary}")
-            due = monotonic() + POLL
+            due = monotonic() + POLL_SECONDS
             while not signals.stops:
                 services.step(max(due - monotonic(), 0.0))
                 control.note_failing(services.failing)
                 if monotonic() >= due:
                     hosting.check()
-                    due = monotonic() + POLL
+                    due = monotonic() + POLL_SECONDS
         finally:
             context.notify("STOPPING=1")
             services.close(signals.hurry)

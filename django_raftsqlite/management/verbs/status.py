@@ -21,9 +21,9 @@ from ..context import Context
 from ..text import render, render_overview, render_verdict
 from ..unattended import unattended
 
-WATCH_POLL = 1.0
-WAIT_POLL = 0.2
-FOUNDING = 10.0
+WATCH_POLL_SECONDS = 1.0
+WAIT_POLL_SECONDS = 0.2
+FOUNDING_SECONDS = 10.0
 """Seconds in which a follower begins if all machines run it."""
 
 
@@ -109,7 +109,7 @@ def _watch(context: Context) -> None:
                 _show(context)
             except CommandError as error:  # the node may be restarting
                 context.command.stderr.write(str(error))
-            time.sleep(WATCH_POLL)
+            time.sleep(WATCH_POLL_SECONDS)
 
 
 def _wait(context: Context, deadline: float, *, excused: bool) -> None:
@@ -118,7 +118,7 @@ def _wait(context: Context, deadline: float, *, excused: bool) -> None:
     ``excused``: a follower that waits for its other founders is waited for only as long as they usually take.
     """
     timeout = context.options["wait"]
-    patience = min(monotonic() + FOUNDING, deadline)
+    patience = min(monotonic() + FOUNDING_SECONDS, deadline)
     sought: int | None = None
     while True:
         try:
@@ -135,7 +135,7 @@ def _wait(context: Context, deadline: float, *, excused: bool) -> None:
             return
         if monotonic() > deadline:
             raise CommandError(f"{context.config.address} is not ready after {timeout:g} s: {missing}")
-        time.sleep(WAIT_POLL)
+        time.sleep(WAIT_POLL_SECONDS)
 
 
 def _missing(status: NodeStatus, sought: int | None) -> str | None:

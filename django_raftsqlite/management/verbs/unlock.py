@@ -33,5 +33,5 @@ def run(context: Context) -> None:
         raise CommandError(f"{who}. Nothing was changed; add --yes to release it")
     release = LockRequest(LockAction.RELEASE, name, bytes.fromhex(found["owner"]))
     with command_errors():
-        open_node(config).ask_lock(release, timeout=config.timeout)
+        open_node(config).request_lock(release, timeout=config.timeout)
     context.write(f"{who.replace(' has ', ' had ', 1)}; it has been released")

@@ -15,7 +15,7 @@ from ..arguments import Verbs, add_database, add_format, add_timeout
 from ..context import Context
 from ..text import Found, outcome_of
 
-POLL = 0.2
+POLL_SECONDS = 0.2
 
 
 def add(verbs: Verbs) -> None:
@@ -70,4 +70,4 @@ def _verify(context: Context) -> Found:
             found = outcome_of(verification, node.status()["members"], seen)
             if found.complete or monotonic() > deadline:
                 return found
-            time.sleep(POLL)
+            time.sleep(POLL_SECONDS)

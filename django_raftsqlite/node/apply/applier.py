@@ -23,13 +23,13 @@ from ...raft.motions import Verdict
 from ...sqlite.aborts import Abort, Cause, RequestFault, Work, aborts_in
 from ...sqlite.copying import Layout
 from ...sqlite.entry import Base
-from ...sqlite.errors import Distrust, NodeFault, NotInGroup
+from ...sqlite.errors import Distrust, NodeFault, NotBatchable
 from ...sqlite.locks import Locks
 from ...sqlite.machine import StateMachine
 from ...sqlite.room import explain, of_disks
 from ...sqlite.summary import requests_in
 from ...sqlite.tables import Archive, State
-from ...sqlite.whole import Whole
+from ...sqlite.whole import FileIdentity
 from ..integrity.divergence import Digests
 from ..messages import Host, Outcomes
 from ..telemetry.figures import Figures
@@ -44,14 +44,14 @@ from .stuck import Backoff, Stuck
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-COUNT_EVERY = 0.5
-RETRY_FOR = 5.0
-CHECK_EVERY = 1.0
+COUNT_INTERVAL_SECONDS = 0.5
+RETRY_TIMEOUT_SECONDS = 5.0
+CHECK_INTERVAL_SECONDS = 1.0
 """Seconds without an entry after which the file is checked for writes of other programs."""
-INTERRUPT_EVERY = 0.1
-LAST_ENTRY = 20.0
+INTERRUPT_INTERVAL_SECONDS = 0.1
+CLOSE_TIMEOUT_SECONDS = 20.0
 """Seconds that a closing node waits for the current entry. Process managers wait for 30 or more."""
-LONG = 0.25
+SLOW_ENTRY_SECONDS = 0.25
 """Seconds after which the other members are told that an entry is still being applied."""
 SHOWN = 80
 """Characters of a statement that status shows."""
@@ -59,12 +59,12 @@ REASON_SHOWN = 600
 """Characters of the reason why it is stuck, which the other members are told twice a second."""
 QUEUE_BYTES = 64 * 1024 * 1024
 QUEUE_ENTRIES = 8192
-GROUP_ENTRIES = 64
-GROUP_SECONDS = 0.01
+BATCH_ENTRIES = 64
+BATCH_SECONDS = 0.01
 """After so many entries or seconds, those that share a SQLite transaction are committed."""
 BRIEF_BYTES = 16 * 1024
 """The most that the loop applies itself at a time."""
-BRIEF_PAUSE = 32
+BRIEF_PAUSE_ENTRIES = 32
 """Entries that the loop hands over unread, after one that it could not apply itself."""
 
 
@@ -179,16 +179,16 @@ class Applier:
         self._bytes_in = self._entries_in = 0
         self._bytes_out = self._entries_out = 0
         self.closing = False
-        self._tending = True
+        self._maintaining = True
         self._counted = monotonic()
         self._present: tuple[int, float] | None = None
-        self._pauses = Backoff()
+        self._backoff = Backoff()
         self._heap = HeapTrimmer()
         self.stuck: Stuck | None = None
-        self.whole: Whole | None = None
+        self.file_identity: FileIdentity | None = None
         self.applied = Applied(machine.applied_index)
         self.digests = Digests()
-        self.state = self._look()
+        self.state = self._read_state()
         self._thread = threading.Thread(target=self._run, name=f"raftsqlite-apply {name}", daemon=True)
 
     def start(self) -> None:
@@ -229,9 +229,9 @@ class Applier:
             and not (self.guard.halted or self._checkpoints.above_limit)
             and self._lane.reserve()
         ):
-            self._applied_group(entries, brief=True)
+            self._apply_batch(entries, brief=True)
             if entries:
-                self._brief_from = entries[0][0] + BRIEF_PAUSE
+                self._brief_from = entries[0][0] + BRIEF_PAUSE_ENTRIES
 
     def hand_over(self) -> None:
         """Pass the entries that were put to the apply thread. Loop thread."""
@@ -259,7 +259,7 @@ class Applier:
             verdicts = self.verdicts
             self._check_aborts(verdicts)
             if verdicts.get(self._put_off[0][0]) != self._paused_under:
-                self._pauses.end()
+                self._backoff.end()
 
     def promised_ahead(self, index: int) -> int:
         """Return the proposal for which a later entry than the present one will be held back, or 0. Loop thread.
@@ -300,7 +300,7 @@ class Applier:
     def applying(self) -> Applying | None:
         """The entry that is being applied, if that takes long."""
         present = self._present
-        if present is None or (seconds := monotonic() - present[1]) < LONG:
+        if present is None or (seconds := monotonic() - present[1]) < SLOW_ENTRY_SECONDS:
             return None
         return Applying(present[0], seconds, self.statement())
 
@@ -363,10 +363,10 @@ class Applier:
         self.hand_over()
         self._queue.put(None)
         if self._thread.is_alive():
-            self._thread.join(LAST_ENTRY)
+            self._thread.join(CLOSE_TIMEOUT_SECONDS)
         while self._thread.is_alive():
             self._machine.interrupt()
-            self._thread.join(INTERRUPT_EVERY)
+            self._thread.join(INTERRUPT_INTERVAL_SECONDS)
         try:
             if not self.guard.halted:
                 try:
@@ -374,7 +374,7 @@ class Applier:
                 except Distrust as error:
                     self.guard.distrust(error)
             if not self.guard.halted:
-                self.whole = self._machine.file.fold()
+                self.file_identity = self._machine.file.merge_wal()
         except (apsw.Error, NodeFault):
             logger.exception("the final check of the file failed")
         finally:
@@ -397,12 +397,12 @@ class Applier:
         while (task := self._next()) is not None:
             if isinstance(task, deque):
                 self._put_off += task
-                if len(self._put_off) < GROUP_ENTRIES and not self._queue.empty():
+                if len(self._put_off) < BATCH_ENTRIES and not self._queue.empty():
                     continue
             elif isinstance(task, RetryApply):
-                self._pauses.end()
+                self._backoff.end()
                 if not self._put_off and not self.guard.halted:
-                    self.guard.mend()
+                    self.guard.repair_wal()
             else:
                 self._catch_up()
                 task()
@@ -414,19 +414,19 @@ class Applier:
     def _catch_up(self) -> None:
         """Apply the entries that wait, as far as that is possible now."""
         entries = self._put_off
-        while entries and (self.guard.halted or not self._pauses.left()):
+        while entries and (self.guard.halted or not self._backoff.left()):
             verdicts = self.verdicts
             self._check_aborts(verdicts)
             if self.guard.halted:
                 self._drop_first(entries)
                 continue
             together = len(entries) > 1 and self.stuck is None and entries[0][0] > self._singly_until
-            if not (together and self._applied_group(entries)) and self._applied_it(*entries[0], verdicts):
+            if not (together and self._apply_batch(entries)) and self._apply_one(*entries[0], verdicts):
                 self._drop_first(entries)
             if entries and self.stuck is None:
-                self._tend(self._checkpoints.tend)
+                self._maintain(self._checkpoints.maintain)
         if self.guard.halted:
-            self._go_on()
+            self._clear_stuck()
 
     def _check_aborts(self, verdicts: Mapping[int, Verdict]) -> None:
         """Distrust the file if it holds a request that was aborted, as an operator can order without this member."""
@@ -435,19 +435,19 @@ class Applier:
             if not self.guard.halted and any(index <= applied < each.index > known for each in verdict.carried):
                 self.guard.distrust(Distrust(f"it has applied a request of log entry {index} that was aborted"))
 
-    def _applied_group(self, entries: deque[Committed], *, brief: bool = False) -> bool:
+    def _apply_batch(self, entries: deque[Committed], *, brief: bool = False) -> bool:
         """Apply the first entries in one SQLite transaction; False if the next one has to be applied alone."""
         machine, first, index = self._machine, monotonic(), 0
         outcomes: Outcomes = []
         steps: list[tuple[int, bytes, float, int, int]] = []
         try:
             with self._lane.apply() as settled:
-                with machine.group(brief=brief), suppress(NotInGroup):
-                    for index, term, payload in islice(entries, GROUP_ENTRIES):
+                with machine.batch(brief=brief), suppress(NotBatchable):
+                    for index, term, payload in islice(entries, BATCH_ENTRIES):
                         began = monotonic()
                         if (
                             not payload
-                            or began - first > GROUP_SECONDS
+                            or began - first > BATCH_SECONDS
                             or self.guard.halted
                             or index in self.verdicts
                         ):
@@ -480,14 +480,14 @@ class Applier:
         self._entries_out += 1
         self._bytes_out += len(entries.popleft()[2])
 
-    def _applied_it(self, index: int, term: int, payload: bytes, verdicts: Mapping[int, Verdict]) -> bool:
+    def _apply_one(self, index: int, term: int, payload: bytes, verdicts: Mapping[int, Verdict]) -> bool:
         """Apply the entry; False where that is not possible."""
         began = monotonic()
         verdict = verdicts.get(index) if index > self._machine.applied_index else None
         self._paused_under = verdict
         if verdict is not None and verdict.held:
             self.promised = verdict.proposal
-            self._pauses.failed(0.0)
+            self._backoff.failed(0.0)
             self._get_stuck(index, HeldBack(), began, statement=self.stuck.statement if self.stuck else "")
             return False
         self.promised = 0
@@ -496,7 +496,7 @@ class Applier:
             aborts = {} if verdict is None else aborts_in((each.index, each.payload) for each in verdict.carried)
             pause = self._attempts.pause(index)
             if pause and self._attempts.position not in _positions(aborts):
-                self._pauses.failed(pause)
+                self._backoff.failed(pause)
                 self._wait_after_crashes(index, payload, pause)
                 return False
             if verdict is None and self.stuck is not None:
@@ -512,7 +512,7 @@ class Applier:
             if isinstance(error, RequestFault) and error.cause is Cause.NO_ROOM:
                 self._checkpoints.give_back()
             if self.closing or self.verdicts.get(index) == verdicts.get(index):
-                self._pauses.failed(monotonic() - began)
+                self._backoff.failed(monotonic() - began)
                 if not self.closing:
                     self._get_stuck(index, error, began)
             return False
@@ -540,15 +540,15 @@ class Applier:
             statement = self.statement() or ("" if before is None else before.statement)
         since, tries = (began, 1) if before is None else (before.since, before.tries + 1)
         self.stuck = Stuck(index, statement, reason, since, tries, work, cause, isinstance(error, HeldBack))
-        self._host.on_hindered(self.stuck)
+        self._host.on_stuck_changed(self.stuck)
 
-    def _go_on(self) -> None:
+    def _clear_stuck(self) -> None:
         """Stop being stuck. The host hears first, so that a caller who sees the recovery is not refused."""
         if self.stuck is not None:
-            self._host.on_hindered(None)
+            self._host.on_stuck_changed(None)
             self.stuck, self.promised = None, 0
-            self._tending = True
-            self._pauses.reset()
+            self._maintaining = True
+            self._backoff.reset()
 
     @contextmanager
     def working_on(self, index: int) -> Iterator[None]:
@@ -567,34 +567,34 @@ class Applier:
         self.refresh_state()
         while self._put_off and self._put_off[0][0] <= machine.applied_index:
             self._drop_first(self._put_off)
-        self._go_on()
+        self._clear_stuck()
         self.applied.jump(machine.applied_index)
         if resync:
             self.guard.replaced()
-            self._tending = True
+            self._maintaining = True
 
     def refresh_state(self) -> None:
         """Publish the machine's state after something other than an entry has changed it. Apply thread."""
-        self.state = self._look()
+        self.state = self._read_state()
 
-    def _look(self) -> AppliedState:
+    def _read_state(self) -> AppliedState:
         machine = self._machine
         self.digests.add(machine.applied_index, machine.digest)
         return AppliedState(machine.applied_index, machine.base, machine.digest, machine.counts(), machine.protocol)
 
     def _next(self) -> Task:
         """Wait for the next task. Meanwhile keep the WAL small, unless the node is stuck."""
-        while not self.guard.halted and (self._tending or self._put_off):
+        while not self.guard.halted and (self._maintaining or self._put_off):
             if not self._put_off:
-                self._tend(self._checkpoints.tend)
+                self._maintain(self._checkpoints.maintain)
                 self._heap.after(self._entries_out)
             try:
-                return self._wait(self._rest())
+                return self._wait(self._idle_timeout())
             except queue.Empty:
-                if self._put_off and not self._pauses.left():
+                if self._put_off and not self._backoff.left():
                     return RetryApply()
-            self._tend(self.guard.check)
-            self._tend(self._checkpoints.look)
+            self._maintain(self.guard.check)
+            self._maintain(self._checkpoints.on_idle)
             if self.stuck is None:
                 self._reserve.make()
         return self._wait(None)
@@ -608,9 +608,9 @@ class Applier:
             PRIORITY.begin_work()
             self._working.acquire()
 
-    def _tend(self, chore: Callable[[], None]) -> None:
+    def _maintain(self, chore: Callable[[], None]) -> None:
         """Look after the file or its WAL, between entries."""
-        if self.guard.halted or not (self._tending or self.stuck):
+        if self.guard.halted or not (self._maintaining or self.stuck):
             return
         try:
             chore()
@@ -618,17 +618,17 @@ class Applier:
             self.guard.distrust(error)
         except Exception:
             if self.stuck is None:  # else it is in the way of the entry as well, which is tried again
-                self._tending = False
+                self._maintaining = False
                 logger.exception("the WAL is no longer kept below its limit")
 
-    def _rest(self) -> float:
+    def _idle_timeout(self) -> float:
         """Return for how many seconds the thread may wait for a task before other work is due."""
-        left = self._pauses.left() if self._put_off else self._checkpoints.left()
-        return CHECK_EVERY if left is None else min(left, CHECK_EVERY)
+        left = self._backoff.left() if self._put_off else self._checkpoints.left()
+        return CHECK_INTERVAL_SECONDS if left is None else min(left, CHECK_INTERVAL_SECONDS)
 
     def _apply(self, index: int, term: int, payload: bytes, aborts: Mapping[int, Abort]) -> None:
         if not payload:
-            self._go_on()
+            self._clear_stuck()
             self.applied.advance(index)
             return
         began = monotonic()
@@ -650,14 +650,14 @@ class Applier:
     def _publish(self, index: int, outcomes: Outcomes) -> None:
         """The file holds the entries up to ``index``: let everybody know."""
         machine, counts = self._machine, self.state.counts
-        if monotonic() - self._counted > COUNT_EVERY:
+        if monotonic() - self._counted > COUNT_INTERVAL_SECONDS:
             self._counted, counts = monotonic(), machine.counts()
         elif counts["parted"] != machine.parted:
             counts = {**counts, "parted": machine.parted}
         if machine.protocol != self.state.protocol:
             self._host.on_protocol(machine.protocol)
         self.state = AppliedState(machine.applied_index, machine.base, machine.digest, counts, machine.protocol)
-        self._go_on()
+        self._clear_stuck()
         self.applied.advance(index)
         for verification in machine.verifications:
             self._host.on_verify(verification, index)
@@ -665,7 +665,7 @@ class Applier:
 
     def _until_it_works(self, index: int, term: int, payload: bytes, aborts: Mapping[int, Abort]) -> Outcomes:
         apply = partial(self._machine.apply, aborts=aborts) if aborts else self._machine.apply
-        give_up = monotonic() + RETRY_FOR
+        give_up = monotonic() + RETRY_TIMEOUT_SECONDS
         while True:
             try:
                 with self._lane.apply() as settled:

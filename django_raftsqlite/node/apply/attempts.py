@@ -16,8 +16,8 @@ logger = logging.getLogger("django_raftsqlite.node")
 
 NAME = "applying"
 
-FIRST_PAUSE = 30.0
-LONGEST_PAUSE = 3600.0
+FIRST_PAUSE_SECONDS = 30.0
+MAX_PAUSE_SECONDS = 3600.0
 """Seconds that a node waits before an entry at which two processes in a row have ended; each time twice as long."""
 
 NO_POSITION = 2**32 - 1
@@ -98,7 +98,7 @@ class Attempts:
         """Seconds to wait before the entry is tried; asked once, since then it is."""
         if index != self.index or self.deaths < 2:
             return 0.0
-        seconds = min(FIRST_PAUSE * 2.0 ** (self.deaths - 2), LONGEST_PAUSE)
+        seconds = min(FIRST_PAUSE_SECONDS * 2.0 ** (self.deaths - 2), MAX_PAUSE_SECONDS)
         self.index = 0
         return seconds
 

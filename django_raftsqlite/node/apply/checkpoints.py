@@ -23,19 +23,19 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-PATIENCE = 0.005
+FIRST_WAIT_SECONDS = 0.005
 """Seconds that a checkpoint waits at first for its readers, when entries wait for it; twice as long the next time."""
-MOST_PATIENCE = 0.1
-FAR_PATIENCE = 2.0  # from FAR_ABOVE times the limit on
-IDLE_PATIENCE = 0.1  # when nobody waits
+MAX_WAIT_SECONDS = 0.1
+OVERSIZED_WAIT_SECONDS = 2.0  # from FAR_ABOVE times the limit on
+IDLE_WAIT_SECONDS = 0.1  # when nobody waits
 
-FIRST_PAUSE = 0.1
-PAUSES = 20
+FIRST_PAUSE_SECONDS = 0.1
+PAUSE_FACTOR = 20
 """The pause after a failure is this many times as long as it waited at most; twice the last one, if that is less."""
-WARN_AFTER = 5.0
-ASK_EVERY = 0.001
+WARN_AFTER_SECONDS = 5.0
+POLL_SECONDS = 0.001
 
-QUIET = 3.0
+QUIET_SECONDS = 3.0
 """Seconds without a commit after which all of the WAL is written back, so that a plain copy of the file has it."""
 
 
@@ -67,8 +67,8 @@ class Checkpoints:
         self._forget()
 
     def _forget(self) -> None:
-        self._pause = FIRST_PAUSE
-        self._patience = PATIENCE
+        self._pause = FIRST_PAUSE_SECONDS
+        self._wait_seconds = FIRST_WAIT_SECONDS
         self._next = 0.0
         self._held: tuple[int, int] | None = None
         self._warned = False
@@ -83,10 +83,10 @@ class Checkpoints:
         return self._file.wal_seen > self._limit
 
     def left(self) -> float | None:
-        """Seconds until :meth:`tend` is to be called; None when the WAL need not be emptied."""
+        """Seconds until :meth:`maintain` is to be called; None when the WAL need not be emptied."""
         return None if self._since is None else max(self._next - monotonic(), 0.0)
 
-    def look(self) -> None:
+    def on_idle(self) -> None:
         """Nothing is being applied: see whether the file is longer than it has to be, and whether it has everything.
 
         Raises OSError and apsw.Error.
@@ -96,7 +96,7 @@ class Checkpoints:
         now = monotonic()
         if frames != self._frames:
             self._frames, self._quiet_since = frames, now
-        elif written < frames and now - self._quiet_since >= QUIET and self._write_back_fits():
+        elif written < frames and now - self._quiet_since >= QUIET_SECONDS and self._write_back_fits():
             with suppress(apsw.Error, LostWrite):  # the next entry will find out
                 self._file.wal.write_back()
 
@@ -105,7 +105,7 @@ class Checkpoints:
         size: int = self._file.connection.pragma("page_count") * self._file.layout.page_size
         return size - self._file.path.stat().st_size <= free_bytes(self._file.path.parent)
 
-    def tend(self) -> None:
+    def maintain(self) -> None:
         """Empty the WAL if it is above its limit, or the file is to shrink, and it is time to try.
 
         Never raises for a fault of the disk.
@@ -150,16 +150,16 @@ class Checkpoints:
         if self._fills():
             return False
         self._interrupted = self._lane.turn
-        patience = self._patience
-        most = FAR_PATIENCE if size > FAR_ABOVE * self._limit else MOST_PATIENCE
-        self._patience = min(2 * patience, most)
+        wait_seconds = self._wait_seconds
+        most = OVERSIZED_WAIT_SECONDS if size > FAR_ABOVE * self._limit else MAX_WAIT_SECONDS
+        self._wait_seconds = min(2 * wait_seconds, most)
         with self._lane.apply():
             began = monotonic()
 
             def keep_waiting() -> bool:
-                time.sleep(ASK_EVERY)
+                time.sleep(POLL_SECONDS)
                 waited = monotonic() - began
-                return waited < (patience if self._applier.busy else max(patience, IDLE_PATIENCE))
+                return waited < (wait_seconds if self._applier.busy else max(wait_seconds, IDLE_WAIT_SECONDS))
 
             return self._file.empty_wal(keep_waiting)
 
@@ -170,8 +170,8 @@ class Checkpoints:
     def _failed(self, since: float, size: int, problem: str | None) -> None:
         now = monotonic()
         self._next = now + self._pause
-        self._pause = min(2 * self._pause, max(PAUSES * self._patience, FIRST_PAUSE))
-        if self._warned or size <= self._configured_limit or (problem is None and now - since < WARN_AFTER):
+        self._pause = min(2 * self._pause, max(PAUSE_FACTOR * self._wait_seconds, FIRST_PAUSE_SECONDS))
+        if self._warned or size <= self._configured_limit or (problem is None and now - since < WARN_AFTER_SECONDS):
             return
         self._warned = True
         logger.warning(
@@ -179,15 +179,15 @@ class Checkpoints:
             self._name,
             _mebibytes(size),
             _mebibytes(self._configured_limit),
-            problem or self._keeper(),
+            problem or self._describe_blocker(),
         )
 
-    def _keeper(self) -> str:
+    def _describe_blocker(self) -> str:
         if self._fills():
             assert self._interrupted is not None
             return f"the current transaction changes more than that: {self._interrupted.what}"
         oldest = self._host.oldest_snapshot()
-        if oldest is not None and (age := monotonic() - oldest.since) >= WARN_AFTER:
+        if oldest is not None and (age := monotonic() - oldest.since) >= WARN_AFTER_SECONDS:
             return f"this process reads a state that is {age:.0f} s old: {shown(oldest.reader)}"
         return (
             "another process that reads the file (attached to this node, or any tool) keeps an old state of it, or "

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-ASK_EVERY = 0.1
+POLL_SECONDS = 0.1
 
 
 class FileGuard:
@@ -45,7 +45,7 @@ class FileGuard:
 
     def check(self) -> None:
         """Raise ForeignWrite if another program has changed the file, without waiting for the next entry."""
-        if self._file.watch.looks_changed():
+        if self._file.watch.may_have_changed():
             with self._lane.apply():
                 self._file.watch.check()
 
@@ -59,7 +59,7 @@ class FileGuard:
 
         def left() -> float:
             go_on()
-            return ASK_EVERY
+            return POLL_SECONDS
 
         question: Latch[Exception | bool] = Latch()
         self._applier.call(lambda: question.set(self._answer()))
@@ -82,11 +82,11 @@ class FileGuard:
             return error
         return True
 
-    def mend(self) -> None:
+    def repair_wal(self) -> None:
         """Write the WAL again if an fsync of it has failed, without waiting for the next entry."""
         try:
             with self._lane.apply():
-                self._file.wal.mend()
+                self._file.wal.repair()
         except Distrust as error:
             self.distrust(error)
         except (apsw.Error, NodeFault) as error:  # the next entry finds it in its way
@@ -106,7 +106,7 @@ class FileGuard:
         machine = self._machine
         try:
             with self._lane.apply():
-                self._file.wal.mend()
+                self._file.wal.repair()
                 machine.replacer.adopt(machine.applied_index, machine.applied_term)
                 self._lane.replaced()
         except (apsw.Error, OSError, NodeFault):

@@ -12,8 +12,8 @@ from ...sqlite.readers import ReaderPool
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-CHECK_EVERY = 5.0
-OLD = 60.0
+CHECK_INTERVAL_SECONDS = 5.0
+MAX_AGE_SECONDS = 60.0
 """Seconds after which a SELECT half read in autocommit is read to its end at its next fetch; after twice as many
 without one, it is ended."""
 
@@ -37,8 +37,8 @@ class SnapshotWatch:
         path: Path,
         limit: int,
         *,
-        old: float = OLD,
-        every: float = CHECK_EVERY,
+        old: float = MAX_AGE_SECONDS,
+        every: float = CHECK_INTERVAL_SECONDS,
         also: Callable[[], object] = lambda: None,
     ) -> None:
         self._pool = pool
@@ -48,7 +48,7 @@ class SnapshotWatch:
         self._old = old
         self._every = every
         self._also = also
-        self._told: float | None = None
+        self._warned_at: float | None = None
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run, name=f"raftsqlite-snapshots {path.name}", daemon=True)
 
@@ -81,8 +81,8 @@ class SnapshotWatch:
                 shown(ended.reader),
             )
         oldest = self._pool.oldest_snapshot()
-        if oldest is not None and now - oldest.since > self._old and oldest.since != self._told:
-            self._told = oldest.since
+        if oldest is not None and now - oldest.since > self._old and oldest.since != self._warned_at:
+            self._warned_at = oldest.since
             logger.warning(
                 "this process reads a state of %s that is %.0f s old, which keeps the WAL from being reset: %s",
                 self._path,

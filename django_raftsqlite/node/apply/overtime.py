@@ -8,9 +8,9 @@ from math import isinf
 from ...common.clock import monotonic
 from ..group.lease import Turn
 
-_ASK_AFTER = 1.0
+_CHECK_AFTER_SECONDS = 1.0
 """Seconds of a statement after which it is looked whether anybody still waits for it."""
-_LET_GO_AFTER = 1.0
+_ABANDON_AFTER_SECONDS = 1.0
 """Seconds after which a statement that was interrupted is taken to be within one call that nothing interrupts."""
 _ENDLESS = re.compile(r"\b(?:SELECT|REGEXP|UPDATE\b.*\bFROM)\b", re.IGNORECASE | re.DOTALL)
 """What a statement has that may run forever on its own. Without it, it goes through a table."""
@@ -32,26 +32,28 @@ class Running:
         self.stopped: str | None = None
         self._interrupted: float | None = None
 
-    def goes_on(self) -> bool:
+    def ignores_interrupt(self) -> bool:
         """Return whether it continues in spite of an interrupt. One thread."""
         self._interrupted = self._interrupted or monotonic()
-        return monotonic() - self._interrupted > _LET_GO_AFTER
+        return monotonic() - self._interrupted > _ABANDON_AFTER_SECONDS
 
     def overtime(self, turn: Turn, *, wanted: bool) -> str | None:
         """Why it is to be stopped now, if it is; ``wanted``: others wait for the write lease. Any thread."""
         seconds = monotonic() - self._since
-        if seconds > _ASK_AFTER and turn.gone():
+        if seconds > _CHECK_AFTER_SECONDS and turn.gone():
             return "the process that ran it has ended"
         allowance = turn.allowance
         if self.meant:
             return None
         if seconds > allowance.at_most:
-            return _told(seconds, 'OPTIONS["timeout"] and OPTIONS["apply_timeout"] together allow no more')
+            return _describe_interrupt(
+                seconds, 'OPTIONS["timeout"] and OPTIONS["apply_timeout"] together allow no more'
+            )
         tried = not isinf(allowance.at_most)
         if wanted and seconds > allowance.wanted and (tried or _ENDLESS.search(self._sql)):
-            return _told(seconds, 'others wait to write, and OPTIONS["timeout"] allows no more then')
+            return _describe_interrupt(seconds, 'others wait to write, and OPTIONS["timeout"] allows no more then')
         return None
 
 
-def _told(seconds: float, why: str) -> str:
+def _describe_interrupt(seconds: float, why: str) -> str:
     return f"the statement was interrupted after {seconds:.1f} s: {why}. Have it do less at once, or raise the limit"

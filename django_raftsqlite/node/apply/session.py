@@ -32,7 +32,7 @@ class LocalSession:
     def __init__(
         self,
         lane: ScratchLane,
-        turns: LeaseQueue,
+        lease_queue: LeaseQueue,
         turn: Turn,
         pragmas: Mapping[str, int],
         *,
@@ -42,7 +42,7 @@ class LocalSession:
         self._calls = calls
         self._transactions = transactions
         self._lane = lane
-        self._turns = turns
+        self._lease_queue = lease_queue
         self._turn = turn
         self._pragmas = pragmas
         self._sealed = False
@@ -101,7 +101,7 @@ class LocalSession:
         """See BackendSession."""
         if not self._sealed:
             self._check_foreign_keys()
-        with self._turns.committing(self._turn):
+        with self._lease_queue.committing(self._turn):
             if self._sealed:
                 request.seen = self._seen
                 self._lane.commits_alone(self._turn, request)
@@ -115,7 +115,7 @@ class LocalSession:
             return outcome
         except LeaseLost:
             how = ROLLED_BACK
-            self._turns.stolen(self._turn)
+            self._lease_queue.stolen(self._turn)
             raise
         except (Unavailable, LeaseTimeout):
             how = ROLLED_BACK
@@ -140,7 +140,7 @@ class LocalSession:
             raise StatementError(SQLITE_CONSTRAINT_FOREIGNKEY, "FOREIGN KEY constraint failed")
 
     def _finish(self) -> None:
-        self._turns.finish(self._turn)
+        self._lease_queue.finish(self._turn)
 
     def _enter(self) -> Base:
         try:

@@ -28,13 +28,13 @@ from ..group.lease import Turn
 from ..requests import Request
 from .overtime import Running
 
-INTERRUPT_EVERY = 0.01
-LOOK_EVERY = 0.1
+INTERRUPT_INTERVAL_SECONDS = 0.01
+POLL_SECONDS = 0.1
 
 MOST_BELOW = 24
 """COMMITs on their way on which a transaction may be based: all of them are run again whenever one is applied."""
 
-MOST_WORK = 0.05  # seconds on scratch, and
+MAX_WORK_SECONDS = 0.05  # seconds on scratch, and
 MOST_BYTES = 64 * 1024  # encoded: beyond it, to run a transaction again would take longer than to wait for it
 
 Ran = Result | StatementError
@@ -147,7 +147,7 @@ class ScratchLane:
             running.stopped = running.stopped or running.overtime(turn, wanted=wanted)
             if running.stopped is not None:
                 self._scratch.interrupt()
-                return running.stopped if running.goes_on() else None
+                return running.stopped if running.ignores_interrupt() else None
         return None
 
     def open_foreign_keys(self, turn: Turn) -> bool:
@@ -173,7 +173,7 @@ class ScratchLane:
         """Its COMMIT is about to be sent: the next transaction lies on top of it. Raises Moved or LeaseLost."""
         with self._mutex, _Working(self, turn):
             request.seen = self._scratch.seen()
-            alone = request.solo or self._scratch.changed_schema or turn.worked > MOST_WORK
+            alone = request.solo or self._scratch.changed_schema or turn.worked > MAX_WORK_SECONDS
             alone = alone or len(request.payload) > MOST_BYTES
             self._turn = None
             if alone:
@@ -251,7 +251,7 @@ class ScratchLane:
     @contextmanager
     def _preempting(self) -> Iterator[None]:
         """Hold the mutex, with scratch rolled back; a statement that runs there is interrupted."""
-        while not self._mutex.acquire(timeout=INTERRUPT_EVERY):
+        while not self._mutex.acquire(timeout=INTERRUPT_INTERVAL_SECONDS):
             turn = self._turn
             if turn is not None and turn.busy:
                 turn.moved = True
@@ -276,7 +276,7 @@ class ScratchLane:
 
     @contextmanager
     def _mutex_in_time(self, turn: Turn, left: Callable[[], float]) -> Iterator[None]:
-        while not self._mutex.acquire(timeout=LOOK_EVERY):
+        while not self._mutex.acquire(timeout=POLL_SECONDS):
             self._check_lease(turn)
             if left() <= 0:
                 raise LeaseLost("a statement of another transaction cannot be interrupted")
@@ -315,7 +315,7 @@ class ScratchLane:
         if below:
             if self._pragmas.get("foreign_keys", 1) != pragmas.get("foreign_keys", 1):
                 return None  # SQLite ignores the pragma within a transaction
-            scratch.put_on_top(pragmas)
+            scratch.begin_on_top(pragmas)
             base = Base(base.lineage, base.version + len(below), below[-1].request.to_bytes())
         scratch.record()
         return base
@@ -324,7 +324,7 @@ class ScratchLane:
         transaction = decode_transaction(committing.payload)
         if transaction.pragmas.get("foreign_keys", 1) != self._pragmas.get("foreign_keys", 1):
             return False
-        self._scratch.put_on_top(transaction.pragmas)
+        self._scratch.begin_on_top(transaction.pragmas)
         for statement in transaction.statements:
             try:
                 digest = result_digest(0, self._scratch.execute(statement))

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from ...common.clock import monotonic
 from ...sqlite.aborts import Cause, Work
 
-FIRST_PAUSE = 0.5
-LONGEST_PAUSE = 30.0
+FIRST_PAUSE_SECONDS = 0.5
+MAX_PAUSE_SECONDS = 30.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,13 +44,13 @@ class Backoff:
 
     def reset(self) -> None:
         """An entry was applied."""
-        self._pause = FIRST_PAUSE
+        self._pause = FIRST_PAUSE_SECONDS
         self._next = float("-inf")
 
     def failed(self, took: float) -> None:
         """A try is over that took so many seconds."""
         self._next = monotonic() + max(self._pause, took)
-        self._pause = min(2 * self._pause, LONGEST_PAUSE)
+        self._pause = min(2 * self._pause, MAX_PAUSE_SECONDS)
 
     def end(self) -> None:
         """The next try is due now."""

@@ -12,17 +12,17 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 from ... import __version__
 from ...common.clock import monotonic
 from ...exceptions import HostLost, OperationalError
-from ...sqlite.entry import Base, Outcome, Result, Statement, decode_outcome, plain
+from ...sqlite.entry import Base, Outcome, Result, Statement, decode_outcome, statement_to_builtins
 from ...sqlite.errors import StatementError
 from ..api import NOBODY, UNLIMITED, Allowance, Author, Availability, Backend, LeaseLost, NodeConfig
 from ..requests import Request
 from ..status_types import NodeStatus
 from . import wire
 
-CONNECT_TIMEOUT = 2.0
-CLOSE_TIMEOUT = 1.0
+CONNECT_TIMEOUT_SECONDS = 2.0
+CLOSE_TIMEOUT_SECONDS = 1.0
 MAX_IDLE_SOCKETS = 8
-ALIVE_EVERY = 1.0
+ALIVE_INTERVAL_SECONDS = 1.0
 """Seconds without an answer after which the host is asked whether it is there, and asked again."""
 
 
@@ -82,17 +82,17 @@ class AttachedNode:
     def close_origin(self, origin: bytes) -> None:
         """See Backend."""
         with contextlib.suppress(OperationalError):
-            self._call(["close_origin", origin], CLOSE_TIMEOUT)
+            self._call(["close_origin", origin], CLOSE_TIMEOUT_SECONDS)
 
     def execute(self, request: Request, *, timeout: float) -> Outcome:
         """See Backend."""
-        sock = self._take()
+        sock = self._borrow_socket()
         try:
             message = ["execute", *wire.encode_request(request), timeout]
             request.sent = True
             outcome = decode_outcome(self._converse(sock, message, timeout))
         finally:
-            self._give(sock)
+            self._return_socket(sock)
         return outcome
 
     def begin(
@@ -106,12 +106,12 @@ class AttachedNode:
         author: Author = NOBODY,
     ) -> AttachedSession:
         """See Backend."""
-        sock = self._take()
+        sock = self._borrow_socket()
         try:
             message = ["begin", dict(pragmas), reason, timeout, nowait, allowance, author]
             base, claim = self._converse(sock, message, timeout)
         except BaseException:
-            self._give(sock)
+            self._return_socket(sock)
             raise
         return AttachedSession(self, sock, Base(*base), claim)
 
@@ -137,7 +137,7 @@ class AttachedNode:
 
     def note(self, counts: Mapping[str, int]) -> None:
         """See Backend."""
-        self._call(["note", dict(counts)], CLOSE_TIMEOUT)
+        self._call(["note", dict(counts)], CLOSE_TIMEOUT_SECONDS)
 
     def call_service(self, verb: str, *arguments: object, timeout: float) -> Any:
         """Call one of the host's :data:`~.server.SERVICE_VERBS`. Raises OperationalError if the host lacks it."""
@@ -174,7 +174,7 @@ class AttachedNode:
     def _hello(self, sock: socket.socket) -> int:
         try:
             wire.send(sock, ["hello", wire.PROTOCOL, __version__, self._pid])
-            answer = wire.receive(sock, monotonic() + CONNECT_TIMEOUT)
+            answer = wire.receive(sock, monotonic() + CONNECT_TIMEOUT_SECONDS)
         except (wire.Closed, TimeoutError) as error:
             sock.close()
             raise self._gone(error) from error
@@ -188,18 +188,20 @@ class AttachedNode:
         return pid
 
     def _call(self, message: list[Any], timeout: float) -> Any:
-        sock = self._take()
+        sock = self._borrow_socket()
         try:
             return self._converse(sock, message, timeout)
         finally:
-            self._give(sock)
+            self._return_socket(sock)
 
     def _converse(self, sock: socket.socket, message: list[Any], timeout: float | None) -> Any:
         """Ask and wait for the answer. The socket is closed when it may still get one, or can get no other."""
         try:
-            wire.send(sock, message, wire.SEND_TIMEOUT if timeout is None else timeout + CONNECT_TIMEOUT)
+            wire.send(
+                sock, message, wire.SEND_TIMEOUT_SECONDS if timeout is None else timeout + CONNECT_TIMEOUT_SECONDS
+            )
             self._await(sock, timeout)
-            answer = wire.receive_begun(sock, monotonic() + wire.SEND_TIMEOUT)
+            answer = wire.receive_begun(sock, monotonic() + wire.SEND_TIMEOUT_SECONDS)
         except BaseException as error:
             sock.close()  # an answer that comes later must not meet another request
             if not isinstance(error, wire.Closed | TimeoutError):
@@ -219,16 +221,16 @@ class AttachedNode:
         may take as long as it likes. Both while the host shows signs of life.
         """
         deadline = monotonic() + (self.config.timeout if timeout is None else timeout)
-        while not wire.readable(sock, ALIVE_EVERY):
-            patience = max(deadline - monotonic(), CONNECT_TIMEOUT)
-            other = self._take()
+        while not wire.readable(sock, ALIVE_INTERVAL_SECONDS):
+            deadline_clock = max(deadline - monotonic(), CONNECT_TIMEOUT_SECONDS)
+            other = self._borrow_socket()
             try:
-                wire.send(other, ["ping"], patience)
-                wire.receive(other, monotonic() + patience)
+                wire.send(other, ["ping"], deadline_clock)
+                wire.receive(other, monotonic() + deadline_clock)
             except BaseException:
                 other.close()
                 raise
-            self._give(other)
+            self._return_socket(other)
 
     def _gone(self, error: Exception) -> HostLost:
         self.lost = True
@@ -238,13 +240,13 @@ class AttachedNode:
 
     def _connect(self) -> socket.socket:
         try:
-            sock = wire.connect(self.config.folder, CONNECT_TIMEOUT)
+            sock = wire.connect(self.config.folder, CONNECT_TIMEOUT_SECONDS)
         except OSError as error:
             raise self._gone(error) from error
         self._hello(sock)
         return sock
 
-    def _take(self) -> socket.socket:
+    def _borrow_socket(self) -> socket.socket:
         while True:
             with self._mutex:
                 sock = self._idle.pop() if self._idle else None
@@ -255,7 +257,7 @@ class AttachedNode:
                 return sock
             sock.close()
 
-    def _give(self, sock: socket.socket) -> None:
+    def _return_socket(self, sock: socket.socket) -> None:
         """Keep a socket for the next call, unless it is closed."""
         with self._mutex:
             if not self.lost and sock.fileno() >= 0 and len(self._idle) < MAX_IDLE_SOCKETS:
@@ -283,7 +285,7 @@ class AttachedSession:
 
     def repeat(self, statements: Sequence[Statement]) -> list[Result | StatementError]:
         """See BackendSession."""
-        message = ["run", [plain(statement) for statement in statements]]
+        message = ["run", [statement_to_builtins(statement) for statement in statements]]
         results, self._in_transaction = self._converse(message, None)
         return [wire.decode_ran(result) for result in results]
 
@@ -345,4 +347,4 @@ class AttachedSession:
     def _release(self) -> None:
         sock, self._socket = self._socket, None
         if sock is not None:
-            self._node._give(sock)
+            self._node._return_socket(sock)

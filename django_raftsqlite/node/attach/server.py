@@ -28,8 +28,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-HELLO_TIMEOUT = 2.0
-LONGEST_WAIT = 30 * 86400.0
+HELLO_TIMEOUT_SECONDS = 2.0
+MAX_WAIT_SECONDS = 30 * 86400.0
 """Seconds. The thread of a request that waits for longer would outlive its process forever."""
 _LAST = -1
 
@@ -178,7 +178,7 @@ class _Connection:
             self._socket.shutdown(socket.SHUT_RDWR)
 
     def _hello(self) -> bool:
-        hello = wire.receive(self._socket, monotonic() + HELLO_TIMEOUT, wire.MAX_HELLO)
+        hello = wire.receive(self._socket, monotonic() + HELLO_TIMEOUT_SECONDS, wire.MAX_HELLO)
         match hello:
             case ["hello", protocol, str(version), int(pid)]:
                 pass
@@ -202,7 +202,7 @@ class _Connection:
         try:
             method, place = self._verbs[verb]
             timed = {} if place is None else {"timeout": arguments.pop(place)}
-            if timed and not timed["timeout"] <= LONGEST_WAIT:
+            if timed and not timed["timeout"] <= MAX_WAIT_SECONDS:
                 raise ValueError("nobody waits for as long as that")
             answer = ["ok", method(*arguments, **timed)]
         except Exception as error:

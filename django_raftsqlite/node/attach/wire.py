@@ -35,7 +35,7 @@ MAX_MESSAGE = (1024 + 1) * 1024 * 1024
 """Bytes. Holds the largest statement of the largest transaction that can be asked for."""
 MAX_HELLO = 4096
 """Bytes of the first message, before it is known that the other side is a process of this version."""
-SEND_TIMEOUT = 30.0
+SEND_TIMEOUT_SECONDS = 30.0
 _FITS = 2048
 """Bytes that the buffer of a Unix socket holds on every system."""
 _FIRST_PIECE = 16 * 1024
@@ -153,7 +153,7 @@ class Closed(Exception):
     """The other side has gone."""
 
 
-def send(sock: socket.socket, message: Any, timeout: float = SEND_TIMEOUT) -> None:
+def send(sock: socket.socket, message: Any, timeout: float = SEND_TIMEOUT_SECONDS) -> None:
     """Send one message. Raises Closed; TimeoutError when it takes longer than ``timeout`` (seconds); ValueError for
     one beyond MAX_MESSAGE."""
     body = pack(message)

@@ -25,9 +25,9 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-PATIENCE = 10.0
+PROMISE_TIMEOUT_SECONDS = 10.0
 """Seconds that a leader waits for the promise of a member that is not at work on the entry."""
-LONGEST_TICK = 1.0
+MAX_TICK_SECONDS = 1.0
 """Seconds that one tick counts for the budget at most: a process that was suspended has not worked meanwhile."""
 COUNTED_BYTES = 256 * 1024
 """Bytes of the log whose writes are counted in one tick."""
@@ -93,7 +93,7 @@ class Aborts:
         self,
         config: NodeConfig,
         driver: RaftDriver,
-        core: LeaderClient,
+        leader_client: LeaderClient,
         applier: Applier,
         *,
         complete: Callable[[], bool],
@@ -102,7 +102,7 @@ class Aborts:
         self._address = config.address
         self._budget = config.timeout + config.apply_timeout
         self._driver = driver
-        self._core = core
+        self._leader_client = leader_client
         self._applier = applier
         self._complete = complete
         self._report = report
@@ -129,9 +129,9 @@ class Aborts:
         self.follow_log()
         self._applier.interrupt_if_overruled()
         self._count_time()
-        before, self.standing = self.standing, self._look(view)
+        before, self.standing = self.standing, self._update_standing(view)
         if self.standing != before:
-            self._core.report_soon()
+            self._leader_client.report_soon()
         if view.role == "leader" and view.established:
             self._lead(view)
         self._count_later_writes(view)
@@ -145,11 +145,11 @@ class Aborts:
         stuck, timed = self._applier.stuck, self._work
         if stuck is not None:
             return self._applier.promised > 0 or (stuck.work is not None and stuck.work.request == request)
-        return timed is not None and timed[1].request == request and self._worked > self._budget - LONGEST_TICK
+        return timed is not None and timed[1].request == request and self._worked > self._budget - MAX_TICK_SECONDS
 
     def _count_time(self) -> None:
         now, work = monotonic(), self._applier.working()
-        passed, self._ticked = min(now - self._ticked, LONGEST_TICK), now
+        passed, self._ticked = min(now - self._ticked, MAX_TICK_SECONDS), now
         if work is None or self._work is None or work[1] is not self._work[1]:
             self._work, self._worked = work, 0.0
         elif work[1].budgeted:
@@ -169,7 +169,7 @@ class Aborts:
             'OPTIONS["timeout"] and OPTIONS["apply_timeout"] allow together'
         )
 
-    def _look(self, view: RaftView) -> Standing | None:
+    def _update_standing(self, view: RaftView) -> Standing | None:
         applier, stuck = self._applier, self._applier.stuck
         if applier.guard.halted:
             return None
@@ -195,7 +195,7 @@ class Aborts:
         A standing that blames nothing counts only if it is the leader's, which speaks for members out of reach.
         Otherwise two members that are behind would confirm each other's entry for ever.
         """
-        standings = _standings(_sound(self._core.heard()))
+        standings = _standings(_sound(self._leader_client.reports()))
         blamed = [each.entry for member, each in standings.items() if each.position >= 0 or member == view.leader]
         proposed = [entry for entry, verdict in self._applier.verdicts.items() if verdict.proposal]
         return max([0, *blamed, *proposed])
@@ -224,7 +224,11 @@ class Aborts:
     def _lead(self, view: RaftView) -> None:
         newest = {motion.subject: motion for motion in self._driver.motions}
         proposals = [motion for motion in newest.values() if motion.step is Step.PROPOSED]
-        if not proposals and self.standing is None and all(t.get(KEY) is None for t in self._core.heard().values()):
+        if (
+            not proposals
+            and self.standing is None
+            and all(t.get(KEY) is None for t in self._leader_client.reports().values())
+        ):
             return
         reports = self._reports()
         for proposal in proposals:
@@ -238,7 +242,7 @@ class Aborts:
 
     def _reports(self) -> dict[str, Message]:
         """Return the latest reports of the sound members in reach, including this one."""
-        return _sound({**self._core.heard(), self._address: self._report()})
+        return _sound({**self._leader_client.reports(), self._address: self._report()})
 
     def _due(self, view: RaftView, reports: Mapping[str, Message]) -> Abort | None:
         """Return the abort that an operator asks for, or that is due because no member can get past one entry.
@@ -249,7 +253,12 @@ class Aborts:
         standings = _standings(reports)
         for asking in sorted(standings.values(), key=lambda each: -each.position):
             entry, position = asking.entry, asking.position
-            if position < 0 or _past(entry, reports) or _older(reports) or self.is_aborted(entry, position):
+            if (
+                position < 0
+                or _members_that_applied(entry, reports)
+                or _older(reports)
+                or self.is_aborted(entry, position)
+            ):
                 continue
             if not self._awaited(entry, reports):
                 return Abort(entry, position, Cause(asking.cause), asking.reason)
@@ -260,7 +269,7 @@ class Aborts:
     def _closing(self, proposal: Motion, view: RaftView, reports: Mapping[str, Message]) -> Step | None:
         """Return how an open proposal ends, or None while promises may still come."""
         entry, abort = proposal.subject, decode_abort(proposal.payload)
-        if abort is None or _past(entry, reports):
+        if abort is None or _members_that_applied(entry, reports):
             return Step.WITHDRAWN
         awaited = self._awaited(entry, reports, proposal.index)
         now = monotonic()
@@ -281,7 +290,7 @@ class Aborts:
         at_work = all((reports[member].get("applying") or {}).get("index") == entry for member in silent)
         if self._waits[0] != proposal.index or at_work:
             self._waits = proposal.index, now
-        return late if now - self._waits[1] > PATIENCE else None
+        return late if now - self._waits[1] > PROMISE_TIMEOUT_SECONDS else None
 
     def _awaited(self, entry: int, reports: Mapping[str, Message], proposal: int = 0) -> dict[str, Awaited]:
         """Return whom the cluster is waiting for before it aborts a request of an entry, and why, by address.
@@ -342,7 +351,7 @@ class Aborts:
         if standing is None or standing.position < 0:
             return None
         entry, reports = standing.entry, self._reports()
-        past = _past(entry, reports)
+        past = _members_that_applied(entry, reports)
         if past & view.members.voters:
             return None
         if past:
@@ -389,7 +398,7 @@ def _standings(reports: Mapping[str, Message]) -> dict[str, Standing]:
     return {member: standing for member, told in reports.items() if (standing := standing_in(told)) is not None}
 
 
-def _past(entry: int, reports: Mapping[str, Message]) -> set[str]:
+def _members_that_applied(entry: int, reports: Mapping[str, Message]) -> set[str]:
     """Return the members that have applied an entry."""
     return {member for member, told in reports.items() if (told.get("applied") or 0) >= entry}
 

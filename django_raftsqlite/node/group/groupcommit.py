@@ -11,13 +11,13 @@ from ..requests import PendingRequest
 from .leader_client import LeaderClient
 from .lease import LeaseQueue
 
-COMPANY = 0.008
+LINGER_SECONDS = 0.008
 """Seconds for which the COMMITs that are held wait for the next one."""
 
-LONGEST = 0.020
+MAX_HOLD_SECONDS = 0.020
 """Seconds for which a COMMIT is held at most, however many follow it."""
 
-MOST = 16
+MAX_COMMITS = 16
 """COMMITs that leave together; more would all be run again by the next transaction of the node, were they to wait."""
 
 
@@ -25,15 +25,15 @@ class GroupCommit:
     """Holds COMMITs back for a moment while more transactions of this node wait for their turn.
 
     An additional entry costs every node more than another transaction in the same one: each flushes its log for it,
-    and scratch is built again. A group leaves when no COMMIT has joined it for :data:`COMPANY` seconds, or after
-    :data:`LONGEST`. If nobody waits for a turn, a COMMIT leaves at once, so a single client never waits. They
+    and scratch is built again. A group leaves when no COMMIT has joined it for :data:`LINGER_SECONDS` seconds, or after
+    :data:`MAX_HOLD_SECONDS`. If nobody waits for a turn, a COMMIT leaves at once, so a single client never waits. They
     leave in order, and before whatever follows a :meth:`flush`. Any thread.
     """
 
-    def __init__(self, driver: RaftDriver, core: LeaderClient, turns: LeaseQueue) -> None:
+    def __init__(self, driver: RaftDriver, leader_client: LeaderClient, lease_queue: LeaseQueue) -> None:
         self._driver = driver
-        self._core = core
-        self._turns = turns
+        self._leader_client = leader_client
+        self._lease_queue = lease_queue
         self._mutex = threading.Lock()
         self._held: list[PendingRequest] = []
         self._until = self._latest = 0.0
@@ -58,10 +58,10 @@ class GroupCommit:
         with self._mutex:
             now = monotonic()
             if not self._held:
-                self._latest = now + LONGEST
-            self._until = min(now + COMPANY, self._latest)
+                self._latest = now + MAX_HOLD_SECONDS
+            self._until = min(now + LINGER_SECONDS, self._latest)
             self._held.append(attempt)
-            if len(self._turns) > 0 and now < self._until and len(self._held) < MOST:
+            if len(self._lease_queue) > 0 and now < self._until and len(self._held) < MAX_COMMITS:
                 return len(self._held) == 1
             self._leave()
             return False
@@ -85,4 +85,4 @@ class GroupCommit:
     def _leave(self) -> None:
         if self._held:
             held, self._held = self._held, []
-            self._driver.leave(self._core.submit, *held)
+            self._driver.leave(self._leader_client.submit, *held)

@@ -22,10 +22,10 @@ if TYPE_CHECKING:
 IDLE_VERSIONS = 10_000
 IDLE_MILLISECONDS = 3_600_000
 PARTS_IDLE_MILLISECONDS = 300_000
-SENDING = 1.0  # seconds within which the next part of a large transaction begins to arrive
+SENDING_SECONDS = 1.0  # seconds within which the next part of a large transaction begins to arrive
 
 
-RECLAIM = 0.5
+RECLAIM_SECONDS = 0.5
 """Seconds that a new leader gives the members to tell it what they have under way."""
 
 
@@ -57,21 +57,21 @@ class Leader:
         self,
         host: Host,
         raft: RaftPort,
-        core: LeaderClient,
+        leader_client: LeaderClient,
         *,
         lease_timeout: float | None,
-        patience: DeadlineClock,
+        deadline_clock: DeadlineClock,
         log_time: LogTime,
     ) -> None:
         self._host = host
-        self._core = core
-        self._patience = patience
+        self._leader_client = leader_client
+        self._deadline_clock = deadline_clock
         self._log_time = log_time
         self._raft = raft
         self._in_flight: dict[int, list[bytes]] = {}
         self._time = 0
         self._sending: tuple[bytes, float, float] | None = None  # a lease, its transaction's first and latest part
-        self._untold: set[str] = set()
+        self._awaited_members: set[str] = set()
         self._wait_until = 0.0
         self._revokes = lease_timeout is not None
         self._responsiveness = Responsiveness(raft)
@@ -91,38 +91,38 @@ class Leader:
             self._in_flight.clear()
         if view.role == "leader":
             for gone in before.connected - view.connected:
-                self._untold.discard(gone)
+                self._awaited_members.discard(gone)
                 if self.sequencer.holder is not None and self.sequencer.holder.source == gone:
                     self._wait_for({gone})  # it may be back at once, with its transaction still at work
                 self.sequencer.forget_source(gone)
             if before.role != "leader" or view.term != before.term:
-                self._untold.clear()
+                self._awaited_members.clear()
                 self._responsiveness.begin_term(view.last_index, monotonic())
                 self._wait_for({*view.connected, view.leader or ""})
 
     def _wait_for(self, members: set[str]) -> None:
-        self._untold |= members
-        self._wait_until = monotonic() + RECLAIM
+        self._awaited_members |= members
+        self._wait_until = monotonic() + RECLAIM_SECONDS
 
     def on_events(self) -> None:
         """Several requests that came at once share an entry: they wait until all of them are here."""
         if self._arrived:
-            self.pump()
+            self.dispatch()
 
     def on_committed(self, index: int) -> None:
         """An entry is committed: the next batch may go."""
         for request in self._in_flight.pop(index, ()):
             self.sequencer.settled(request)
-        self.pump()
+        self.dispatch()
 
     def tick(self) -> None:
         """Deadlines."""
         if self.view.role == "leader":
-            for refusal in self.sequencer.expire(self._patience.now(), self._blocked):
+            for refusal in self.sequencer.expire(self._deadline_clock.now(), self._blocked):
                 self._refuse(refusal)
             self._revoke_if_silent(monotonic())
             self._watch_parts()
-            self.pump()
+            self.dispatch()
         else:
             self._log_time.now()  # it continues here as well, so that it does not leap when the next one leads
 
@@ -137,7 +137,7 @@ class Leader:
         holder, sending, view = self.sequencer.holder, self._sending, self._raft.view
         if holder is not None and sending is not None and sending[0] == holder.id:
             replicating = min(view.commit_index, view.match.get(holder.source, view.last_index)) < view.last_index
-            if replicating or self._raft.receiving(holder.source) < SENDING:
+            if replicating or self._raft.receiving(holder.source) < SENDING_SECONDS:
                 self._on_part(holder.id)
 
     def _lags(self, claim: Lease) -> bool:
@@ -170,7 +170,7 @@ class Leader:
     def _have_archive(self, item: Item) -> None:
         if self.view.role == "leader" and self.view.established:
             self.sequencer.submit(Write(b"begin archive", item, False, "", float("inf")))
-            self.pump()
+            self.dispatch()
 
     def tick_locks(self) -> None:
         """As the leader, let the time of locks pass. Any entry would do; this one is known to every release."""
@@ -182,7 +182,7 @@ class Leader:
             payload: bytes = msgpack.packb([PARTS_IDLE_MILLISECONDS])
             item = Item(ItemKind.EXPIRE_PARTS, payload)
             self.sequencer.submit(Write(request, item, False, "", float("inf")))
-            self.pump()
+            self.dispatch()
 
     def expire_origins(self) -> None:
         """As the leader, have idle origins closed (long *and* many versions)."""
@@ -190,7 +190,7 @@ class Leader:
             payload: bytes = msgpack.packb([IDLE_VERSIONS, IDLE_MILLISECONDS])
             item = Item(ItemKind.EXPIRE_ORIGINS, payload)
             self.sequencer.submit(Write(b"expire", item, False, "", float("inf")))
-            self.pump()
+            self.dispatch()
 
     def use_protocol(self, protocol: int, confirm: Callable[[], bool]) -> None:
         """As the leader, let the group use this version of the protocol.
@@ -201,22 +201,22 @@ class Leader:
         payload: bytes = msgpack.packb([protocol])
         item = Item(ItemKind.PROTOCOL, payload)
         self.sequencer.submit(Write(b"protocol", item, False, "", float("inf")))
-        self.pump()
+        self.dispatch()
 
     def long_commit(self) -> tuple[float, str] | None:
         """As the leader: since how many seconds the holder of the lease has been sending a large transaction, and who
         that is."""
         holder, sending, now = self.sequencer.holder, self._sending, monotonic()
-        if holder is None or sending is None or sending[0] != holder.id or now - sending[2] > SENDING:
+        if holder is None or sending is None or sending[0] != holder.id or now - sending[2] > SENDING_SECONDS:
             return None
         return now - sending[1], holder.who
 
-    def pump(self) -> None:
+    def dispatch(self) -> None:
         """Let go what may go: the next entry, the lease to the next in line, the word that others wait."""
         self._arrived = False
         if self.view.role != "leader" or not self.view.established or self.stopped or not self.sequencer:
             return
-        waits = bool(self._untold) and monotonic() < self._wait_until
+        waits = bool(self._awaited_members) and monotonic() < self._wait_until
         self.sequencer.pass_over(self._lags)
         while not self._in_flight and self.stuck is None and self._host.may_propose():
             batch, solo = self.sequencer.next_batch(commits_alone=waits)
@@ -241,13 +241,13 @@ class Leader:
     def _pass_lease(self, *, grants: bool) -> None:
         self.sequencer.pass_over(self._lags)
         # A leader that stood still may have been deposed meanwhile, and would grant what is another's to grant.
-        grants = grants and self.sequencer.lease_is_next and self._raft.hears_a_quorum
+        grants = grants and self.sequencer.lease_is_next and self._raft.has_quorum_contact
         while grants and (lease := self.sequencer.next_grant(monotonic())) is not None:
             message = {"type": "node.granted", "lease": lease.id, "index": self._raft.view.last_index}
             self._raft.awaited_by(lease.source)
-            if not self._core.answer(lease.source, message):
+            if not self._leader_client.answer(lease.source, message):
                 self.sequencer.release(lease.id)
-        self._ask_back()
+        self._recall_lease()
 
     def _may_enter(self, write: Write) -> bool:
         if write.item.kind is not ItemKind.PROTOCOL or self._confirm_protocol():
@@ -255,23 +255,23 @@ class Leader:
         self.sequencer.settled(write.request)
         return False
 
-    def _ask_back(self) -> None:
+    def _recall_lease(self) -> None:
         holder = self.sequencer.wanted(monotonic())
         if holder is not None:
             run = holder.run(monotonic())
             nowait = any(waiting.nowait for waiting in self.sequencer.waiting())
-            self._core.answer(
+            self._leader_client.answer(
                 holder.source, {"type": "node.wanted", "lease": holder.id, "run": run, "nowait": nowait}
             )
-            self._tell_who_holds(holder)
+            self._announce_holder(holder)
 
-    def _tell_who_holds(self, holder: Lease) -> None:
+    def _announce_holder(self, holder: Lease) -> None:
         for waiting in self.sequencer.waiting():
-            self._core.answer(waiting.source, {"type": "node.held", "who": holder.who})
+            self._leader_client.answer(waiting.source, {"type": "node.held", "who": holder.who})
 
     def _refuse(self, refusal: Refusal) -> None:
         if refusal.source:
-            self._core.answer(
+            self._leader_client.answer(
                 refusal.source,
                 {
                     "type": "node.refused",
@@ -293,7 +293,7 @@ class Leader:
             self.sequencer.submit(Write(bytes([kind]) + item.payload, item, False, "", float("inf")))
             self._arrived = True
             return
-        deadline = self._patience.now() + message["budget"]
+        deadline = self._deadline_clock.now() + message["budget"]
         if kind in {ItemKind.OPEN_ORIGIN, ItemKind.VERIFY, ItemKind.CLAIM_BACKUP}:
             self.sequencer.submit(Write(bytes([kind]) + item.payload, item, False, peer, deadline))
             self._arrived = True
@@ -336,24 +336,24 @@ class Leader:
             self._refuse(refusal)
         holder = self.sequencer.holder
         if holder is not None and holder.asked and holder.source != peer:
-            self._core.answer(peer, {"type": "node.held", "who": holder.who})
-        self.pump()
+            self._leader_client.answer(peer, {"type": "node.held", "who": holder.who})
+        self.dispatch()
 
-    def on_told(self, peer: str, message: Message) -> None:
+    def on_resent(self, peer: str, message: Message) -> None:
         """A member has sent again what it has under way."""
         if self.view.role == "leader" and message["term"] == self.view.term:
-            self._untold.discard(peer)
-            self.pump()
+            self._awaited_members.discard(peer)
+            self.dispatch()
 
     def on_release(self, _peer: str, message: Message) -> None:
         """A lease is given back."""
         self.sequencer.release(message["lease"])
-        self.pump()
+        self.dispatch()
 
     def on_defer(self, _peer: str, message: Message) -> None:
         """A node cannot use the lease yet."""
         self.sequencer.defer(message["lease"])
-        self.pump()
+        self.dispatch()
 
     def on_touch(self, _peer: str, message: Message) -> None:
         """The holder's node is alive."""
@@ -363,7 +363,7 @@ class Leader:
             for refusal in self.sequencer.busy():
                 self._refuse(refusal)
         if self.sequencer.holder is not None:
-            self._tell_who_holds(self.sequencer.holder)
+            self._announce_holder(self.sequencer.holder)
 
     def on_barrier(self, peer: str, message: Message) -> None:
         """A read barrier."""
@@ -371,7 +371,7 @@ class Leader:
 
         def answer(index: int | None) -> None:
             self._raft.awaited_by(peer)
-            self._core.answer(peer, {"type": "node.barrier_ok", "number": number, "index": index})
+            self._leader_client.answer(peer, {"type": "node.barrier_ok", "number": number, "index": index})
 
         if self.view.role == "leader":
             self._raft.read_index(answer)

@@ -25,8 +25,8 @@ from .staleness import Staleness
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-GOSSIP_INTERVAL = 0.5
-RESEND_INTERVAL = 1.0
+REPORT_INTERVAL_SECONDS = 0.5
+RESEND_INTERVAL_SECONDS = 1.0
 
 
 class RequestRefused(Exception):
@@ -123,12 +123,12 @@ class LeaderClient:
         lease_timeout: float | None,
         applied: Applied,
         log_time: LogTime,
-        patience: DeadlineClock,
+        deadline_clock: DeadlineClock,
         clocks: Clocks,
     ) -> None:
         self._host = host
         self._applied = applied
-        self._patience = patience
+        self._deadline_clock = deadline_clock
         self._address = address
         self._raft = raft
         self._requests = requests
@@ -143,11 +143,13 @@ class LeaderClient:
         self._barrier_number = self._barrier_session = 0
         self._leader_arriving = False
         self._lacking: Collection[str] = ()
-        self._gossiped = 0.0
+        self._reported_at = 0.0
         self._resent = 0.0
         self._session = 0  # grows whenever the leader or the session to it is a new one
         self._view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
-        self.leader = Leader(host, raft, self, lease_timeout=lease_timeout, patience=patience, log_time=log_time)
+        self.leader = Leader(
+            host, raft, self, lease_timeout=lease_timeout, deadline_clock=deadline_clock, log_time=log_time
+        )
         self.peers: dict[str, Message] = {}
         self.failed: str | None = None
         self.suspect: str | None = None
@@ -157,7 +159,7 @@ class LeaderClient:
         self._handlers: dict[str, Callable[[str, Message], None]] = {
             "node.submit": self.leader.on_submit,
             "node.lease": self.leader.on_lease,
-            "node.told": self.leader.on_told,
+            "node.told": self.leader.on_resent,
             "node.granted": self._on_granted,
             "node.refused": self._on_refused,
             "node.release": self.leader.on_release,
@@ -227,9 +229,9 @@ class LeaderClient:
     def touch(self) -> None:
         """Tell the leader that this node uses the lease, and which transaction is at work."""
         if self._claim is not None:
-            self._say_who(self._claim, busy=False)
+            self._announce_holder(self._claim, busy=False)
 
-    def _say_who(self, claim: LeaseClaim, *, busy: bool) -> None:
+    def _announce_holder(self, claim: LeaseClaim, *, busy: bool) -> None:
         who = self._lease.who()
         message = {"type": "node.touch", "lease": claim.id, "who": who or claim.who, "busy": busy and who is not None}
         self._to_leader(message)
@@ -242,7 +244,7 @@ class LeaderClient:
         self._waiting_barriers.append(done)
         self._send_barriers()
 
-    def ask_again(self) -> None:
+    def resend_requests(self) -> None:
         """Entries were jumped over, and with them outcomes of this node's requests: those are kept, and found so."""
         self._session += 1
         self._resend()
@@ -269,14 +271,14 @@ class LeaderClient:
         still lead.
         """
         self.suspect = reason
-        self._give_up_claim()
+        self._abandon_claim()
         self._end_all("suspect", reason)
 
     def trust(self) -> None:
         """This node's file is that of a sound member now."""
         self.suspect = None
 
-    def hinder(self, reason: str | None, index: int = 0) -> None:
+    def set_stuck(self, reason: str | None, index: int = 0) -> None:
         """Note that this node cannot apply the entry ``index``, or that it can again (None).
 
         Meanwhile it refuses all new requests, and those that were certainly not sent. What was sent may wait until it
@@ -286,10 +288,10 @@ class LeaderClient:
         self.stuck = self.leader.stuck = reason
         self._stuck_at = index
         if begins:
-            self._give_up_claim()
+            self._abandon_claim()
             self._end_all("stuck", str(reason))
 
-    def _give_up_claim(self) -> None:
+    def _abandon_claim(self) -> None:
         if self._claim is not None:
             self._to_leader({"type": "node.release", "lease": self._claim.id})
 
@@ -344,7 +346,7 @@ class LeaderClient:
                 self._claim = None
             self._resend()
             self._to_leader({"type": "node.told"})
-        self.leader.pump()
+        self.leader.dispatch()
 
     def on_message(self, peer: str, message: Message) -> None:
         """A message of another member's core. Raises KeyError, TypeError or ValueError for a malformed one."""
@@ -374,21 +376,23 @@ class LeaderClient:
     def tick(self) -> None:
         """Deadlines and repetitions; call it every 50 ms or so while somebody :attr:`waits`."""
         now = monotonic()
-        self._leader_arriving = self._raft.receiving(self._view.leader or "") < GOSSIP_INTERVAL
+        self._leader_arriving = self._raft.receiving(self._view.leader or "") < REPORT_INTERVAL_SECONDS
         self.leader.tick()
-        if now - self._resent >= RESEND_INTERVAL:
+        if now - self._resent >= RESEND_INTERVAL_SECONDS:
             self._resend()
         self._send_barriers()
         claim = self._claim
         if claim is not None and claim.deferred is not None and self._applied.index >= claim.deferred:
             claim.sent_to = None
             self._send_claim()
-        if now - self._gossiped >= GOSSIP_INTERVAL * 0.9:  # ticks come at whole fractions of it, give or take
+        if (
+            now - self._reported_at >= REPORT_INTERVAL_SECONDS * 0.9
+        ):  # ticks come at whole fractions of it, give or take
             self.announce()
 
     def announce(self) -> None:
         """Send this node's report to the members in reach."""
-        self._gossiped = monotonic()
+        self._reported_at = monotonic()
         progress = {"type": "node.progress", **self._host.progress()}
         self._lacking = progress.get("lacking") or ()
         for peer in self._view.connected:
@@ -396,7 +400,7 @@ class LeaderClient:
 
     def report_soon(self) -> None:
         """Send this node's report to the others with the next :meth:`tick`."""
-        self._gossiped = 0.0
+        self._reported_at = 0.0
 
     def willing(self) -> frozenset[str]:
         """The members in reach that said lately that they are sound, and ready to lead.
@@ -404,7 +408,7 @@ class LeaderClient:
         Where this node applies nothing, those that are reluctant, too; and those that are stuck, unless they are no
         further than this one: their files are sound, so that others may get a copy.
         """
-        return frozenset(peer for peer, told in self.heard().items() if self._may_lead(told))
+        return frozenset(peer for peer, told in self.reports().items() if self._may_lead(told))
 
     def _may_lead(self, told: Message) -> bool:
         if told.get("failed") is not None or told.get("suspect") is not None:
@@ -414,20 +418,22 @@ class LeaderClient:
             return further or self.suspect is not None
         return told.get("reluctant") is False or self.suspect is not None or self.stuck is not None
 
-    def heard(self) -> dict[str, Message]:
+    def reports(self) -> dict[str, Message]:
         """The latest reports of the members in reach."""
         now = monotonic()
         return {
             peer: told
             for peer in self._view.connected
-            if (told := self.peers.get(peer)) is not None and now - told["heard"] < 3 * GOSSIP_INTERVAL
+            if (told := self.peers.get(peer)) is not None and now - told["heard"] < 3 * REPORT_INTERVAL_SECONDS
         }
 
-    def told_by_leader(self, key: str) -> Any:
+    def leader_report(self, key: str) -> Any:
         """Return the leader's latest report, if it is another node; None if there is none."""
         told = self.peers.get(self._view.leader or "")
         # On a slow link, the next report waits behind a large message.
-        fresh = told is not None and (self._leader_arriving or monotonic() - told["heard"] < 3 * GOSSIP_INTERVAL)
+        fresh = told is not None and (
+            self._leader_arriving or monotonic() - told["heard"] < 3 * REPORT_INTERVAL_SECONDS
+        )
         return told.get(key) if told is not None and fresh else None
 
     def lacking(self) -> Collection[str]:
@@ -435,7 +441,7 @@ class LeaderClient:
 
         The answer is as old as the leader's latest report. Any thread.
         """
-        told = self._lacking if self._view.leader == self._address else self.told_by_leader("lacking")
+        told = self._lacking if self._view.leader == self._address else self.leader_report("lacking")
         return [str(member) for member in told or ()]
 
     # To the leader ----------------------------------------------------------------------------------------
@@ -474,7 +480,7 @@ class LeaderClient:
                 "solo": request.solo,
                 "lease": request.lease,
                 "again": attempt.sent > 1,
-                "budget": max(attempt.deadline - self._patience.now(), 0.0),
+                "budget": max(attempt.deadline - self._deadline_clock.now(), 0.0),
             }
         )
         if not sent:
@@ -482,7 +488,7 @@ class LeaderClient:
             attempt.sent_to = None
 
     def _send_opening(self, opening: PendingItem) -> None:
-        budget = max(opening.deadline - self._patience.now(), 0.0)
+        budget = max(opening.deadline - self._deadline_clock.now(), 0.0)
         kind = opening.kind
         self._to_leader({"type": "node.submit", "id": b"", "kind": kind, "data": opening.origin, "budget": budget})
 
@@ -513,15 +519,15 @@ class LeaderClient:
             return
         self._flying_barriers, self._waiting_barriers = self._waiting_barriers, []
         self._barrier_number += 1
-        self.staleness.asked()
+        self.staleness.request_sent()
         self._request_barrier()
 
     def _request_barrier(self) -> None:
         self._barrier_sent, self._barrier_session = monotonic(), self._session
         if not self._to_leader({"type": "node.barrier", "number": self._barrier_number}):
-            self._land_barriers(None)
+            self._complete_barriers(None)
 
-    def _land_barriers(self, index: int | None) -> None:
+    def _complete_barriers(self, index: int | None) -> None:
         landed, self._flying_barriers = self._flying_barriers, []
         if index is None:  # not confirmed: they wait for the next leader, or for their deadline
             self._waiting_barriers[:0] = landed
@@ -536,16 +542,16 @@ class LeaderClient:
         # The leader refuses at the deadline: whoever waits a moment longer is still to hear of it.
         self._openings = [opening for opening in self._openings if not opening.decided]
         for opening in self._openings:
-            if opening.deadline > self._patience.now():
+            if opening.deadline > self._deadline_clock.now():
                 self._send_opening(opening)
         for attempt in self._requests.open():
             self._send_request(attempt)
         self._send_claim()
-        if self._flying_barriers and monotonic() - self._barrier_sent >= RESEND_INTERVAL:
+        if self._flying_barriers and monotonic() - self._barrier_sent >= RESEND_INTERVAL_SECONDS:
             if self._barrier_session == self._session:
                 self._request_barrier()  # under the same number, so that an answer that is merely late still counts
             else:
-                self._land_barriers(None)
+                self._complete_barriers(None)
         self._send_barriers()
 
     def answer(self, source: str, message: Message) -> bool:
@@ -574,7 +580,7 @@ class LeaderClient:
             return
         # Whoever would wait is told who is at work soon enough, with the next touch.
         if self._lease.wanted_by_others(claim.id, float(message["run"])) and message.get("nowait", True):
-            self._say_who(claim, busy=True)
+            self._announce_holder(claim, busy=True)
 
     def _on_held(self, _peer: str, message: Message) -> None:
         self._lease.held(str(message["who"]))
@@ -599,7 +605,7 @@ class LeaderClient:
 
     def _on_barrier_ok(self, _peer: str, message: Message) -> None:
         if message["number"] == self._barrier_number:
-            self._land_barriers(message["index"])
+            self._complete_barriers(message["index"])
 
     def _on_progress(self, peer: str, message: Message) -> None:
         _check_progress(message)
@@ -607,7 +613,7 @@ class LeaderClient:
         self.peers[peer] = {**message, "heard": monotonic(), "commit": self._raft.view.commit_index}
 
 
-_TOLD: dict[str, tuple[type, ...]] = {
+_REPORT_FIELDS: dict[str, tuple[type, ...]] = {
     "applied": (int,),
     "version": (int,),
     "digest": (str,),
@@ -629,7 +635,7 @@ _TOLD: dict[str, tuple[type, ...]] = {
 
 def _check_progress(message: Message) -> None:
     """Check the types in a member's report, which is used on every tick. Raises ValueError."""
-    for name, types in _TOLD.items():
+    for name, types in _REPORT_FIELDS.items():
         value = message.get(name)
         if value is not None and (not isinstance(value, types) or isinstance(value, bool)):
             raise ValueError(f"{name} has another type")

@@ -15,7 +15,7 @@ from ..api import NOBODY, UNLIMITED, Allowance, Author, Ended
 from ..messages import Host
 from ..threads import Applied, Latch
 
-MOMENT = 0.1
+UNUSABLE_LEASE_SECONDS = 0.1
 """Seconds for which a node may keep a lease that it cannot use yet while others wait for it."""
 
 
@@ -47,7 +47,6 @@ class Turn(Latch[int | TurnDenied]):
 
     __slots__ = (
         "allowance",
-        "asked",
         "author",
         "began",
         "busy",
@@ -62,6 +61,7 @@ class Turn(Latch[int | TurnDenied]):
         "ran",
         "replay",
         "since",
+        "step_aside_requested_at",
         "steps_aside",
         "used",
         "what",
@@ -94,7 +94,7 @@ class Turn(Latch[int | TurnDenied]):
         self.moved = False
         self.busy = False
         self.worked = self.replay = 0.0
-        self.asked = -inf
+        self.step_aside_requested_at = -inf
         self.ran = self.steps_aside = False
         self.began = self.used = monotonic()
         self.since = self.began - author.age
@@ -293,9 +293,11 @@ class LeaseQueue:
                 while (now := monotonic()) < end:
                     turn, due = self._in_the_way(), inf
                     if turn is not None and turn.author.watcher == watcher and not turn.steps_aside:
-                        due = (now if turn.busy or not turn.ran else max(turn.used, turn.asked)) + turn.pause
+                        due = (
+                            now if turn.busy or not turn.ran else max(turn.used, turn.step_aside_requested_at)
+                        ) + turn.pause
                         if due <= now:
-                            turn.asked = now
+                            turn.step_aside_requested_at = now
                             return turn.author.transaction
                     changed.wait(min(due, end) - now)
                 return ""
@@ -406,7 +408,7 @@ class LeaseQueue:
             self._index = self._ends = None
             return True
 
-    def take_away(self, turn: Turn, why: str) -> None:
+    def revoke(self, turn: Turn, why: str) -> None:
         """The holder does nothing while others wait: the next one's turn. Loop thread."""
         with self._mutex:
             if self._holder is turn:
@@ -419,15 +421,17 @@ class LeaseQueue:
         self._host.interrupt(turn)
 
 
-def take_turn(turns: LeaseQueue, turn: Turn, applied: Applied, left: Callable[[], float]) -> int | TurnDenied | None:
+def take_turn(
+    lease_queue: LeaseQueue, turn: Turn, applied: Applied, left: Callable[[], float]
+) -> int | TurnDenied | None:
     """Queue and wait for the turn, and for the log index from which on it is good to be applied here.
 
     While other nodes wait, the lease is not kept from them for longer than a moment: it is deferred. That moment is
     twice as long each time, so that a node that is slower than the others has its turn in the end. None when the
     turn did not come before ``left`` said that no seconds are left. Raises LeaseTimeout (NOWAIT) and Behind.
     """
-    index, moment = 0, MOMENT
-    turns.take(turn)
+    index, moment = 0, UNUSABLE_LEASE_SECONDS
+    lease_queue.take(turn)
     while True:
         granted = turn.wait(left)
         if granted is None and applied.index < index:
@@ -438,12 +442,12 @@ def take_turn(turns: LeaseQueue, turn: Turn, applied: Applied, left: Callable[[]
         while not applied.wait(index, _at_most(moment, left)):
             if left() <= 0:
                 raise Behind
-            if turns.contested:
-                turns.defer(turn)
+            if lease_queue.contested:
+                lease_queue.defer(turn)
                 moment *= 2
                 break
         else:
-            if turns.begin(turn, index):
+            if lease_queue.begin(turn, index):
                 return index
 
 

@@ -15,7 +15,7 @@ from ..threads import Latch
 
 PREFIX = "node.members_"
 """What the types of its messages begin with."""
-ASK_EVERY = 0.2
+RESEND_INTERVAL_SECONDS = 0.2
 
 
 class MembersPort(Protocol):
@@ -37,7 +37,7 @@ class MemberChange(Latch[str | ChangeRefused]):
     ``verb`` is "add", "remove" or "transfer"; ``address`` is empty where the leader is to choose.
     """
 
-    __slots__ = ("address", "again", "asked", "leader", "learner", "refused", "token", "verb")
+    __slots__ = ("address", "again", "leader", "learner", "refused", "sent_at", "token", "verb")
 
     def __init__(self, verb: str, address: str, *, learner: bool) -> None:
         super().__init__()
@@ -45,7 +45,7 @@ class MemberChange(Latch[str | ChangeRefused]):
         self.address = address
         self.learner = learner
         self.token = os.urandom(16)
-        self.asked = float("-inf")
+        self.sent_at = float("-inf")
         self.again = False
         self.leader: str | None = None
         self.refused: str | None = None
@@ -73,23 +73,23 @@ class MemberChangeSender:
         self._transferring = transferring
         self._address = address
         self._raft = raft
-        self._wishes: dict[bytes, MemberChange] = {}
+        self._requests: dict[bytes, MemberChange] = {}
         self._pending: dict[bytes, _Pending] = {}
 
-    def ask(self, wish: MemberChange) -> None:
+    def submit(self, request: MemberChange) -> None:
         """Have a wish granted."""
-        wish.leader = self._raft.view.leader
-        self._wishes[wish.token] = wish
+        request.leader = self._raft.view.leader
+        self._requests[request.token] = request
         self.tick()
 
-    def give_up(self, wish: MemberChange) -> None:
+    def cancel(self, request: MemberChange) -> None:
         """Its author does not wait any more."""
-        self._wishes.pop(wish.token, None)
+        self._requests.pop(request.token, None)
 
     @property
     def waits(self) -> bool:
         """Whether somebody waits for a change."""
-        return bool(self._wishes or self._pending)
+        return bool(self._requests or self._pending)
 
     def tick(self) -> None:
         """Time passes; to be called every 50 ms or so while somebody :attr:`waits`."""
@@ -101,39 +101,41 @@ class MemberChangeSender:
                 del self._pending[pending.token]  # It is asked for again, from whoever leads then.
             elif view.commit_index >= pending.index:
                 del self._pending[pending.token]
-                self._tell(pending.source, pending.token, done=pending.done)
-        for wish in list(self._wishes.values()):
-            if wish.verb == "transfer" and view.leader is not None and self._transferred(wish, view.leader):
-                self._wishes.pop(wish.token)
-                wish.set(f"{view.leader} leads the cluster")
-            elif now - wish.asked >= ASK_EVERY and view.leader is not None:
-                wish.asked = now
-                self._ask(wish, view.leader)
+                self._reply(pending.source, pending.token, done=pending.done)
+        for request in list(self._requests.values()):
+            if request.verb == "transfer" and view.leader is not None and self._transferred(request, view.leader):
+                self._requests.pop(request.token)
+                request.set(f"{view.leader} leads the cluster")
+            elif now - request.sent_at >= RESEND_INTERVAL_SECONDS and view.leader is not None:
+                request.sent_at = now
+                self._send_request(request, view.leader)
 
-    def _transferred(self, wish: MemberChange, leader: str) -> bool:
-        return leader == wish.address if wish.address else wish.leader is not None and leader != wish.leader
+    def _transferred(self, request: MemberChange, leader: str) -> bool:
+        return (
+            leader == request.address if request.address else request.leader is not None and leader != request.leader
+        )
 
     def on_message(self, peer: str, message: Message) -> None:
         """A message whose type begins with PREFIX. Raises KeyError, TypeError or ValueError for a malformed one."""
         match message["type"].removeprefix(PREFIX):
             case "ask":
                 verb, address = str(message["verb"]), str(message["address"])
-                self._on_ask(peer, bytes(message["token"]), verb, address, message)
+                self._on_request(peer, bytes(message["token"]), verb, address, message)
             case "told":
-                wish = self._wishes.get(message["token"])
-                if wish is None:
+                request = self._requests.get(message["token"])
+                if request is None:
                     return
                 if message["again"]:
-                    wish.refused = str(message["refused"])
+                    request.refused = str(message["refused"])
                     return
-                del self._wishes[wish.token]
-                wish.set(ChangeRefused(str(message["refused"])) if message["refused"] else str(message["done"]))
+                del self._requests[request.token]
+                request.set(ChangeRefused(str(message["refused"])) if message["refused"] else str(message["done"]))
             case kind:
                 raise ValueError(f"no such message: {kind!r:.40}")
 
     # The leader's side
 
-    def _on_ask(self, peer: str, token: bytes, verb: str, address: str, message: Message) -> None:
+    def _on_request(self, peer: str, token: bytes, verb: str, address: str, message: Message) -> None:
         if token in self._pending:
             return
         learner = bool(message["learner"])
@@ -161,22 +163,22 @@ class MemberChangeSender:
                 done = _done(self._raft.view.members, verb, address, learner=learner, again=True) or "done"
             self._pending[token] = _Pending(peer, token, index, view.term, done)
         except ChangeRefused as refused:
-            self._tell(peer, token, refused=str(refused), again=refused.passing)
+            self._reply(peer, token, refused=str(refused), again=refused.passing)
         self.tick()
 
-    def _ask(self, wish: MemberChange, leader: str) -> None:
+    def _send_request(self, request: MemberChange, leader: str) -> None:
         message = {
             "type": f"{PREFIX}ask",
-            "token": wish.token,
-            "verb": wish.verb,
-            "address": wish.address,
-            "learner": wish.learner,
-            "again": wish.again,
+            "token": request.token,
+            "verb": request.verb,
+            "address": request.address,
+            "learner": request.learner,
+            "again": request.again,
         }
-        wish.again = True
+        request.again = True
         self._send(leader, message)
 
-    def _tell(self, peer: str, token: bytes, *, done: str = "", refused: str = "", again: bool = False) -> None:
+    def _reply(self, peer: str, token: bytes, *, done: str = "", refused: str = "", again: bool = False) -> None:
         self._send(peer, {"type": f"{PREFIX}told", "token": token, "done": done, "refused": refused, "again": again})
 
     def _send(self, peer: str, message: Message) -> None:

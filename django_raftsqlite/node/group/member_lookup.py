@@ -14,9 +14,9 @@ from ...raft.driver import RaftDriver
 from ..api import Discovery, Named
 from ..threads import Worker
 
-INTERVAL = 1.0
+INTERVAL_SECONDS = 1.0
 """Seconds from the end of one look-up to the beginning of the next."""
-CLOSE_TIMEOUT = 1.0
+CLOSE_TIMEOUT_SECONDS = 1.0
 SHOWN = 8
 LEADER_VALID_SECONDS = 5.0
 """How long an answer about the followed cluster's leader is used."""
@@ -57,7 +57,7 @@ class MemberLookup:
 
     def close(self) -> None:
         """End it; a look-up that nobody answers is not waited for, its thread ends when it does."""
-        self._worker.close(CLOSE_TIMEOUT)
+        self._worker.close(CLOSE_TIMEOUT_SECONDS)
 
     def tick(self, view: RaftView) -> None:
         """Begin a look-up where one is due."""
@@ -82,12 +82,12 @@ class MemberLookup:
         return self._leader if now - self._leader_found < LEADER_VALID_SECONDS else None
 
     def _on_leader(self, answer: str | Exception | None) -> None:
-        self._due = monotonic() + INTERVAL
+        self._due = monotonic() + INTERVAL_SECONDS
         if not isinstance(answer, Exception):
             self._leader, self._leader_found = answer, monotonic()
 
     def _on_answer(self, answer: frozenset[str] | Named | Exception) -> None:
-        self._due = monotonic() + INTERVAL
+        self._due = monotonic() + INTERVAL_SECONDS
         if isinstance(answer, Exception):
             # Whoever was named before may still be there.
             problem = str(answer) or type(answer).__name__

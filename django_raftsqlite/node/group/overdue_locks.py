@@ -8,7 +8,7 @@ from math import inf
 from ...sqlite import locks
 
 LOOK, TICK = 0.25, 0.75
-"""Parts of :data:`~...sqlite.locks.LONGEST_STEP` between two looks at the claims, and at least between two ticks."""
+"""Parts of :data:`~...sqlite.locks.MAX_STEP_MS` between two looks at the claims, and at least between two ticks."""
 
 
 class OverdueLocks:
@@ -21,7 +21,7 @@ class OverdueLocks:
     def __init__(self, applied: Callable[[], locks.Locks]) -> None:
         self._applied = applied
         self._seen: dict[locks.Claim, float] = {}
-        self._looked = self._ticked = -inf
+        self._checked_at = self._ticked = -inf
 
     def tick_is_due(self, now: float, *, counting: bool, behind: bool) -> bool:
         """Return whether to write a tick at ``now`` (seconds, monotonic).
@@ -30,13 +30,13 @@ class OverdueLocks:
         may be waiting; all claims then start afresh. ``behind`` says that the log may hold renewals that are not
         applied yet.
         """
-        step = locks.LONGEST_STEP / 1000
-        if now - self._looked < LOOK * step:
+        step = locks.MAX_STEP_MS / 1000
+        if now - self._checked_at < LOOK * step:
             return False
-        self._looked = now
+        self._checked_at = now
         # A renewal makes another claim of it, since it changes `until`.
         self._seen = {claim: self._seen.get(claim, now) for claim in self._applied().claims()} if counting else {}
-        overdue = any(now - since > claim.lease / 1000 * locks.OVERDUE for claim, since in self._seen.items())
+        overdue = any(now - since > claim.lease / 1000 * locks.OVERDUE_SHARE for claim, since in self._seen.items())
         if not overdue or behind or now - self._ticked < TICK * step:
             return False
         self._ticked = now

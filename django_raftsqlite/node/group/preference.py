@@ -25,20 +25,20 @@ logger = logging.getLogger("django_raftsqlite.node")
 
 SINCE = 4
 """The version of the protocol from which on a leader hands over to a voter with a higher priority."""
-STEADY = 30.0
+STEADY_SECONDS = 30.0
 """Seconds for which a voter must have been healthy before it gets the leadership."""
-LONGEST_WAIT = 3600.0
+MAX_WAIT_SECONDS = 3600.0
 """That time doubles after each short reign and each failed handover, up to this."""
 FOLLOWING_STEADY_SECONDS, FOLLOWING_LONGEST_WAIT_SECONDS = 3.0, 60.0
 """The same two times in a following cluster, whose preferred machine has already proven itself as a leader."""
-SHORT_REIGN = 600.0
-LAG = 2.0
+SHORT_TENURE_SECONDS = 600.0
+LAG_SECONDS = 2.0
 """Seconds within which a healthy voter applies what is committed."""
-PATIENCE = 60.0
+HANDOVER_TIMEOUT_SECONDS = 60.0
 """Seconds for which a handover waits for a moment without a transaction."""
-PAUSE = 3600.0
+PAUSE_SECONDS = 3600.0
 """Seconds for which priorities are ignored after an operator's transfer."""
-_IN_TRANSIT = 5.0
+_IN_TRANSIT_SECONDS = 5.0
 """A reported pause extends this node's only by more than this. Otherwise each message would add its travel time."""
 
 
@@ -56,7 +56,7 @@ class _Healthy:
 
 
 @dataclass(slots=True)
-class _Reign:
+class _Tenure:
     """The time in which this node has seen a member lead."""
 
     leader: str
@@ -88,8 +88,8 @@ class Preference:
         self._announce = announce
         self._healthy: dict[str, _Healthy] = {}
         self._waits: dict[str, float] = {}
-        self._reign: _Reign | None = None
-        self._asked: tuple[str, int] | None = None
+        self._tenure: _Tenure | None = None
+        self._requested: tuple[str, int] | None = None
         self._due: float | None = None
         self._paused_until = -inf
 
@@ -101,13 +101,13 @@ class Preference:
 
     def pause(self) -> None:
         """Ignore priorities for a while, since an operator chooses the leader."""
-        self._paused_until = monotonic() + PAUSE
+        self._paused_until = monotonic() + PAUSE_SECONDS
         self._announce()
 
     def adopt_pause(self, seconds: float) -> None:
         """Take over the pause that another member reports."""
-        until = monotonic() + min(seconds, PAUSE)
-        if until > self._paused_until + _IN_TRANSIT:
+        until = monotonic() + min(seconds, PAUSE_SECONDS)
+        if until > self._paused_until + _IN_TRANSIT_SECONDS:
             self._paused_until = until
 
     def progress(self) -> Message:
@@ -122,7 +122,7 @@ class Preference:
             "reaches": sorted(self._reaches),
         }
 
-    def heirs(self, willing: frozenset[str], *, sound: bool) -> frozenset[str]:
+    def successors(self, willing: frozenset[str], *, sound: bool) -> frozenset[str]:
         """Return to whom this node gives way if it is reluctant. A node that stops tries these first.
 
         Priority 0 is no reason to give way during a pause, or on the machine that leads the followed cluster.
@@ -140,19 +140,19 @@ class Preference:
         self._reaches = frozenset(voters)
         self._narrower = frozenset(peer for peer, report in voters.items() if self._reaches_less(peer, report))
         self._watch_health(now, voters)
-        self._watch_reign(now, view, heard)
+        self._watch_tenure(now, view, heard)
         if self._following is not None:
             # A node with priority 0 must know beforehand, since it gives way as soon as it leads.
             needed = bool(voters) and (view.role == "leader" or self._config.priority == 0)
             self._followed_leader = self._following.followed_leader() if needed else None
         may_hand_over = view.role == "leader" and view.established and protocol >= SINCE
-        heir = self._heir(now, heard) if may_hand_over else None
-        if heir is None:
+        successor = self._choose_successor(now, heard) if may_hand_over else None
+        if successor is None:
             self._due = None
             return
         self._due = now if self._due is None else self._due
-        if not at_work or now - self._due >= PATIENCE:
-            self._hand_over(heir, view.term)
+        if not at_work or now - self._due >= HANDOVER_TIMEOUT_SECONDS:
+            self._hand_over(successor, view.term)
 
     def _reaches_less(self, peer: str, report: Message) -> bool:
         """Return whether a voter lacks a voter that this node reaches. An older release is trusted not to."""
@@ -178,34 +178,34 @@ class Preference:
                 if now > healthy.deadline:
                     healthy.since = now
                 if (told.get("applied") or 0) >= healthy.index:
-                    healthy.index, healthy.deadline = told["commit"], now + LAG
+                    healthy.index, healthy.deadline = told["commit"], now + LAG_SECONDS
 
-    def _watch_reign(self, now: float, view: RaftView, heard: Mapping[str, Message]) -> None:
-        reign, leader = self._reign, view.leader
+    def _watch_tenure(self, now: float, view: RaftView, heard: Mapping[str, Message]) -> None:
+        reign, leader = self._tenure, view.leader
         if leader is None:
             return
         if reign is not None and reign.leader == leader:
             reign.seen = now
             return
-        self._reign = _Reign(leader, now, now)
+        self._tenure = _Tenure(leader, now, now)
         self._waits = {peer: wait for peer, wait in self._waits.items() if peer in view.members.by_address}
         if reign is None:
             return
         former = heard.get(reign.leader)
         successor = self._config.priority if leader == self._config.address else priority_of(heard.get(leader, {}))
         gave_way = former is not None and (former.get("reluctant") or priority_of(former) < successor)
-        if reign.seen - reign.began >= SHORT_REIGN:
+        if reign.seen - reign.began >= SHORT_TENURE_SECONDS:
             self._waits.pop(reign.leader, None)
         elif not gave_way and self.paused is None:
             self._wait_longer(reign.leader)
             self._healthy.pop(reign.leader, None)
 
-    def _heir(self, now: float, heard: Mapping[str, Message]) -> str | None:
+    def _choose_successor(self, now: float, heard: Mapping[str, Message]) -> str | None:
         steady = [peer for peer, healthy in self._healthy.items() if now - healthy.since >= self._wait(peer)]
         if self._following is not None:
             return self._following_heir(now, steady, heard)
-        rank, heir = max(((_rank(heard[peer]), peer) for peer in steady), default=(0, None))
-        return heir if self.paused is None and rank > _rank(self.progress()) else None
+        rank, successor = max(((_rank(heard[peer]), peer) for peer in steady), default=(0, None))
+        return successor if self.paused is None and rank > _rank(self.progress()) else None
 
     def _following_heir(self, now: float, steady: Collection[str], heard: Mapping[str, Message]) -> str | None:
         """Return the machine that leads the followed cluster, or else a voter that reaches more than this node.
@@ -220,23 +220,25 @@ class Preference:
         wider = [peer for peer in steady if now - self._healthy[peer].wider_since >= FOLLOWING_STEADY_SECONDS]
         return max(wider, key=lambda peer: (peer == self._followed_leader, _rank(heard[peer]), peer), default=None)
 
-    def _hand_over(self, heir: str, term: int) -> None:
-        if self._asked == (heir, term):
-            self._wait_longer(heir)
-        self._asked, self._due = (heir, term), None
-        del self._healthy[heir]
+    def _hand_over(self, successor: str, term: int) -> None:
+        if self._requested == (successor, term):
+            self._wait_longer(successor)
+        self._requested, self._due = (successor, term), None
+        del self._healthy[successor]
         if self._following is None:
             why = "has a higher priority"
         else:
-            why = "is on the followed cluster's leader" if heir == self._followed_leader else "reaches more voters"
-        logger.info("node %s hands the leadership to %s, which %s", self._config.address, heir, why)
-        self._transfer(heir)
+            why = (
+                "is on the followed cluster's leader" if successor == self._followed_leader else "reaches more voters"
+            )
+        logger.info("node %s hands the leadership to %s, which %s", self._config.address, successor, why)
+        self._transfer(successor)
 
     def _wait(self, peer: str) -> float:
-        return self._waits.get(peer, STEADY if self._following is None else FOLLOWING_STEADY_SECONDS)
+        return self._waits.get(peer, STEADY_SECONDS if self._following is None else FOLLOWING_STEADY_SECONDS)
 
     def _wait_longer(self, peer: str) -> None:
-        longest = LONGEST_WAIT if self._following is None else FOLLOWING_LONGEST_WAIT_SECONDS
+        longest = MAX_WAIT_SECONDS if self._following is None else FOLLOWING_LONGEST_WAIT_SECONDS
         self._waits[peer] = min(2 * self._wait(peer), longest)
 
 

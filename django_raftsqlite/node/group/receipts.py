@@ -13,9 +13,9 @@ from ..messages import Message, RaftPort
 from ..threads import Applied
 
 PREFIX = "node.receipt"
-NEAR = 0.01
+NEAR_SECONDS = 0.01
 """Seconds of the longest round trip to a member that is waited for."""
-LONGEST = 0.1
+MAX_WAIT_SECONDS = 0.1
 """Seconds that an author waits. A member that takes longer is not waited for again until it has caught up."""
 
 
@@ -36,14 +36,14 @@ class Receipts:
         self._raft = raft
         self._applied = applied
         self._waiters: list[_Waiter] = []
-        self._asked = 0
+        self._requested_index = 0
         self._lagging: set[str] = set()
         self.owed: dict[str, int] = {}
 
-    def ask(self, index: int, done: Callable[[bool], object]) -> None:
+    def request(self, index: int, done: Callable[[bool], object]) -> None:
         """Call ``done`` when the nearby members have applied an entry."""
-        view, self._asked = self._raft.view, max(index, self._asked)
-        near = {peer for peer in view.connected if view.round_trips.get(peer, 0.0) <= NEAR}
+        view, self._requested_index = self._raft.view, max(index, self._requested_index)
+        near = {peer for peer in view.connected if view.round_trips.get(peer, 0.0) <= NEAR_SECONDS}
         for peer in sorted(near):
             self._raft.send(peer, {"type": "node.receipt_wanted", "index": index})
         if awaited := near - self._lagging:
@@ -51,7 +51,7 @@ class Receipts:
         else:
             done(True)
 
-    def give_up(self, done: Callable[[bool], object]) -> None:
+    def cancel(self, done: Callable[[bool], object]) -> None:
         """Stop waiting for the members that have kept this author waiting."""
         for waiter in self._waiters:
             if waiter.done == done:
@@ -66,7 +66,7 @@ class Receipts:
             if self._applied.index >= index:
                 self._answer(peer)
             return
-        if index >= self._asked:
+        if index >= self._requested_index:
             self._lagging.discard(peer)
         for waiter in self._waiters:
             if index >= waiter.index:

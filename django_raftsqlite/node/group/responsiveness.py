@@ -6,13 +6,13 @@ from collections import deque
 from math import inf
 
 from ..messages import RaftPort
-from .lease import MOMENT
+from .lease import UNUSABLE_LEASE_SECONDS
 from .sequencer import Lease
 
-SILENCE_MARGIN = 0.35
+SILENCE_MARGIN_SECONDS = 0.35
 """Seconds beyond the election timeout. The loss of a leader stops writes for longer, since its successor waits."""
 
-LATE_TICK = 0.2
+LATE_TICK_SECONDS = 0.2
 """Seconds between two ticks, beyond which the leader itself has stood still, and has heard nobody."""
 
 REMEMBERED_ENTRIES = 4096
@@ -51,17 +51,19 @@ class Responsiveness:
         acknowledged = view.match.get(claim.source)
         if acknowledged is None or claim.held is not None:
             return False
-        tolerated = min(max(MOMENT, now - claim.claimed), view.election_timeout + SILENCE_MARGIN)
+        tolerated = min(
+            max(UNUSABLE_LEASE_SECONDS, now - claim.claimed), view.election_timeout + SILENCE_MARGIN_SECONDS
+        )
         before = now - tolerated - view.round_trips.get(claim.source, 0.0)
         return acknowledged < next((index for index, time in reversed(self._proposed) if time < before), 0)
 
     def watch(self, holder: Lease | None, now: float) -> float:
         """Update ``holder.active``, and return for how long the holder may be silent. Call it on every tick."""
-        stood, self._ticked = max(now - self._ticked - LATE_TICK, 0.0), now
+        stood, self._ticked = max(now - self._ticked - LATE_TICK_SECONDS, 0.0), now
         if holder is None:
             return inf
         view = self._raft.view
         holder.active = max(min(holder.active + stood, now), now - self._raft.receiving(holder.source))
         if holder.source == view.leader:
             return inf
-        return view.election_timeout + SILENCE_MARGIN + view.round_trips.get(holder.source, 0.0)
+        return view.election_timeout + SILENCE_MARGIN_SECONDS + view.round_trips.get(holder.source, 0.0)

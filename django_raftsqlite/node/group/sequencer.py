@@ -18,7 +18,7 @@ from ...sqlite.entry import Item, ItemKind
 MAX_BATCH_ITEMS = 512
 MAX_BATCH_BYTES = 512 * 1024
 
-RUN = 0.05
+RUN_SECONDS = 0.05
 """Seconds for which one node's transactions may follow each other while others wait for the lease."""
 
 LOCK_TICK = b"lock tick"
@@ -68,7 +68,7 @@ class Lease:
 
     def run(self, now: float) -> float:
         """Seconds for which the holder may begin further transactions while others wait."""
-        return max(self.granted + RUN - now, 0.0) if self.asked else inf
+        return max(self.granted + RUN_SECONDS - now, 0.0) if self.asked else inf
 
 
 @dataclass(slots=True)

@@ -10,7 +10,7 @@ from ...common.clock import boottime
 from ..threads import Applied
 
 KEPT = 64
-ASK_AT = 0.5
+REFRESH_SHARE = 0.5
 """The share of what a reader allows at which the leader is asked again, ahead of need."""
 
 
@@ -20,7 +20,7 @@ class Staleness:
     The node notes when it asks the leader what is committed (ReadIndex). Once it has applied the answer, its state is
     as new as that question: whatever was acknowledged before it is there. No other machine's clock is looked at.
 
-    One question is under way at a time. :meth:`asked` and :meth:`answered` are for the loop thread, :meth:`age` for
+    One question is under way at a time. :meth:`request_sent` and :meth:`answered` are for the loop thread, :meth:`age` for
     any. Invariant: of the answers not applied yet, a later one was asked later and has a higher index; at most
     ``KEPT`` of them are kept, since a node that applies slowly may be asked about its age for long.
     """
@@ -32,7 +32,7 @@ class Staleness:
         self._answers: deque[tuple[int, float]] = deque()
         self._as_of = -inf
 
-    def asked(self) -> None:
+    def request_sent(self) -> None:
         """The question is about to be sent."""
         self._question = boottime()
 

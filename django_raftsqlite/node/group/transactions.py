@@ -36,8 +36,8 @@ class Transactions:
     """Those of this node's processes. A transaction keeps its id in all the sessions that it needs, so that one that
     was ended is not begun again. Thread-safe; nothing here waits."""
 
-    def __init__(self, turns: LeaseQueue) -> None:
-        self._turns = turns
+    def __init__(self, lease_queue: LeaseQueue) -> None:
+        self._lease_queue = lease_queue
         self._mutex = threading.Lock()
         self._open: dict[str, Turn] = {}
         self._over: deque[tuple[str, str]] = deque(maxlen=REMEMBERED)
@@ -59,10 +59,10 @@ class Transactions:
                 del self._open[name]
                 self._over.append((name, STEPPED_ASIDE if turn.steps_aside else how))
 
-    def plain(self) -> list[tuple[Any, ...]]:
+    def to_report(self) -> list[tuple[Any, ...]]:
         """What the others are told, the oldest first: see FIELDS."""
         with self._mutex:
-            turns = sorted(self._open.values(), key=lambda turn: turn.since)[:SHOWN]
+            lease_queue = sorted(self._open.values(), key=lambda turn: turn.since)[:SHOWN]
         now = monotonic()
         return [
             (
@@ -73,7 +73,7 @@ class Transactions:
                 turn.state,
                 turn.latest,
             )
-            for turn in turns
+            for turn in lease_queue
         ]
 
     def end(self, name: str, by: str) -> EndResult | None:
@@ -84,7 +84,7 @@ class Transactions:
             how = next((how for each, how in reversed(self._over) if each == name), None)
             if turn is None and how is None:
                 return None
-            if turn is not None and not self._turns.end(turn, why):
+            if turn is not None and not self._lease_queue.end(turn, why):
                 return EndResult(False, f"the transaction {name} is being committed, and can no longer be ended")
             if turn is None and name in self._ended:
                 return EndResult(False, f"the transaction {name} has already been ended")
@@ -108,14 +108,14 @@ UNKNOWN = "was sent to be committed, and its outcome is not known here"
 class EndRequest(Latch[EndResult]):
     """A thread's wish to end the transaction ``name``, and the members that are yet to answer."""
 
-    __slots__ = ("asked", "by", "name", "token")
+    __slots__ = ("awaited", "by", "name", "token")
 
     def __init__(self, name: str, by: str) -> None:
         super().__init__()
         self.name = name
         self.by = by
         self.token = os.urandom(16)
-        self.asked: set[str] = set()
+        self.awaited: set[str] = set()
 
 
 class EndRequests:
@@ -124,27 +124,29 @@ class EndRequests:
     A member that reports no transactions runs a release that does not know these messages, and gets none.
     """
 
-    def __init__(self, address: str, transactions: Transactions, raft: RaftPort, core: LeaderClient) -> None:
+    def __init__(self, address: str, transactions: Transactions, raft: RaftPort, leader_client: LeaderClient) -> None:
         self._raft = raft
-        self._core = core
+        self._leader_client = leader_client
         self._address = address
         self._transactions = transactions
-        self._wishes: dict[bytes, EndRequest] = {}
+        self._requests: dict[bytes, EndRequest] = {}
 
-    def ask(self, wish: EndRequest) -> None:
+    def submit(self, request: EndRequest) -> None:
         """Have it ended, wherever it is."""
-        found = self._transactions.end(wish.name, wish.by)
+        found = self._transactions.end(request.name, request.by)
         if found is not None:
-            wish.set(found)
+            request.set(found)
             return
-        self._wishes[wish.token] = wish
-        message = {"type": f"{PREFIX}end", "token": wish.token, "name": wish.name, "by": wish.by}
-        wish.asked = {peer for peer in tellers(self._core.heard()) if self._raft.send(peer, dict(message))}
-        self._conclude(wish)
+        self._requests[request.token] = request
+        message = {"type": f"{PREFIX}end", "token": request.token, "name": request.name, "by": request.by}
+        request.awaited = {
+            peer for peer in reporting_members(self._leader_client.reports()) if self._raft.send(peer, dict(message))
+        }
+        self._conclude(request)
 
-    def give_up(self, wish: EndRequest) -> None:
+    def cancel(self, request: EndRequest) -> None:
         """Its author does not wait any more."""
-        self._wishes.pop(wish.token, None)
+        self._requests.pop(request.token, None)
 
     def on_message(self, peer: str, message: Message) -> None:
         """A message whose type begins with PREFIX. Raises KeyError, TypeError or ValueError for a malformed one."""
@@ -156,27 +158,29 @@ class EndRequests:
                     peer, {"type": f"{PREFIX}told", "token": bytes(message["token"]), "done": done, "text": text}
                 )
             case "told":
-                wish = self._wishes.get(message["token"])
-                if wish is None:
+                request = self._requests.get(message["token"])
+                if request is None:
                     return
-                wish.asked.discard(peer)
+                request.awaited.discard(peer)
                 if message["text"]:
-                    self.give_up(wish)
-                    wish.set(EndResult(bool(message["done"]), str(message["text"])))
+                    self.cancel(request)
+                    request.set(EndResult(bool(message["done"]), str(message["text"])))
                 else:
-                    self._conclude(wish)
+                    self._conclude(request)
             case kind:
                 raise ValueError(f"no such message: {kind!r:.40}")
 
-    def _conclude(self, wish: EndRequest) -> None:
-        if wish.asked:
+    def _conclude(self, request: EndRequest) -> None:
+        if request.awaited:
             return
-        self.give_up(wish)
-        silent = sorted({*self._raft.view.members.by_address} - {self._address, *tellers(self._core.heard())})
+        self.cancel(request)
+        silent = sorted(
+            {*self._raft.view.members.by_address} - {self._address, *reporting_members(self._leader_client.reports())}
+        )
         but = f"; no answer from {', '.join(silent)}, which is down or runs an older release" if silent else ""
-        wish.set(EndResult(False, f"there is no transaction {wish.name}{but}"))
+        request.set(EndResult(False, f"there is no transaction {request.name}{but}"))
 
 
-def tellers(heard: Mapping[str, Message]) -> set[str]:
+def reporting_members(heard: Mapping[str, Message]) -> set[str]:
     """The members that tell of their transactions."""
     return {peer for peer, told in heard.items() if told.get("transactions") is not None}

@@ -19,8 +19,8 @@ PREFIX = "node.diverged_"
 """What the types of its messages begin with."""
 KEPT = 8192
 """Log entries of which a node remembers the digest."""
-ASK_EVERY = 0.25
-GIVE_UP = 2.0
+REQUEST_INTERVAL_SECONDS = 0.25
+VOTE_TIMEOUT_SECONDS = 2.0
 """Seconds after which a vote that has not come to an end is begun again, at a newer entry."""
 
 
@@ -77,10 +77,12 @@ class Divergence:
     both report it. Loop thread.
     """
 
-    def __init__(self, address: str, digests: Digests, *, host: Host, raft: RaftPort, trust: FileHealth) -> None:
+    def __init__(
+        self, address: str, digests: Digests, *, host: Host, raft: RaftPort, file_health: FileHealth
+    ) -> None:
         self._host = host
         self._raft = raft
-        self._trust = trust
+        self._file_health = file_health
         self._address = address
         self._digests = digests
         self._vote: Vote | None = None
@@ -99,11 +101,11 @@ class Divergence:
             return
         now = monotonic()
         vote = self._vote
-        if vote is not None and now - vote.began > GIVE_UP:
+        if vote is not None and now - vote.began > VOTE_TIMEOUT_SECONDS:
             vote = self._vote = None
         if vote is None and found is not None:
             vote = self._vote = Vote(found, now)
-        if vote is not None and now - vote.asked >= ASK_EVERY:
+        if vote is not None and now - vote.asked >= REQUEST_INTERVAL_SECONDS:
             vote.asked = now
             mine = self._digests.get(vote.index)
             if mine is not None and not suspect:
@@ -124,7 +126,7 @@ class Divergence:
             case "answer":
                 if self._vote is not None and self._vote.index == index:
                     self._vote.answers[peer] = bytes(message["digest"])
-                    self._vote.asked = min(self._vote.asked, monotonic() - ASK_EVERY)
+                    self._vote.asked = min(self._vote.asked, monotonic() - REQUEST_INTERVAL_SECONDS)
             case "accuse":
                 # It may be of before a resync.
                 mine = self._digests.get(index)
@@ -141,7 +143,7 @@ class Divergence:
         """Return an entry after which a member has another state than this node, if there is one."""
         found = None
         for peer, told in heard.items():
-            if not _sound(told):
+            if not _is_healthy(told):
                 continue
             index, theirs = told["state"]
             mine = self._digests.get(index)
@@ -157,7 +159,7 @@ class Divergence:
         right = majority(vote.answers, view.members.voters)
         said = {peer: heard.get(peer, {}) for peer in view.connected}
         complete = all(
-            peer in vote.answers for peer, told in said.items() if _sound(told) and told.get("stuck") is None
+            peer in vote.answers for peer, told in said.items() if _is_healthy(told) and told.get("stuck") is None
         )
         if right is None:
             if complete:
@@ -191,8 +193,8 @@ class Divergence:
             "to decide which copy is correct"
         )
         self._differing[peer] = index, reason
-        self._trust.undecided(peer, reason, index)
+        self._file_health.undecided(peer, reason, index)
 
 
-def _sound(told: Mapping[str, Any]) -> bool:
+def _is_healthy(told: Mapping[str, Any]) -> bool:
     return told.get("state") is not None and told.get("suspect") is None and told.get("failed") is None

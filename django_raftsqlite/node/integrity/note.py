@@ -14,10 +14,10 @@ import apsw
 from ...common import files
 from ...common.disks import NO_SPACE_ERRNOS
 from ...sqlite import wal
-from ...sqlite.whole import Whole, look, look_beneath, sound_beneath
+from ...sqlite.whole import FileIdentity, identify, identify_without_wal, is_intact_without_wal
 from ..api import NodeConfig
 
-REPLACED = Whole(b"", -1, b"")
+REPLACED = FileIdentity(b"", -1, b"")
 """What no file is known by: what lies there at the next start is another one than the node had."""
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -50,8 +50,8 @@ class FileNote:
         self.new = bool(told and told.get("new"))
         self._begun = self._replaced = False
         self._mutex = threading.Lock()
-        self._written: Whole | None = None
-        self.left: Whole | None = None
+        self._written: FileIdentity | None = None
+        self.left: FileIdentity | None = None
         self.changed: str | None = None
         self.touched: str | None = None
         if told is not None:
@@ -75,7 +75,7 @@ class FileNote:
             return {**kept, "whole": whole, "written": _loaded(told.get("written")) or whole}
         return None
 
-    def _find_change(self, left: Whole | None) -> str | None:
+    def _find_change(self, left: FileIdentity | None) -> str | None:
         database = self._config.name
         try:
             waiting = database.with_name(f"{database.name}-wal").stat().st_size
@@ -90,30 +90,30 @@ class FileNote:
             elif waiting and self._is_another():
                 self.left = REPLACED
                 return f"{database.name} was replaced while no process hosted this node"
-        elif waiting or self._look() not in (None, left):
+        elif waiting or self._identify() not in (None, left):
             return f"{database.name} changed since this node was stopped"
         return None
 
     def _is_another(self) -> bool:
         """Whether the file is not the one that the -wal beside it belongs to."""
         database = self._config.name
-        beneath = look_beneath(database)
+        beneath = identify_without_wal(database)
         if beneath is None:
             return False
-        together = self._look()
+        together = self._identify()
         same = together is not None and together[1:] == beneath[1:]
         if beneath.in_wal_mode:
             # What is in a -wal is newer than what is in its file.
             belongs = same or (together is not None and together.applied > beneath.applied)
-            another = self._written is not None and not (belongs and beneath.may_follow(self._written))
+            another = self._written is not None and not (belongs and beneath.may_succeed(self._written))
         else:  # copied from a stopped node, or a backup; or the -wal came back with the machine's power
             another = not same
         # Otherwise it was killed while it was written to.
-        return another and sound_beneath(database)
+        return another and is_intact_without_wal(database)
 
-    def _look(self) -> Whole | None:
+    def _identify(self) -> FileIdentity | None:
         try:
-            return look(self._config.name)
+            return identify(self._config.name)
         except apsw.Error:  # whoever opens it to use it will say so
             return None
 
@@ -136,7 +136,7 @@ class FileNote:
             self.new = new
             self._put(durable=self._config.durable)
 
-    def written_back(self, written: Whole) -> None:
+    def written_back(self, written: FileIdentity) -> None:
         """That is in the file without its -wal. Never raises; the apply thread."""
         self._written = written
         with suppress(OSError):  # then the note says less than it could
@@ -154,7 +154,7 @@ class FileNote:
         self._replaced = True
         self._put(durable=self._config.durable)
 
-    def keep(self, whole: Whole | None) -> None:
+    def keep(self, whole: FileIdentity | None) -> None:
         """This process has closed the file, as ``whole`` if nobody else had it open. Never raises."""
         database, durable = self._config.name, self._config.durable
         try:
@@ -174,7 +174,7 @@ class FileNote:
             with suppress(OSError):
                 self._path.unlink(missing_ok=True)
 
-    def _put(self, *, durable: bool, synced: bool = False, whole: Whole | None = None) -> None:
+    def _put(self, *, durable: bool, synced: bool = False, whole: FileIdentity | None = None) -> None:
         if self._replaced:
             synced, whole = True, REPLACED
         with self._mutex, suppress(FileNotFoundError):  # the folder's: the node has never run
@@ -192,12 +192,14 @@ class FileNote:
                 files.sync(self._path.parent)
 
 
-def _stored(whole: Whole | None) -> list[Any] | None:
+def _stored(whole: FileIdentity | None) -> list[Any] | None:
     return None if whole is None else [whole.header.hex(), whole.applied, whole.digest.hex()]
 
 
-def _loaded(stored: list[Any] | None) -> Whole | None:
-    return None if stored is None else Whole(bytes.fromhex(stored[0]), int(stored[1]), bytes.fromhex(stored[2]))
+def _loaded(stored: list[Any] | None) -> FileIdentity | None:
+    return (
+        None if stored is None else FileIdentity(bytes.fromhex(stored[0]), int(stored[1]), bytes.fromhex(stored[2]))
+    )
 
 
 def boot() -> str:

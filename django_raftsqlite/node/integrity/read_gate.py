@@ -43,7 +43,7 @@ class ReadGate:
     def _lower(self, index: int | None) -> None:
         if index is not None:
             self._index = min(self._index, index)
-            self._applied.look_again()
+            self._applied.recheck()
 
     def tick(self) -> None:
         """Write down that the file is complete again, for the next process that opens it. Loop thread."""

@@ -47,10 +47,10 @@ class StartGate:
     """
 
     def __init__(
-        self, raft: RaftPort, core: LeaderClient, applied: Applied, note: FileNote, *, takes_over: bool
+        self, raft: RaftPort, leader_client: LeaderClient, applied: Applied, note: FileNote, *, takes_over: bool
     ) -> None:
         self._raft = raft
-        self._core = core
+        self._leader_client = leader_client
         self._applied = applied
         self._note = note
         self._waived = takes_over
@@ -75,13 +75,13 @@ class StartGate:
         self._leaderless = monotonic()
         if self._raft.view.members.voters == {address}:
             self._waived = True
-            self._applied.look_again()
+            self._applied.recheck()
 
     def on_view(self, view: RaftView) -> None:
         """Ask the first leader for its commit index."""
         if view.leader is not None and not self._asked:
             self._asked = True
-            self._core.barrier(self._on_committed)
+            self._leader_client.barrier(self._on_committed)
 
     def when_caught_up(self, listener: Callable[[int | None], None]) -> None:
         """Call ``listener`` with the leader's commit index once the node has applied it."""
@@ -100,13 +100,13 @@ class StartGate:
         elif monotonic() - self._leaderless > election_seconds(view):
             self.gave_up = True
             self._waived = not self._note.new
-        self._applied.look_again()  # the node may also be stuck by now
+        self._applied.recheck()  # the node may also be stuck by now
 
     def _on_committed(self, index: int | None) -> None:
         if index is not None:
             self._committed = index
             self._check_caught_up()
-            self._applied.look_again()
+            self._applied.recheck()
 
     def _check_caught_up(self) -> None:
         if not self._caught_up and self._has_applied:
@@ -115,7 +115,7 @@ class StartGate:
                 self._note.set_new(False)
             except OSError as error:
                 logger.warning("this node may need a leader before it serves reads after its next start: %s", error)
-            self._applied.look_again()
+            self._applied.recheck()
         while self._caught_up and self._listeners:
             self._listeners.pop()(self._committed)
 

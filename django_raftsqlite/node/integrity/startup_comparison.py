@@ -15,9 +15,9 @@ from .verification import Verification
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-ORDER_EVERY = 60.0
+ORDER_INTERVAL_SECONDS = 60.0
 """Seconds after which a verification is ordered again that has not begun."""
-PATIENCE = 5.0
+RESULT_TIMEOUT_SECONDS = 5.0
 """Seconds for which the other members' results are waited for, when this node differs from fewer than a majority."""
 
 
@@ -31,14 +31,14 @@ class StartupComparison:
     """
 
     def __init__(
-        self, address: str, note: FileNote, verification: Verification, *, host: Host, trust: FileHealth
+        self, address: str, note: FileNote, verification: Verification, *, host: Host, file_health: FileHealth
     ) -> None:
         self._host = host
-        self._trust = trust
+        self._file_health = file_health
         self._address = address
         self._note = note
         self._verification = verification
-        self._told = False
+        self._reported = False
         self._warned = False
         self._next = 0.0
         self._differs: tuple[bytes, float] | None = None
@@ -53,7 +53,7 @@ class StartupComparison:
             logger.warning("node %s: %s; the members compare their contents", self._address, touched)
         if mine is None:
             if view.leader is not None and monotonic() >= self._next:
-                self._next = monotonic() + ORDER_EVERY
+                self._next = monotonic() + ORDER_INTERVAL_SECONDS
                 self._host.order_verification()
             return
         if mine["digest"] is None:
@@ -68,21 +68,21 @@ class StartupComparison:
             self._note.compared()
         elif right is not None or sure:
             pending = not view.members.voters.isdisjoint(heard.keys() - digests.keys())
-            if right is None and pending and self._is_patient(mine["id"]):
+            if right is None and pending and self._awaits_results(mine["id"]):
                 return  # the file of the member that answered first may be the damaged one
             than = ", ".join(sorted(sure or digests))
             self._host.distrust(f"{touched}, and its content differs from that of {than}", mine["index"])
-        elif view.members.voters <= {*digests, self._address} and not self._told:
-            self._told = True
+        elif view.members.voters <= {*digests, self._address} and not self._reported:
+            self._reported = True
             other = min(digests)
             reason = (
                 f"{touched}; the same happened on {other}, their contents differ, and there is no majority to decide "
                 "which copy is correct"
             )
-            self._trust.undecided(other, reason, mine["index"])
+            self._file_health.undecided(other, reason, mine["index"])
 
-    def _is_patient(self, verification: bytes) -> bool:
+    def _awaits_results(self, verification: bytes) -> bool:
         now = monotonic()
         if self._differs is None or self._differs[0] != verification:
             self._differs = verification, now
-        return now - self._differs[1] < PATIENCE
+        return now - self._differs[1] < RESULT_TIMEOUT_SECONDS

@@ -27,7 +27,7 @@ NAME = "suspect.json"
 
 RESYNCS = 3
 """How often a node replaces its content within RESYNCS_WITHIN seconds: more would not help."""
-RESYNCS_WITHIN = 3600.0
+RESYNCS_WITHIN_SECONDS = 3600.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,11 +53,11 @@ class SuspectMarker:
     node left its group.
 
     ``permit`` is cheap enough to be asked at every read: it looks at the file every ``look_every`` seconds at most,
-    and after :meth:`look_again`. Thread-safe.
+    and after :meth:`recheck`. Thread-safe.
     """
 
-    def __init__(self, folder: Path, *, look_every: float = 0.005) -> None:
-        self._look_every = look_every
+    def __init__(self, folder: Path, *, check_interval: float = 0.005) -> None:
+        self._check_interval = check_interval
         self._next = 0.0
         self._path = folder / NAME
         self._text = str(self._path)
@@ -66,14 +66,14 @@ class SuspectMarker:
         self.removed = False
         self.generation = 0
         self.applied = 0
-        self._look()
+        self._reload()
 
     def permit(self) -> int:
         """Which of the files is meant that a resync put at one path. Raises Unavailable while it must not be read."""
         now = monotonic()
         if now >= self._next:
-            self._next = now + self._look_every
-            self._look_if_changed()
+            self._next = now + self._check_interval
+            self._reload_if_changed()
         if self.reason is not None:
             raise gone(self.reason) if self.removed else unavailable(self.reason)
         return self.generation
@@ -83,7 +83,7 @@ class SuspectMarker:
         """Why what the file holds is not to be relied on, if so."""
         return None if self.removed else self.reason
 
-    def look_again(self) -> None:
+    def recheck(self) -> None:
         """The next ``permit`` looks at the file: what happened until now must be seen."""
         self._next = 0.0
 
@@ -92,26 +92,26 @@ class SuspectMarker:
 
         ``applied`` is the log index up to which somebody may have read the suspect file.
         """
-        self._look_if_changed()
+        self._reload_if_changed()
         generation = self.generation + (reason is None)
         told = {"reason": reason, "generation": generation, "applied": applied, "time": time.time()}
         if removed:
             told["removed"] = True
         files.put(self._path, json.dumps(told), durable=True)
         files.sync(self._path.parent)
-        self._look()
+        self._reload()
 
-    def _look_if_changed(self) -> None:
+    def _reload_if_changed(self) -> None:
         try:
             status = os.stat(self._text)  # noqa: PTH116 - quicker
         except FileNotFoundError:
             if self._seen is not None:
-                self._look()
+                self._reload()
         else:
             if self._seen != (status.st_ino, status.st_mtime_ns, status.st_size):
-                self._look()
+                self._reload()
 
-    def _look(self) -> None:
+    def _reload(self) -> None:
         try:
             with self._path.open() as file:
                 status = os.fstat(file.fileno())
@@ -201,20 +201,20 @@ class FileHealth:
             extra={"raft_event": "node_suspect", "raft_node": config.address, "raft_index": index},
         )
         self._host.on_suspect(reason)
-        self._events.tell(Difference(config.address, config.address, reason, suspect=True, index=index))
+        self._events.emit(Difference(config.address, config.address, reason, suspect=True, index=index))
 
     def undecided(self, member: str, reason: str, index: int) -> None:
         """This node or ``member`` is in the wrong, and nobody can tell which."""
         node = self._config.address
         told = {"raft_event": "divergence_undecided", "raft_node": node, "raft_member": member, "raft_index": index}
         logger.error("node %s: %s", node, reason, extra=told)
-        self._events.tell(Difference(self._config.address, member, reason, suspect=False, index=index))
+        self._events.emit(Difference(self._config.address, member, reason, suspect=False, index=index))
 
     def wants_copy(self) -> bool:
         """Whether the node is to be healed by a sound member's content. Loop thread."""
         if self.suspect is None or self._config.on_divergence == "stop":
             return False
-        recent = [moment for moment in self._resynced if monotonic() - moment < RESYNCS_WITHIN]
+        recent = [moment for moment in self._resynced if monotonic() - moment < RESYNCS_WITHIN_SECONDS]
         return len(recent) < RESYNCS
 
     def restored(self) -> None:

@@ -51,7 +51,7 @@ class Verification:
         self._started = False
         self._pinned: set[Connection] = set()
         self._newest = b""
-        self._told: tuple[bytes, frozenset[str]] | None = None
+        self._reported: tuple[bytes, frozenset[str]] | None = None
         self.latest: dict[str, Any] | None = None
 
     def begin(self, verification: bytes, index: int) -> None:
@@ -76,7 +76,7 @@ class Verification:
                 if sys.platform == "linux":  # elsewhere a thread's id would be taken for that of some process
                     with suppress(OSError):
                         os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICENESS)
-                return hash_content(connection, lambda: self._go_on(verification))
+                return hash_content(connection, lambda: self._check_cancelled(verification))
             finally:
                 self._pinned.discard(connection)
                 connection.close(True)
@@ -110,9 +110,9 @@ class Verification:
         }
         right = majority(votes, view.members.voters)
         wrong = frozenset(member for member, digest in votes.items() if digest != right)
-        if right is None or self._told == (mine["id"], wrong):
+        if right is None or self._reported == (mine["id"], wrong):
             return
-        self._told = mine["id"], wrong
+        self._reported = mine["id"], wrong
         agreeing = " and ".join(sorted(votes.keys() - wrong))
         for member in sorted(wrong):
             reason = f"its content at log entry {mine['index']}, row by row, differs from that of {agreeing}"
@@ -145,6 +145,6 @@ class Verification:
         for connection in self._pinned:  # whose turn did not come
             connection.close(True)
 
-    def _go_on(self, verification: bytes) -> None:
+    def _check_cancelled(self, verification: bytes) -> None:
         if self._worker.stopping or verification != self._newest:
             raise Stopped

@@ -43,10 +43,10 @@ MOTION_BYTES = LARGEST // 2
 RECENT = 500
 """How many of the newest known segments are listed again before an upload. What another database writes turns up
 among them, and a folder with tens of thousands of segments costs a single request."""
-LONGEST_RETRY = 60.0
-LOOK_TIMEOUT = 2.0
+MAX_RETRY_SECONDS = 60.0
+LOG_READ_TIMEOUT_SECONDS = 2.0
 """Seconds in which the loop gives what its log has."""
-CLOSE_TIMEOUT = 2.0
+CLOSE_TIMEOUT_SECONDS = 2.0
 """Seconds for which the end of an upload is waited for when the node stops; it is of no use, and harmless."""
 
 
@@ -77,17 +77,17 @@ class Archiver:
         self,
         config: ArchiveConfig,
         driver: RaftDriver,
-        core: LeaderClient,
+        leader_client: LeaderClient,
         applier: Applier,
         missing: EntryFetcher,
         *,
         name: str,
     ) -> None:
         self._driver = driver
-        self._core = core
+        self._leader_client = leader_client
         self._applier = applier
         self._config = config
-        self._missing = missing
+        self._entry_fetcher = missing
         self._worker = Worker(f"raftsqlite-archive {name}", driver)
         self._store: ArchiveStore | None = None
         self._term: int | None = None  # in which this node, as the leader, knows where to continue
@@ -118,12 +118,12 @@ class Archiver:
 
     def close(self) -> None:
         """End the thread, or leave it to its last upload. Not on the loop's thread."""
-        self._worker.close(CLOSE_TIMEOUT)
+        self._worker.close(CLOSE_TIMEOUT_SECONDS)
 
     def status(self, view: RaftView) -> dict[str, Any]:
         """For the node's status. ``behind`` counts the entries that are not archived yet."""
         archive = self._applier.archive
-        reports = {each: told.get("archive") for each, told in self._core.heard().items()}
+        reports = {each: told.get("archive") for each, told in self._leader_client.reports().items()}
         others = {each: told for each, told in reports.items() if isinstance(told, dict)}
         unshared = {each: told.get("unshared") for each, told in others.items()}
         unshared[self._driver.config.address] = self._check.problem
@@ -141,11 +141,11 @@ class Archiver:
             "drills": self._drills.newest(others.values()),
         }
 
-    def told(self, view: RaftView) -> dict[str, Any]:
+    def report(self, view: RaftView) -> dict[str, Any]:
         """Return this node's report for the others. About the archive, the leader's word counts."""
         said = {"index": self.archived, "gap": self.gap, "problem": self.problem, "sure": self._sure}
         own = {"written": self._written, "unshared": self._check.problem, "drills": self._drills.own()}
-        return {**said, **own, "has": self._missing.has(view)}
+        return {**said, **own, "has": self._entry_fetcher.has(view)}
 
     def hold(self, view: RaftView) -> Hold:
         """Return which entries are still to be archived, if need be by this node as the next leader."""
@@ -177,23 +177,23 @@ class Archiver:
         if archive is None:
             if self._applier.state.protocol >= ARCHIVE:
                 self._due = now + self._config.interval
-                self._core.leader.begin_archive(os.urandom(16))
-        elif not self._driver.hears_a_quorum:
+                self._leader_client.leader.begin_archive(os.urandom(16))
+        elif not self._driver.has_quorum_contact:
             return
         elif self._parted is not None and self._parted[0] == archive.name:
             self._due = now + self._config.interval
             if self._applier.state.protocol >= LEAVE_ARCHIVE:
-                self._core.leader.leave_archive(archive.name, os.urandom(16), self._parted[1])
+                self._leader_client.leader.leave_archive(archive.name, os.urandom(16), self._parted[1])
         elif self._term != view.term or self._name != archive.name:
-            self._look(archive, view)
+            self._inspect_archive(archive, view)
         else:
             self._ship(archive, view)
 
     def _follow(self, view: RaftView) -> None:
         self._term, self._due, self._failures, self._sure = None, 0.0, 0, False
         self._parted, self._doubted, self._written = None, b"", None
-        self._missing.drop()
-        said = self._core.told_by_leader("archive")
+        self._entry_fetcher.drop()
+        said = self._leader_client.leader_report("archive")
         if isinstance(said, dict) and said.get("sure"):
             self.archived, self.gap, self.problem = said["index"], said["gap"], said["problem"]
             self._check.follow(view.leader, said.get("written"))
@@ -205,7 +205,7 @@ class Archiver:
 
     # Where to continue ---------------------------------------------------------------------------------------
 
-    def _look(self, archive: Archive, view: RaftView) -> None:
+    def _inspect_archive(self, archive: Archive, view: RaftView) -> None:
         term, committed = view.term, view.commit_index
 
         def look() -> tuple[int, int | None]:
@@ -274,7 +274,7 @@ class Archiver:
             answer.set(self._driver.entries(start, last, LARGEST) if start <= last else ())
 
         self._driver.call(look)
-        found = answer.wait(LOOK_TIMEOUT)
+        found = answer.wait(LOG_READ_TIMEOUT_SECONDS)
         if found is None:
             raise TimeoutError("this node's log could not be read in time")
         return found
@@ -338,7 +338,7 @@ class Archiver:
         # Of its first entry a log may have no more than the place.
         first = max(archived, view.first_index) + 1
         if first > archived + 1 and self._given_up != archived:
-            found = self._missing.get(archived + 1, first - 1, view)
+            found = self._entry_fetcher.get(archived + 1, first - 1, view)
             if found is not None:
                 return found or None
             self._given_up, self.gap = archived, first
@@ -409,7 +409,7 @@ class Archiver:
                 done(result)
             elif not isinstance(result, Stopped):
                 self._failures += 1
-                wait = min(self._config.interval * 2 ** min(self._failures, 16), LONGEST_RETRY)
+                wait = min(self._config.interval * 2 ** min(self._failures, 16), MAX_RETRY_SECONDS)
                 self._due = monotonic() + wait
                 problem = f"the log cannot be archived: {result}"
                 if problem != self.problem:

@@ -16,9 +16,9 @@ PREFIX = "node.archive_"
 
 PIECE = 512 * 1024
 """Bytes of entries in one answer, about; small enough not to be in the way of heartbeats."""
-ANSWER = 2.0
+ANSWER_TIMEOUT_SECONDS = 2.0
 """Seconds after which an answer is not waited for any more, and another member is asked, if there is one."""
-PATIENCE = 30.0
+FETCH_TIMEOUT_SECONDS = 30.0
 """Seconds without a single entry after which they are given up; a member that was restarted is back by then."""
 
 
@@ -31,13 +31,13 @@ class EntryFetcher:
     versions too old to know these messages never advertise any. Loop thread.
     """
 
-    def __init__(self, address: str, driver: RaftDriver, core: LeaderClient) -> None:
+    def __init__(self, address: str, driver: RaftDriver, leader_client: LeaderClient) -> None:
         self._driver = driver
-        self._core = core
+        self._leader_client = leader_client
         self._address = address
         self._wanted: tuple[int, int] | None = None
         self._since = 0.0
-        self._asked: str | None = None
+        self._source: str | None = None
         self._waits_until = 0.0
         self._found: Sequence[LogEntry] = ()
 
@@ -48,7 +48,7 @@ class EntryFetcher:
 
     def drop(self) -> None:
         """Nothing is wanted any more."""
-        self._wanted, self._asked, self._found, self._waits_until = None, None, (), 0.0
+        self._wanted, self._source, self._found, self._waits_until = None, None, (), 0.0
 
     def get(self, first: int, last: int, view: RaftView) -> Sequence[LogEntry] | None:
         """Entries from ``first`` up to ``last`` at most. Nothing while they may still come: ask again soon. None when
@@ -60,16 +60,16 @@ class EntryFetcher:
         self._wanted = first, last
         if self._found or now < self._waits_until:
             return self._found
-        told = self._core.heard()
+        told = self._leader_client.reports()
         holders = sorted(peer for peer, said in told.items() if _has(said, first))
-        if now - self._since > PATIENCE or (not holders and self._all_heard(told, view)):
+        if now - self._since > FETCH_TIMEOUT_SECONDS or (not holders and self._all_heard(told, view)):
             return None
         if holders:
             # After who was asked last, so that one who does not answer is not in the way of another.
-            peer = next((each for each in holders if each > (self._asked or "")), holders[0])
+            peer = next((each for each in holders if each > (self._source or "")), holders[0])
             if self._driver.send(peer, {"type": f"{PREFIX}want", "first": first, "last": last}):
-                self._waits_until = now + ANSWER
-            self._asked = peer
+                self._waits_until = now + ANSWER_TIMEOUT_SECONDS
+            self._source = peer
         return ()
 
     def _all_heard(self, told: Mapping[str, Message], view: RaftView) -> bool:
@@ -90,7 +90,7 @@ class EntryFetcher:
                 raise ValueError(f"no such message: {kind!r:.40}")
 
     def _on_part(self, peer: str, first: int, entries: Sequence[Sequence[object]]) -> None:
-        if self._wanted is None or (peer, first) != (self._asked, self._wanted[0]) or self._found:
+        if self._wanted is None or (peer, first) != (self._source, self._wanted[0]) or self._found:
             return
         found: list[LogEntry] = []
         for expected, (index, term, payload) in enumerate(entries, first):

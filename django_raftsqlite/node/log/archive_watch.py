@@ -10,11 +10,11 @@ from typing import Any
 from ...common.clock import monotonic
 from ..threads import Stopped, Worker
 
-CHECK_EVERY = 60.0
+CHECK_INTERVAL_SECONDS = 60.0
 """Seconds between a member's requests to the storage, while the leader uploads."""
-CHECK_AGAIN = 2.0
+RETRY_SECONDS = 2.0
 """Seconds until a failed request is repeated. The segment may just have been pruned."""
-READ_EVERY = 5.0
+READ_INTERVAL_SECONDS = 5.0
 """Seconds for which the notes of the drills are not read again."""
 
 
@@ -53,11 +53,11 @@ class StorageCheck:
             return
         if isinstance(result, Exception):
             self._failures += 1
-            self._due = monotonic() + min(CHECK_AGAIN * self._failures, CHECK_EVERY)
+            self._due = monotonic() + min(RETRY_SECONDS * self._failures, CHECK_INTERVAL_SECONDS)
             self.problem = str(result) if self._failures > 1 else None
         else:
             self._found, self._failures, self.problem = segment, 0, None
-            self._due = monotonic() + CHECK_EVERY
+            self._due = monotonic() + CHECK_INTERVAL_SECONDS
 
 
 class Drills:
@@ -71,7 +71,7 @@ class Drills:
     def own(self) -> dict[str, float]:
         """Return what the notes in the node's folder say."""
         if monotonic() >= self._due:
-            self._due, self._known = monotonic() + READ_EVERY, read_drills(self._folder)
+            self._due, self._known = monotonic() + READ_INTERVAL_SECONDS, read_drills(self._folder)
         return self._known
 
     def newest(self, reports: Iterable[Mapping[str, Any]]) -> dict[str, float]:

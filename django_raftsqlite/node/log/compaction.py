@@ -18,14 +18,14 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-LOOK_EVERY = 1.0
+CHECK_INTERVAL_SECONDS = 1.0
 TIGHT_TICK_SECONDS = 0.1
 """The interval on a disk that cannot afford the configured size."""
-SLACK = 1.25
+SLACK_FACTOR = 1.25
 """The log is cut when it has grown this many times beyond its limits, so that it is not cut for every entry;"""
-CUT_EVERY = 600.0
+TRUNCATE_INTERVAL_SECONDS = 600.0
 """and after so many seconds even when it is only a little beyond them."""
-RETRY_AFTER = 10.0
+RETRY_AFTER_SECONDS = 10.0
 FAR = 4
 """Beyond this many times its bytes, the log is cut for members that lag, too: they get a snapshot."""
 
@@ -41,7 +41,7 @@ class LogPort(Protocol):
     def compact(self, index: int) -> None: ...
 
     @property
-    def must_cut(self) -> bool:
+    def must_truncate(self) -> bool:
         """The log is to be cut whatever its size."""
 
 
@@ -54,7 +54,7 @@ class Hold:
 
 
 @dataclass(frozen=True, slots=True)
-class Cut:
+class Truncation:
     """The result of a wish: the file is on the disk up to the log index ``synced``, and the log will begin at
     ``first_index``, which is lower if others still need what lies between.
     """
@@ -70,7 +70,7 @@ class Cut:
         )
 
 
-CutWish = Callable[[Cut | Exception], object]
+TruncateRequest = Callable[[Truncation | Exception], object]
 """Somebody's for the log to be cut now; it is called with what came of it."""
 
 
@@ -96,40 +96,40 @@ class Compaction:
         self._entries = entries
         self._size = size
         self._problem = ""
-        self._next = self._cut = monotonic()
+        self._next = self._truncated_at = monotonic()
         self._busy = False
-        self._wishes: list[CutWish] = []
+        self._requests: list[TruncateRequest] = []
         self.room = sys.maxsize
         self.synced: int | None = None
 
     @property
     def synced_ago(self) -> float | None:
         """Seconds since ``synced`` was told."""
-        return None if self.synced is None else monotonic() - self._cut
+        return None if self.synced is None else monotonic() - self._truncated_at
 
-    def cut(self, wish: CutWish) -> None:
+    def truncate(self, request: TruncateRequest) -> None:
         """Cut everything that nobody in reach needs, whatever the log's size, at the next :meth:`tick` that finds
         nothing under way. ``wish`` gets the result, unless the node fails first.
         """
-        self._wishes.append(wish)
+        self._requests.append(request)
 
     def tick(self, view: RaftView) -> None:
         """Look whether it is time to cut; to be called often."""
         now = monotonic()
         if self._busy or view.role == "failed":
             return
-        if self._wishes:
-            wishes, self._wishes = self._wishes, []
+        if self._requests:
+            wishes, self._requests = self._requests, []
             self._busy = True
             self._worker.run(self._applier.sync, lambda result: self._grant(wishes, view.first_index, result))
             return
         if now < self._next:
             return
         limit = min(self._size, self.room)
-        self._next = now + (LOOK_EVERY if limit == self._size else TIGHT_TICK_SECONDS)
-        slack = SLACK if now - self._cut < CUT_EVERY else 1.0
+        self._next = now + (CHECK_INTERVAL_SECONDS if limit == self._size else TIGHT_TICK_SECONDS)
+        slack = SLACK_FACTOR if now - self._truncated_at < TRUNCATE_INTERVAL_SECONDS else 1.0
         count, size = view.last_index - view.first_index, self._log.log_bytes
-        if self._log.must_cut and view.commit_index > view.first_index:
+        if self._log.must_truncate and view.commit_index > view.first_index:
             self._busy = True
             self._worker.run(self._applier.sync, lambda result: self._synced(view.commit_index, result))
             return
@@ -146,18 +146,18 @@ class Compaction:
         self._busy = True
         self._worker.run(self._applier.sync, lambda result: self._synced(index, result))
 
-    def _grant(self, wishes: list[CutWish], first_index: int, result: int | Exception) -> None:
-        told: Cut | Exception
+    def _grant(self, wishes: list[TruncateRequest], first_index: int, result: int | Exception) -> None:
+        told: Truncation | Exception
         if isinstance(result, Exception):
             told = result
             self._synced(0, result)
         else:
             # A member that lags is looked for when the file is on the disk: that may have taken long.
             held = [hold.index for hold in self._upkeep.held() if hold.index >= first_index]
-            told = Cut(result, max(first_index, min([result, *held])))
+            told = Truncation(result, max(first_index, min([result, *held])))
             self._synced(told.first_index, result)
-        for wish in wishes:
-            wish(told)
+        for request in wishes:
+            request(told)
 
     def _synced(self, index: int, result: int | Exception) -> None:
         self._busy = False
@@ -165,7 +165,7 @@ class Compaction:
             return
         if isinstance(result, Exception):
             # A disk that has lost something never gives another answer, and the node stops for that.
-            self._next = monotonic() + RETRY_AFTER
+            self._next = monotonic() + RETRY_AFTER_SECONDS
             if str(result) != self._problem:
                 self._problem = str(result)
                 logger.warning(
@@ -173,5 +173,5 @@ class Compaction:
                 )
             return
         self._problem = ""
-        self._cut, self.synced = monotonic(), result
+        self._truncated_at, self.synced = monotonic(), result
         self._log.compact(min(index, result))

@@ -20,7 +20,7 @@ from ..integrity.suspect import FileHealth
 from ..messages import Host, Message
 from ..threads import Stopped, Worker
 from .archive import Archiver
-from .compaction import Compaction, CutWish, Hold
+from .compaction import Compaction, Hold, TruncateRequest
 from .snapshot_source import SnapshotSource
 from .snapshot_target import SnapshotTarget
 
@@ -44,16 +44,16 @@ class Upkeep:
         config: NodeConfig,
         host: Host,
         driver: RaftDriver,
-        core: LeaderClient,
+        leader_client: LeaderClient,
         applier: Applier,
         *,
-        trust: FileHealth,
+        file_health: FileHealth,
         archiver: Archiver | None,
     ) -> None:
         self._config = config
         self._host = host
-        self._core = core
-        self._trust = trust
+        self._leader_client = leader_client
+        self._file_health = file_health
         self._driver = driver
         self._applier = applier
         self._archiver = archiver
@@ -68,7 +68,7 @@ class Upkeep:
             worker=worker,
             driver=driver,
             applier=applier,
-            leader=core.leader,
+            leader=leader_client.leader,
             upkeep=self,
         )
         self._target = SnapshotTarget(
@@ -105,9 +105,9 @@ class Upkeep:
             logger.exception("the Raft log is no longer being truncated, and no copies of the database are sent")
 
     def _tick(self, view: RaftView) -> None:
-        if self._trust.suspect is None:
+        if self._file_health.suspect is None:
             self._compaction.tick(view)
-            self._source.tick(view, self._core.heard())
+            self._source.tick(view, self._leader_client.reports())
         else:
             self._source.drop()
         self._target.tick(view)
@@ -126,9 +126,9 @@ class Upkeep:
             case kind:
                 raise ValueError(f"no such message: {kind!r:.40}")
 
-    def cut(self, wish: CutWish) -> None:
+    def truncate(self, request: TruncateRequest) -> None:
         """See :meth:`Compaction.cut`."""
-        self._compaction.cut(wish)
+        self._compaction.truncate(request)
 
     def limit_log(self, size: int) -> None:
         """Keep the log at ``size`` bytes if that is less than configured, because the disk affords no more."""
@@ -165,7 +165,7 @@ class Upkeep:
         held = [self._source.needed] if self._source.needed is not None else []
         if self._archiver is not None:
             held.append(self._archiver.hold(self._driver.view))
-        for told in self._core.heard().values():
+        for told in self._leader_client.reports().values():
             receiving = told.get("receiving")
             if receiving is not None:
                 held.append(Hold(int(receiving["index"]), int(receiving["size"])))
@@ -183,7 +183,7 @@ class Upkeep:
     @property
     def useful_from(self) -> int:
         """The lowest log index of a copy that this node can use."""
-        return max(self._driver.installable_from, self._trust.least)
+        return max(self._driver.installable_from, self._file_health.least)
 
     def install(
         self, copy: Path, index: int, term: int, members: bytes, done: Callable[[Exception | None], None]
@@ -198,7 +198,7 @@ class Upkeep:
         if (found.index, found.term) != (index, term):
             done(NodeFault(f"it is of log index {found.index}, term {found.term}, not of {index}, term {term}"))
             return
-        if index < self._trust.least or not self._driver.begin_install(index, term, members):
+        if index < self._file_health.least or not self._driver.begin_install(index, term, members):
             done(Stopped())
             return
 

@@ -34,12 +34,12 @@ logger = logging.getLogger("django_raftsqlite.node")
 PART = 64 * 1024
 """The smallest piece but the last, in bytes: on a slow link, a heartbeat has to wait behind one or two."""
 LARGEST_PART = 4 * PART
-OFFER_EVERY = 1.0
-PATIENCE = 0.5
+OFFER_INTERVAL_SECONDS = 1.0
+OFFER_DELAY_SECONDS = 0.5
 """Seconds for which a member must lack something: its place is looked for first."""
-KEPT = 120.0
+KEEP_SECONDS = 120.0
 """Seconds for which a copy nobody asks for is kept, so that a broken link costs nothing that was sent."""
-TAKEN_KEPT = 3.0
+KEEP_TAKEN_SECONDS = 3.0
 """The same, when all have it who asked for it."""
 RETRY, LONGEST_RETRY = 30.0, 3600.0
 """Seconds until another copy is made after one could not be made, or nobody took it; twice as many each time."""
@@ -58,12 +58,12 @@ class Copy:
     copied: Copied
     descriptor: int
     used: float
-    asked_for: bool = False
+    requested_at: bool = False
     takers: set[str] = field(default_factory=set)
 
 
 @dataclass(slots=True)
-class Receiver:
+class SnapshotReceiver:
     """A member that lacks entries: since when, when it was last told of a copy, and how much of it has been sent."""
 
     since: float
@@ -112,7 +112,7 @@ class SnapshotSource:
         self._making: Hold | None = None
         self._not_before = 0.0
         self._retry = RETRY
-        self._receivers: dict[str, Receiver] = {}  # of those that lack something
+        self._receivers: dict[str, SnapshotReceiver] = {}  # of those that lack something
         self._wanted: deque[tuple[str, int, int]] = deque()
         self._tokens = 0.0
         self._refilled = monotonic()
@@ -154,22 +154,22 @@ class SnapshotSource:
         wanting = told if view.established else ()
         wanted = {peer: int(told[peer]["wants"]) for peer in wanting if told[peer].get("wants") is not None}
         lacking = (view.behind | wanted.keys()) & view.connected if view.role == "leader" else frozenset()
-        self._receivers = {peer: self._receivers.get(peer) or Receiver(now) for peer in lacking}
+        self._receivers = {peer: self._receivers.get(peer) or SnapshotReceiver(now) for peer in lacking}
         # A member that wants more than there is keeps nobody else waiting.
         applied = self._applier.applied.index
         due = [
             peer
             for peer in lacking
-            if now - self._receivers[peer].since >= PATIENCE and wanted.get(peer, 0) <= applied
+            if now - self._receivers[peer].since >= OFFER_DELAY_SECONDS and wanted.get(peer, 0) <= applied
         ]
         copy = self._copy
         least = max([view.first_index, *(wanted[peer] for peer in due if peer in wanted)])
         if copy is not None:
             copy.takers -= {peer for peer in copy.takers if peer not in lacking and self._has(copy, told.get(peer))}
-            taken = copy.asked_for and not copy.takers and not lacking
+            taken = copy.requested_at and not copy.takers and not lacking
             of_no_use = bool(due) and copy.copied.index < least
-        if copy is not None and (of_no_use or now - copy.used > (TAKEN_KEPT if taken else KEPT)):
-            if not copy.asked_for:
+        if copy is not None and (of_no_use or now - copy.used > (KEEP_TAKEN_SECONDS if taken else KEEP_SECONDS)):
+            if not copy.requested_at:
                 self._later(now)
             self._drop(copy)
             copy = None
@@ -177,13 +177,13 @@ class SnapshotSource:
             if due and self._making is None and now >= self._not_before and self._applier.applied.index >= least:
                 if self._applier.state.at >= least:
                     self._begin(least, due, told)
-                elif now - self._advanced >= OFFER_EVERY:
+                elif now - self._advanced >= OFFER_INTERVAL_SECONDS:
                     self._advanced = now
                     self._leader.expire_parts()  # any entry would do
             return
         for peer in due:
             receiver = self._receivers[peer]
-            if now - receiver.offered >= OFFER_EVERY:
+            if now - receiver.offered >= OFFER_INTERVAL_SECONDS:
                 receiver.offered = now
                 self._driver.send(peer, self._offer(copy))
 
@@ -197,7 +197,7 @@ class SnapshotSource:
         if not (0 <= offset < copy.copied.size and 0 < length <= LARGEST_PART):
             raise ValueError("a piece that is not there")
         copy.takers.add(peer)
-        copy.used, copy.asked_for, self._retry = monotonic(), True, RETRY
+        copy.used, copy.requested_at, self._retry = monotonic(), True, RETRY
         self._wanted.append((peer, offset, length))
         self._serve()
 
@@ -218,10 +218,10 @@ class SnapshotSource:
 
         def make() -> Copy:
             self._path.unlink(missing_ok=True)
-            copied = self._upkeep.make_copy(self._path, self._go_on)
+            copied = self._upkeep.make_copy(self._path, self._check_cancelled)
             descriptor = os.open(self._path, os.O_RDONLY | os.O_CLOEXEC)
             try:
-                return Copy(digest_of(descriptor, self._go_on), copied, descriptor, 0.0)
+                return Copy(digest_of(descriptor, self._check_cancelled), copied, descriptor, 0.0)
             except BaseException:
                 os.close(descriptor)
                 raise
@@ -259,7 +259,7 @@ class SnapshotSource:
         self._not_before = now + self._retry
         self._retry = min(2 * self._retry, LONGEST_RETRY)
 
-    def _go_on(self) -> None:
+    def _check_cancelled(self) -> None:
         if self._worker.stopping:
             raise Stopped
 

@@ -28,10 +28,10 @@ logger = logging.getLogger("django_raftsqlite.node")
 MOST_UNDER_WAY = 2 * 1024 * 1024
 """Bytes that are asked for and not written yet, at most; and when a session begins:"""
 FIRST_UNDER_WAY = 4 * PART
-QUEUEING = 0.1
+QUEUEING_SECONDS = 0.1
 """Seconds that a piece may take longer than the fastest one: more, and less is asked for at a time."""
-STALL = 2.0
-GIVE_UP = 10.0
+STALL_SECONDS = 2.0
+SOURCE_TIMEOUT_SECONDS = 10.0
 """Seconds without a piece after which another copy is taken, if there is one; what is here is kept."""
 SYNC_BYTES = 4 * 1024 * 1024
 """Written between two fsyncs, so that the log's own never wait for much."""
@@ -133,12 +133,12 @@ class SnapshotTarget:
             if transfer.id == message["id"]:
                 transfer.source = peer
                 return
-            if transfer.phase != "receiving" or monotonic() - transfer.heard < STALL:
+            if transfer.phase != "receiving" or monotonic() - transfer.heard < STALL_SECONDS:
                 return
             self._end(transfer, keep=False)
         layout = Layout(int(message["page_size"]), str(message["encoding"]))
         if layout != self.layout and not self._driver.halted:
-            self._tell(
+            self._report_problem(
                 f"{peer} sends a copy with pages of {layout.page_size} bytes in {layout.encoding}, and this node's "
                 f"file has pages of {self.layout.page_size} bytes in {self.layout.encoding}: it cannot be installed"
             )
@@ -182,12 +182,12 @@ class SnapshotTarget:
         now = monotonic()
         if transfer.source not in view.connected:
             transfer.linked = False
-        elif not transfer.linked or now - transfer.heard > STALL:
+        elif not transfer.linked or now - transfer.heard > STALL_SECONDS:
             transfer.linked = True
-            self._ask_again(transfer)
+            self._request_again(transfer)
         if transfer.index < self._upkeep.useful_from:
             self._end(transfer, keep=False)  # it got on by the log
-        elif now - transfer.heard > GIVE_UP:
+        elif now - transfer.heard > SOURCE_TIMEOUT_SECONDS:
             self._end(transfer, keep=True)
 
     # Inside -----------------------------------------------------------------------------------------------
@@ -235,11 +235,11 @@ class SnapshotTarget:
                     "raft_index": transfer.index,
                 },
             )
-            self._ask(transfer)
+            self._request_pieces(transfer)
 
         self._worker.run(begin, begun)
 
-    def _ask(self, transfer: Transfer) -> None:
+    def _request_pieces(self, transfer: Transfer) -> None:
         if transfer.written >= transfer.size:
             self._check(transfer)
             return
@@ -253,12 +253,12 @@ class SnapshotTarget:
             transfer.questions.append((transfer.asked, monotonic()))
             transfer.asked += length
 
-    def _ask_again(self, transfer: Transfer) -> None:
+    def _request_again(self, transfer: Transfer) -> None:
         transfer.heard = monotonic()
         transfer.asked = transfer.received
         transfer.questions.clear()
         transfer.window = FIRST_UNDER_WAY
-        self._ask(transfer)
+        self._request_pieces(transfer)
 
     def _measure(self, transfer: Transfer, offset: int) -> None:
         while transfer.questions and transfer.questions[0][0] < offset:
@@ -266,7 +266,7 @@ class SnapshotTarget:
         if transfer.questions and transfer.questions[0][0] == offset:
             took = monotonic() - transfer.questions.popleft()[1]
             transfer.quickest = min(transfer.quickest, took)
-            if took - transfer.quickest > QUEUEING:
+            if took - transfer.quickest > QUEUEING_SECONDS:
                 transfer.window = max(transfer.window // 2, PART)
             else:
                 transfer.window = min(transfer.window + PART // 2, MOST_UNDER_WAY)
@@ -290,7 +290,7 @@ class SnapshotTarget:
                 self._fault(transfer, result)
                 return
             transfer.written = offset + len(data)
-            self._ask(transfer)
+            self._request_pieces(transfer)
 
         self._worker.run(write, written)
 
@@ -300,13 +300,15 @@ class SnapshotTarget:
 
         def check() -> bytes:
             files.sync_descriptor(descriptor)
-            return digest_of(descriptor, self._go_on)
+            return digest_of(descriptor, self._check_cancelled)
 
         def checked(result: bytes | Exception) -> None:
             if isinstance(result, Exception):
                 self._fault(transfer, result)
             elif result != transfer.id:
-                self._tell(f"the copy that came from {transfer.source} is damaged, and will be fetched again")
+                self._report_problem(
+                    f"the copy that came from {transfer.source} is damaged, and will be fetched again"
+                )
                 self._end(transfer, keep=False)
             else:
                 transfer.phase = "installing"
@@ -329,20 +331,20 @@ class SnapshotTarget:
             )
             self.problem = None
         elif not isinstance(error, Stopped):
-            self._tell(f"the copy of the database could not be installed: {error}")
+            self._report_problem(f"the copy of the database could not be installed: {error}")
         # A member that does not have enough space for it now may have later; all else is begun again.
         self._end(transfer, keep=isinstance(error, NoSpace))
 
-    def _go_on(self) -> None:
+    def _check_cancelled(self) -> None:
         if self._worker.stopping:
             raise Stopped
 
     def _fault(self, transfer: Transfer, error: Exception) -> None:
         if not isinstance(error, Stopped):
-            self._tell(f"a copy of the database cannot be received: {error}")
+            self._report_problem(f"a copy of the database cannot be received: {error}")
         self._end(transfer, keep=isinstance(error, NoSpace))
 
-    def _tell(self, problem: str) -> None:
+    def _report_problem(self, problem: str) -> None:
         if problem != self.problem:
             self.problem = problem
             logger.error("%s", problem)

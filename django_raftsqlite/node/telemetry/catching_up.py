@@ -12,10 +12,10 @@ from ..status_types import CatchingUpStatus
 
 FAR = 1000
 """A member counts as catching up when it lacks at least this many log entries."""
-EVERY = 1.0
+SAMPLE_INTERVAL_SECONDS = 1.0
 WINDOW = 30
 """The number of points over which the speed is measured."""
-LEAST = 3.0
+MIN_OBSERVED_SECONDS = 3.0
 """A member is observed for this many seconds before its remaining time is estimated."""
 
 
@@ -44,7 +44,7 @@ class CatchingUp:
         now = monotonic()
         if now < self._next:
             return
-        self._next = now + EVERY
+        self._next = now + SAMPLE_INTERVAL_SECONDS
         seen, self._seen = self._seen, {}
         for address, each in told.items():
             point = _point(now, each, commit_index)
@@ -81,6 +81,6 @@ def _seconds_left(points: deque[Point]) -> float | None:
     """Estimate the remaining time from the last half minute. Checking and installing a copy has no estimate."""
     first, last = points[0], points[-1]
     passed, done = last.at - first.at, first.left - last.left
-    if passed < LEAST or done <= 0 or not last.left:
+    if passed < MIN_OBSERVED_SECONDS or done <= 0 or not last.left:
         return None
     return round(last.left * passed / done, 1)

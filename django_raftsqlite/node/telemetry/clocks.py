@@ -14,9 +14,9 @@ from typing import TypeGuard
 from ...common.clock import monotonic
 from ..messages import Message
 
-WEIGHT = 0.2
+LATEST_SHARE = 0.2
 """Of the latest measurement in what is told."""
-FORGOTTEN = 10.0
+EXPIRY_SECONDS = 10.0
 """Seconds after which what a member said last is not answered any more."""
 
 
@@ -41,7 +41,7 @@ class Clocks:
         now = monotonic()
         stamp: Message = {"ping": now, "time": time.time()}
         heard = self._heard.get(peer)
-        if heard is not None and now - heard[1] < FORGOTTEN:
+        if heard is not None and now - heard[1] < EXPIRY_SECONDS:
             stamp["pong"] = [heard[0], now - heard[1]]
         return stamp
 
@@ -57,7 +57,7 @@ class Clocks:
         trip = max(now - float(sent) - float(held), 0.0)
         offset = float(message["time"]) + trip / 2 - time.time()
         before = self.round_trips.get(peer)
-        share = 1.0 if before is None else WEIGHT
+        share = 1.0 if before is None else LATEST_SHARE
         self.round_trips[peer] = trip * share + (before or 0.0) * (1.0 - share)
         self.offsets[peer] = offset * share + self.offsets.get(peer, 0.0) * (1.0 - share)
 

@@ -25,7 +25,7 @@ NOTES = ("rebases", "conflicts", "dropped", "cache_hits", "cache_misses")
 ENDS = ("done", "error", "conflict", "locked", "unavailable", "unknown")
 """How a write ends; see :func:`end_of`."""
 
-EVERY = 2.0
+POINT_INTERVAL_SECONDS = 2.0
 """Seconds from one point of :class:`Recent` to the next."""
 POINTS = 300
 
@@ -48,7 +48,7 @@ class Histogram:
         self.counts[bisect_left(self.bounds, value)] += 1
         self.sum += value
 
-    def plain(self) -> HistogramFigures:
+    def to_builtins(self) -> HistogramFigures:
         """Return the histogram as plain types."""
         return {"bounds": list(self.bounds), "counts": list(self.counts), "sum": self.sum}
 
@@ -124,7 +124,7 @@ class Figures:
         with self._mutex:
             self._notes.update({name: int(counts[name]) for name in NOTES if name in counts})
 
-    def plain(self) -> Totals:
+    def to_builtins(self) -> Totals:
         """Return all counters and histograms as plain types."""
         histograms = {
             "fsync": self.fsync,
@@ -144,7 +144,7 @@ class Figures:
                 **self._notes,
             },
             "writes": dict(self._writes),
-            "histograms": {name: histogram.plain() for name, histogram in histograms.items()},
+            "histograms": {name: histogram.to_builtins() for name, histogram in histograms.items()},
         }
 
 
@@ -171,7 +171,7 @@ def end_of(result: Outcome | BaseException) -> str | None:
 
 
 class Recent:
-    """The latest POINTS points, each of EVERY seconds. :meth:`tick` belongs to the loop thread, :meth:`plain` to any.
+    """The latest POINTS points, each of EVERY seconds. :meth:`tick` belongs to the loop thread, :meth:`to_builtins` to any.
 
     ``commit`` is the histogram of this node's own transactions.
     """
@@ -187,7 +187,7 @@ class Recent:
         """Add a point if one is due. The database's ``version`` grows by one with each commit of the group."""
         now, seen = monotonic(), self._seen
         passed = now - self._began
-        if seen is not None and passed < EVERY:
+        if seen is not None and passed < POINT_INTERVAL_SECONDS:
             return
         counts = list(self._commit.counts)
         self._began, self._seen = now, (version, counts)
@@ -206,7 +206,7 @@ class Recent:
         }
         self._points = (*self._points[1 - POINTS :], (round(now, 3), point))
 
-    def plain(self) -> list[RecentPoint]:
+    def to_builtins(self) -> list[RecentPoint]:
         """Return the points, oldest first."""
         now = monotonic()
         return [{**point, "ago": round(now - end, 1)} for end, point in self._points]

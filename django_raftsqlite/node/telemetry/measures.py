@@ -27,7 +27,7 @@ from .figures import Figures, Recent
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-LOOK_EVERY = 5.0
+DISK_CHECK_INTERVAL_SECONDS = 5.0
 """Seconds between two looks at the disk, since they happen on the loop's thread."""
 
 LAST_BACKUP = "last-backup.json"
@@ -74,7 +74,7 @@ class LastBackup:
         """Return what this node's own note says; see :func:`read_last_backup`."""
         now = monotonic()
         if now >= self._next:
-            self._next = now + LOOK_EVERY
+            self._next = now + DISK_CHECK_INTERVAL_SECONDS
             self._known = read_last_backup(self._folder)
         return self._known
 
@@ -88,7 +88,7 @@ def newest(known: Iterable[BackupStatus | None]) -> BackupStatus | None:
 class Measures:
     """The one place where a node's parts leave what they measure; nothing depends on it.
 
-    Those parts write ``figures`` and ``clocks``. All methods except :meth:`plain` belong to the loop thread.
+    Those parts write ``figures`` and ``clocks``. All methods except :meth:`to_builtins` belong to the loop thread.
     """
 
     def __init__(self, config: NodeConfig, events: Events) -> None:
@@ -131,7 +131,7 @@ class Measures:
                 "raft_term": view.term,
             },
         )
-        self._events.tell(LeaderChanged(self._address, view.leader, former, view.term))
+        self._events.emit(LeaderChanged(self._address, view.leader, former, view.term))
 
     def tick(self, ask: Callable[[Callable[[int | None], None]], object], *, version: int, applied: int) -> None:
         """Update the recent points, and announce when the node has caught up.
@@ -153,7 +153,7 @@ class Measures:
                 self._ready_at,
                 extra={"raft_event": "node_ready", "raft_node": self._address, "raft_index": self._ready_at},
             )
-            self._events.tell(NodeReady(self._address, self._view.leader, self._ready_at))
+            self._events.emit(NodeReady(self._address, self._view.leader, self._ready_at))
 
     def on_members(self, before: Members | None, members: Members) -> None:
         """Announce the changes of membership that a committed entry made."""
@@ -175,7 +175,7 @@ class Measures:
                         "raft_index": members.index,
                     },
                 )
-                self._events.tell(MemberChanged(self._address, address, change, members.index))
+                self._events.emit(MemberChanged(self._address, address, change, members.index))
 
     def _answered(self, index: int | None) -> None:
         self._ready_at = index
@@ -209,6 +209,6 @@ class Measures:
             "sqlite": told.get("sqlite"),
         }
 
-    def plain(self) -> dict[str, Any]:
+    def to_builtins(self) -> dict[str, Any]:
         """Return the node's figures. Any thread may call this."""
-        return {**self.figures.plain(), "recent": self.recent.plain()}
+        return {**self.figures.to_builtins(), "recent": self.recent.to_builtins()}

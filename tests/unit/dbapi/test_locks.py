@@ -30,7 +30,7 @@ def test_who_does_not_know_whether_he_has_the_lock_asks_again(
     node: DirectNode, monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
     """By the same id, so that he has it once: the answer was lost, and not the lock."""
-    ask, lost = node.ask_lock, [error]
+    ask, lost = node.request_lock, [error]
 
     def answer(wish: LockRequest, **options: Any) -> tuple[int, str]:
         found = ask(wish, **options)
@@ -38,7 +38,7 @@ def test_who_does_not_know_whether_he_has_the_lock_asks_again(
             raise lost.pop()
         return found
 
-    monkeypatch.setattr(node, "ask_lock", answer)
+    monkeypatch.setattr(node, "request_lock", answer)
     held = take(node, "a", lease=30, wait=10)
     assert claims(node) == ["a"]
     held.release()
@@ -63,14 +63,14 @@ def test_a_release_outlasts_an_outage_that_refuses_it_at_once(
     node: DirectNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     held = take(node, "a", lease=30, wait=0)
-    ask, refusals = node.ask_lock, [Unavailable("the write was not sent", "no quorum")] * 3
+    ask, refusals = node.request_lock, [Unavailable("the write was not sent", "no quorum")] * 3
 
     def answer(wish: LockRequest, **options: Any) -> tuple[int, str]:
         if refusals:
             raise refusals.pop()
         return ask(wish, **options)
 
-    monkeypatch.setattr(node, "ask_lock", answer)
+    monkeypatch.setattr(node, "request_lock", answer)
     held.release()
     eventually(lambda: claims(node) == [], "the lock is given back")
 
@@ -101,7 +101,7 @@ def test_a_lock_that_cannot_be_renewed_is_held_while_the_log_stands_still(
     node: DirectNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A transaction has the write lease, so nobody else can take the lock either."""
-    monkeypatch.setattr(locks, "LONGEST_STEP", 10)
+    monkeypatch.setattr(locks, "MAX_STEP_MS", 10)
     told: queue.Queue[float] = queue.Queue()
     held = take(node, "a", lease=0.2, wait=0, tell=told.put)
 
@@ -109,7 +109,7 @@ def test_a_lock_that_cannot_be_renewed_is_held_while_the_log_stands_still(
         raise LeaseTimeout("database is locked")
 
     with monkeypatch.context() as patches:
-        patches.setattr(node, "ask_lock", locked)
+        patches.setattr(node, "request_lock", locked)
         known = [told.get(timeout=10) for _ in range(5)]
     assert known == sorted(known) and known[-1] > known[0]
     assert held.lost is None

@@ -167,7 +167,7 @@ def test_nor_may_a_write(db, schema):
     db.create_function("lower", 1, str.lower, deterministic=True)
     with pytest.raises(NotSupportedError, match=r"lower\(\), which the schema uses for t,"):
         db.execute("UPDATE t SET a = 'Ä'")
-    assert db.plain_statement("UPDATE t SET a = 'Ä'", (), db.schema()) is None
+    assert db.batchable_statement("UPDATE t SET a = 'Ä'", (), db.schema()) is None
     db.execute("INSERT INTO note(text) VALUES ('other tables are not concerned')")
     db.execute("DROP TABLE t")
 

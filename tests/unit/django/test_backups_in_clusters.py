@@ -41,8 +41,8 @@ def test_a_machine_that_has_just_joined_asks_before_it_replaces_the_cluster(tmp_
 
 
 def test_every_member_names_the_machine_that_does_not_share_the_storage(tmp_path, monkeypatch):
-    monkeypatch.setattr(archive_watch, "CHECK_AGAIN", 0.05)
-    monkeypatch.setattr(archive_watch, "CHECK_EVERY", 0.05)
+    monkeypatch.setattr(archive_watch, "RETRY_SECONDS", 0.05)
+    monkeypatch.setattr(archive_watch, "CHECK_INTERVAL_SECONDS", 0.05)
     shared, local = Folder(tmp_path / "shared"), Folder(tmp_path / "local")
     mounted = [shared] * 3
 

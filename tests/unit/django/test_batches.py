@@ -174,7 +174,7 @@ def test_what_the_group_does_not_take_is_dropped_and_counted(
 def test_a_sender_that_is_too_fast_waits_until_the_queue_stalls_and_later_never_waits(monkeypatch) -> None:
     told: list[Exception] = []
     monkeypatch.setattr(batches.batches, "MOST_WAITING", 2)
-    monkeypatch.setattr(batches.batches, "STALLED", 10**6)
+    monkeypatch.setattr(batches.batches, "STALLED_SECONDS", 10**6)
     for number in range(50):
         batches.send([(INSERT, [f"n{number}", 1])], failed=told.append)
     assert batches.flush()
@@ -183,7 +183,7 @@ def test_a_sender_that_is_too_fast_waits_until_the_queue_stalls_and_later_never_
     monkeypatch.setattr(batches.batches.Sender, "_has_room", lambda *_: False)
     before = node_figures()["counters"]["dropped"]
     later.insert(Account(name="later"))
-    monkeypatch.setattr(batches.batches, "STALLED", 0.01)
+    monkeypatch.setattr(batches.batches, "STALLED_SECONDS", 0.01)
     batches.send([(INSERT, ["stalled", 1])])
     assert node_figures()["counters"]["dropped"] == before + 2
 

@@ -81,7 +81,7 @@ def cache(make: Callable[..., GroupCache], wait: str | None) -> GroupCache:
 @pytest.fixture
 def leaderless(node: ProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
     """The node says that it has no leader, whenever a write takes long."""
-    monkeypatch.setattr(outage, "BRIEF", 0.05)
+    monkeypatch.setattr(outage, "BRIEF_SECONDS", 0.05)
     monkeypatch.setattr(registry.process_cache("cache").store, "availability", lambda: "down")
 
 
@@ -142,7 +142,7 @@ def test_what_cannot_be_sent_is_deleted_later_and_hidden_until_then(
 ) -> None:
     """An old value must not come back because a new one, or its end, was dropped."""
     monkeypatch.setattr(batches, "MOST_WAITING", 1)
-    monkeypatch.setattr(process, "PAUSE", 0.01)
+    monkeypatch.setattr(process, "PAUSE_SECONDS", 0.01)
     hold.set()
     cache.set_many({"a": "old", "b": "old", "c": "old"})
     rows(node, cache)
@@ -173,7 +173,7 @@ def test_too_much_to_be_deleted_is_a_cache_to_be_emptied_but_for_sessions(
     cache: GroupCache, node: ProcessNode, hold: threading.Event, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(batches, "MOST_WAITING", 1)
-    monkeypatch.setattr(process, "PAUSE", 0.01)
+    monkeypatch.setattr(process, "PAUSE_SECONDS", 0.01)
     monkeypatch.setattr(process, "MOST_OWED", 5)
     hold.set()
     session = f"{SESSIONS}cache1"
@@ -245,7 +245,7 @@ def test_an_old_value_never_comes_back(
         return answers
 
     monkeypatch.setattr(ordered, "submit_groups", sometimes)
-    monkeypatch.setattr(process, "PAUSE", 0.01)
+    monkeypatch.setattr(process, "PAUSE_SECONDS", 0.01)
     monkeypatch.setattr(batches, "MOST_WAITING", 2)
     monkeypatch.setattr(process, "MOST_OWED", chance.choice([1, 100]))
     known: dict[str, set[int]] = {key: set() for key in "abc"}
@@ -370,7 +370,7 @@ def test_a_slow_group_is_waited_for(
             hold.set()
         return answers[-1]
 
-    monkeypatch.setattr(outage, "BRIEF", 0.001)
+    monkeypatch.setattr(outage, "BRIEF_SECONDS", 0.001)
     monkeypatch.setattr(store, "availability", asked)
     cache.set("a", 1)
     assert read(node, f"SELECT value FROM {TABLE} WHERE space = ?", cache.key_prefix) == [(1,)]

@@ -202,7 +202,7 @@ async def test_each_message_of_a_named_channel_goes_to_one_worker() -> None:
 
 @in_a_loop
 async def test_a_full_channel_refuses_a_send_and_misses_a_group_send(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("django_raftsqlite.channels.layer.STALLED", scaled(10))
+    monkeypatch.setattr("django_raftsqlite.channels.layer.STALLED_SECONDS", scaled(10))
     layer = GroupLayer(capacity=2, channel_capacity={"tiny*": 1})
     await layer.send("tiny-one", {"n": 0})
     with pytest.raises(ChannelFull):
@@ -217,7 +217,7 @@ async def test_a_full_channel_refuses_a_send_and_misses_a_group_send(monkeypatch
 
 @in_a_loop
 async def test_messages_and_memberships_expire_and_their_rows_go(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(outbox, "PRUNE_EVERY", 0)
+    monkeypatch.setattr(outbox, "PRUNE_INTERVAL_SECONDS", 0)
     brief, layer = GroupLayer(expiry=0.05, group_expiry=0.05), GroupLayer()
     channel, former = await layer.new_channel(), await member(brief)
     await brief.send(channel, {"n": 1})
@@ -248,7 +248,7 @@ async def test_a_cancelled_receive_loses_nothing(named: bool) -> None:
 
 def test_a_send_within_a_transaction_returns_and_arrives_after_it(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each async_to_sync has an event loop of its own. The sender would wait for ever if it waited for the commit."""
-    monkeypatch.setattr("django_raftsqlite.channels.layer.STALLED", 10**6)
+    monkeypatch.setattr("django_raftsqlite.channels.layer.STALLED_SECONDS", 10**6)
     layer = GroupLayer(capacity=3)
     channel = async_to_sync(member)(layer)
     with transaction.atomic():

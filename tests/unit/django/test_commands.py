@@ -169,7 +169,7 @@ def test_verify_that_cannot_run_does_not_look_like_a_difference(
 def test_status_watch_outlasts_a_restart_of_the_node_and_ends_with_ctrl_c(monkeypatch: pytest.MonkeyPatch) -> None:
     nodes = [FakeNode(STATUS), None, FakeNode(STATUS), KeyboardInterrupt]
     monkeypatch.setattr(context, "attach_node", Mock(side_effect=nodes))
-    monkeypatch.setattr(f"{VERBS}.status.WATCH_POLL", 0)
+    monkeypatch.setattr(f"{VERBS}.status.WATCH_POLL_SECONDS", 0)
     out, err = StringIO(), StringIO()
     call_command("raft", "status", "--watch", stdout=out, stderr=err)
     assert out.getvalue().count(render("default", STATUS)) == 2
@@ -181,7 +181,7 @@ def test_status_wait_returns_when_the_node_has_caught_up_or_says_what_is_missing
 ) -> None:
     lagging, ready = FakeNode(STATUS), FakeNode({**STATUS, "commit_index": 95, "applied_index": 90})
     monkeypatch.setattr(context, "attach_node", Mock(side_effect=[None, lagging, ready, ready, lagging]))
-    monkeypatch.setattr(f"{VERBS}.status.WAIT_POLL", 0)
+    monkeypatch.setattr(f"{VERBS}.status.WAIT_POLL_SECONDS", 0)
     assert json.loads(shown("status", "--wait", "60", "--format", "json"))["applied_index"] == 90
     with pytest.raises(CommandError, match="up to 88 of 90") as error:
         shown("status", "--wait", "0")

@@ -80,8 +80,8 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Site:
 
 @pytest.fixture
 def site(original: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
-    monkeypatch.setattr(archived_log, "UPLOAD", 0.0)
-    monkeypatch.setattr(archived_log, "LOOK_EVERY", 0.05)
+    monkeypatch.setattr(archived_log, "UPLOAD_SECONDS", 0.0)
+    monkeypatch.setattr(archived_log, "POLL_SECONDS", 0.05)
     return Site(shutil.copytree(original.folder, tmp_path / "site"), original.states)
 
 

@@ -214,7 +214,9 @@ def test_what_lies_on_top_of_an_interrupted_commit_is_not_lost(
     pause: Any, elsewhere: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The next transaction of the node works on top of a COMMIT on its way, whose author gives up."""
-    monkeypatch.setattr("django_raftsqlite.node.apply.speculation.MOST_WORK", math.inf)  # the machine may stand still
+    monkeypatch.setattr(
+        "django_raftsqlite.node.apply.speculation.MAX_WORK_SECONDS", math.inf
+    )  # the machine may stand still
     account = Account.objects.create(name="a", balance=0)
     backend: Any = node().backend()
     entered, done = threading.Event(), threading.Event()

@@ -52,9 +52,9 @@ PAGE = ROOT / "docs" / "locks.md"
 def short(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Leases of a tenth: all times have the same ratios."""
     monkeypatch.setattr(module, "SHORTEST_LEASE", 0.2)
-    monkeypatch.setattr(applied, "LONGEST_STEP", 100)
-    monkeypatch.setattr(driver, "ASK_EVERY", 0.1)
-    monkeypatch.setattr(driver, "AGAIN", 0.01)
+    monkeypatch.setattr(applied, "MAX_STEP_MS", 100)
+    monkeypatch.setattr(driver, "REQUEST_INTERVAL_SECONDS", 0.1)
+    monkeypatch.setattr(driver, "RETRY_SECONDS", 0.01)
     yield
 
 
@@ -280,7 +280,7 @@ def test_a_transaction_can_enter_a_lock_again_that_it_has_left() -> None:
 
 
 def test_a_lock_is_released_after_a_long_transaction_of_another_thread(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(driver, "FAREWELL", 0.05)
+    monkeypatch.setattr(driver, "RELEASE_TIMEOUT_SECONDS", 0.05)
     written, left = threading.Event(), threading.Event()
 
     def keep_the_lease() -> None:

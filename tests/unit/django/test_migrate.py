@@ -98,12 +98,12 @@ def test_it_waits_for_a_node_that_is_still_applying(monkeypatch) -> None:
         real(node, timeout=timeout)
 
     monkeypatch.setattr(ProcessNode, "read_barrier", slow)
-    monkeypatch.setattr(migrate, "ASK_EVERY", 0.0)
+    monkeypatch.setattr(migrate, "POLL_SECONDS", 0.0)
     unapply()
     assert not is_applied()
 
 
-@pytest.mark.parametrize("failing", ["read_barrier", "ask_lock"])
+@pytest.mark.parametrize("failing", ["read_barrier", "request_lock"])
 def test_without_a_leader_it_can_only_find_that_there_is_nothing_to_do(monkeypatch, failing: str) -> None:
     def fail(*_arguments, **_keywords) -> None:
         raise exceptions.Unavailable("no quorum, says the test", "no quorum")

@@ -29,7 +29,7 @@ def test_each_day_has_one_period_even_if_its_clocks_skip_or_repeat_the_time(star
 def test_a_failed_backup_is_repeated_and_a_finished_one_waits_for_the_next_night(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(served, "FIRST_ATTEMPT", 0.01)
+    monkeypatch.setattr(served, "FIRST_ATTEMPT_SECONDS", 0.01)
     log, deadline, nights = tmp_path / "attempts", time.monotonic() + scaled(20), [time.time() + 86400]
     log.touch()
     fails_twice = Service("backup", ("sh", "-c", 'echo >>"$0"; [ $(wc -l <"$0") -ge 3 ]', str(log)), os.environ)

@@ -22,7 +22,7 @@ DEADLINE = scaled(30.0)
 def watch(tmp_path: Path, monkeypatch: Any) -> Iterator[Callable[[], tuple[FileWatch, queue.Queue[Path]]]]:
     """Starts a watch of ``tmp_path``; what it noticed is in a queue."""
     monkeypatch.setattr(FileWatch, "INTERVAL", 0.02)
-    monkeypatch.setattr(reloading, "SETTLE", 0.05)
+    monkeypatch.setattr(reloading, "SETTLE_SECONDS", 0.05)
     started: list[FileWatch] = []
 
     def start() -> tuple[FileWatch, queue.Queue[Path]]:
@@ -53,7 +53,7 @@ def test_a_changed_file_is_noticed(watch: Any, tmp_path: Path) -> None:
 
 def test_files_that_change_together_are_one_change(watch: Any, tmp_path: Path, monkeypatch: Any) -> None:
     """An editor's "save all", a checkout: the nodes must not be restarted for each file."""
-    monkeypatch.setattr(reloading, "SETTLE", 1.0)
+    monkeypatch.setattr(reloading, "SETTLE_SECONDS", 1.0)
     names = [f"module{number}.py" for number in range(5)]
     for name in names:
         touch(tmp_path / name, 1000)

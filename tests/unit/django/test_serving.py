@@ -73,7 +73,7 @@ class Barred:
 
 def test_a_node_that_cannot_be_opened_yet_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
     node = Barred()
-    monkeypatch.setattr(serving, "DELAY", 0.01)
+    monkeypatch.setattr(serving, "DELAY_SECONDS", 0.01)
     monkeypatch.setattr(serving, "awaited_nodes", lambda: [node])
     opening = serving.Opening()
     opening.begin()

@@ -32,7 +32,7 @@ from django_raftsqlite.gateway import Gateway, gateway
 from django_raftsqlite.node.registry import close_node, open_node
 from django_raftsqlite.storage import FileChanged, FileTooLarge, GroupStorage, NoRoom, respond, serve, validate_size
 from django_raftsqlite.storage import database as databases
-from django_raftsqlite.storage.store import ABANDONED_AFTER, CHUNK
+from django_raftsqlite.storage.store import ABANDONED_AFTER_SECONDS, CHUNK
 from django_raftsqlite.validation import check_settings
 from tests.support.nodes import eventually
 
@@ -391,7 +391,7 @@ def test_an_unknown_outcome_gives_the_one_file_or_none(storage, monkeypatch, com
 @pytest.mark.parametrize("taken_by", ["sweep", "restore"])
 def test_an_upload_that_lost_chunks_gets_no_name_and_replaces_nothing(storage, monkeypatch, taken_by):
     def take():
-        later(monkeypatch, ABANDONED_AFTER + 1)
+        later(monkeypatch, ABANDONED_AFTER_SECONDS + 1)
         assert storage.store.sweep() == (1, 2 * CHUNK) if taken_by == "sweep" else empty(storage) is None
         storage.save("a", ContentFile(b"other"))
 
@@ -399,7 +399,7 @@ def test_an_upload_that_lost_chunks_gets_no_name_and_replaces_nothing(storage, m
     with pytest.raises(OperationalError, match="removed its beginning"):
         storage.save("a", Stream(take))
     assert content(storage, "a") == b"other"
-    later(monkeypatch, ABANDONED_AFTER + 1)
+    later(monkeypatch, ABANDONED_AFTER_SECONDS + 1)
     storage.store.sweep()
     assert rows(storage) == (1, 1)
 

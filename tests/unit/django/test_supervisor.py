@@ -112,7 +112,7 @@ class Cluster:
 
 @pytest.fixture
 def make(tmp_path: Path, monkeypatch: Any) -> Iterator[Callable[..., Cluster]]:
-    monkeypatch.setattr(children, "FIRST_DELAY", 0.05)
+    monkeypatch.setattr(children, "FIRST_DELAY_SECONDS", 0.05)
     clusters: list[Cluster] = []
 
     def made(**options: Any) -> Cluster:
@@ -146,7 +146,7 @@ def test_stopping_interrupts_every_child_and_is_a_success(make: Any) -> None:
 
 
 def test_a_child_that_ignores_the_interrupt_is_killed(make: Any, tmp_path: Path, monkeypatch: Any) -> None:
-    monkeypatch.setattr(module, "STOP_GRACE", 0.2)
+    monkeypatch.setattr(module, "STOP_GRACE_SECONDS", 0.2)
     cluster = make()
     (tmp_path / "node2" / "stubborn").touch()
     cluster.start()

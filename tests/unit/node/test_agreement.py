@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from django_raftsqlite.node.agreement import Agreement, differences, named_group
+from django_raftsqlite.node.agreement import Agreement, cluster_name_fact, differences
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.facts import handshake_facts
 from django_raftsqlite.raft.handshake import Difference, Facts, Hello
@@ -68,10 +68,10 @@ def test_a_named_group_refuses_other_names_and_new_nodes_without_one(
     here: str, there: str, new: bool, refused: bool
 ) -> None:
     """Members may lack the name, since it is added to their settings one after the other."""
-    other = replace(hello("there:1", named_group(there)), fresh=new)
-    found = [each.fatal for each in differences(hello("here:1", named_group(here)), other)]
+    other = replace(hello("there:1", cluster_name_fact(there)), fresh=new)
+    found = [each.fatal for each in differences(hello("here:1", cluster_name_fact(here)), other)]
     assert found == [True] * refused
-    assert len(list(differences(other, hello("here:1", named_group(here))))) == len(found), "both say the same"
+    assert len(list(differences(other, hello("here:1", cluster_name_fact(here))))) == len(found), "both say the same"
 
 
 def test_a_sqlite_that_was_built_otherwise_is_refused_with_the_options_that_differ() -> None:
@@ -160,7 +160,7 @@ def test_what_a_write_has_used_is_known_to_the_next_process(tmp_path: Path) -> N
     agreement = Agreement(config, used)
     agreement.tick()
     assert not list(config.folder.iterdir())
-    used.borrowed_by_writes = frozenset({"exp"})
+    used.c_functions_of_writes = frozenset({"exp"})
     assert agreement.uses() == {"sin", "exp"}
     agreement.tick()
     after = Agreement(config, machine())

@@ -20,7 +20,12 @@ from django_raftsqlite.node.api import ArchiveConfig
 from django_raftsqlite.node.integrity.divergence import Digests
 from django_raftsqlite.node.log import archive as archiving
 from django_raftsqlite.node.log.archive import Archiver
-from django_raftsqlite.node.log.archive_fetch import ANSWER, PATIENCE, PREFIX, EntryFetcher
+from django_raftsqlite.node.log.archive_fetch import (
+    ANSWER_TIMEOUT_SECONDS,
+    FETCH_TIMEOUT_SECONDS,
+    PREFIX,
+    EntryFetcher,
+)
 from django_raftsqlite.node.log.archive_segments import (
     LARGEST,
     BadSegment,
@@ -103,7 +108,7 @@ class FakeLog:
     """A committed log; of what was cut only ``first`` and what follows is there."""
 
     def __init__(self) -> None:
-        self.hears_a_quorum = True
+        self.has_quorum_contact = True
         self.first = 1
         self.size = 0
         self.parted = 10**9  # what follows is not what others have there
@@ -162,8 +167,8 @@ class Member:
         return Applied(self.log.size if self.applied_up_to is None else self.applied_up_to)
 
     @property
-    def hears_a_quorum(self) -> bool:
-        return self.log.hears_a_quorum
+    def has_quorum_contact(self) -> bool:
+        return self.log.has_quorum_contact
 
     def entries(self, first: int, last: int, size: int) -> Sequence[LogEntry]:
         return self.log.entries(first, last, size)
@@ -319,7 +324,7 @@ def test_a_follower_ships_nothing_and_knows_what_the_leader_says(member: Member,
 def test_a_leader_that_was_not_heard_of_by_a_quorum_ships_nothing(member: Member, store: MemoryStore) -> None:
     """Another may lead by now."""
     member.log.add(10)
-    member.log.hears_a_quorum = False
+    member.log.has_quorum_contact = False
     member.tick(times=3)
     assert store.files == {}
 
@@ -496,7 +501,7 @@ class TestEntriesThatOnlyOthersHave:
         """In pieces, and shipped in their order; the archive has no gap."""
         other = self.holder(store, clock)
         leader.hear("one", [19, 30], 1.0)
-        leader.hear("other", other.archiver.told(other.view())["has"], 1.0)
+        leader.hear("other", other.archiver.report(other.view())["has"], 1.0)
         leader.tick()
         for _ in range(2):
             assert leader.sent[-1][0] == "other"
@@ -527,7 +532,7 @@ class TestEntriesThatOnlyOthersHave:
     def test_are_waited_for_while_a_member_is_away(self, leader: Member, store: MemoryStore, clock: Clock) -> None:
         """For as long as it takes to be started again, and no longer; nothing behind them is shipped meanwhile."""
         leader.hear("one", [19, 30], 1.0)
-        clock.now += PATIENCE
+        clock.now += FETCH_TIMEOUT_SECONDS
         leader.tick(times=3)
         assert leader.archiver.gap is None
         assert covers(store, 10)
@@ -545,14 +550,14 @@ class TestEntriesThatOnlyOthersHave:
         leader.hear("other", [6, 30], 1.0)
         for _ in range(4):
             leader.tick(times=3)
-            clock.now += ANSWER
+            clock.now += ANSWER_TIMEOUT_SECONDS
         assert [peer for peer, _ in leader.sent] == ["one", "other", "one", "other"]
         other = self.holder(store, clock)
         other.missing.on_message("me", leader.sent[0][1], other.view())
         leader.missing.on_message("one", other.sent.pop()[1], leader.view())  # too late
         leader.tick()
         assert covers(store, 10)
-        clock.now += PATIENCE
+        clock.now += FETCH_TIMEOUT_SECONDS
         leader.tick(times=3)
         assert leader.archiver.gap == 19
 

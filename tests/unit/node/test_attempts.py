@@ -7,7 +7,13 @@ from pathlib import Path
 import pytest
 
 from django_raftsqlite.node.apply import attempts
-from django_raftsqlite.node.apply.attempts import FIRST_PAUSE, LONGEST_PAUSE, ApplyAttempt, Attempts, last_attempt
+from django_raftsqlite.node.apply.attempts import (
+    FIRST_PAUSE_SECONDS,
+    MAX_PAUSE_SECONDS,
+    ApplyAttempt,
+    Attempts,
+    last_attempt,
+)
 from django_raftsqlite.node.integrity import note
 
 APPLIED = 7
@@ -35,7 +41,7 @@ def test_who_finds_that_two_processes_died_at_an_entry_waits_once_before_it(tmp_
     dies_at(tmp_path, 8)
     third = Attempts(tmp_path, APPLIED)
     assert third.pause(9) == 0
-    assert (third.deaths, third.pause(8), third.pause(8)) == (2, FIRST_PAUSE, 0)
+    assert (third.deaths, third.pause(8), third.pause(8)) == (2, FIRST_PAUSE_SECONDS, 0)
 
 
 def test_each_further_death_makes_the_pause_longer_up_to_a_bound(tmp_path: Path) -> None:
@@ -43,8 +49,8 @@ def test_each_further_death_makes_the_pause_longer_up_to_a_bound(tmp_path: Path)
     for _ in range(12):
         pauses.append(Attempts(tmp_path, APPLIED).pause(8))
         dies_at(tmp_path, 8)
-    assert pauses[:5] == [0, 0, FIRST_PAUSE, 2 * FIRST_PAUSE, 4 * FIRST_PAUSE]
-    assert pauses[-1] == LONGEST_PAUSE
+    assert pauses[:5] == [0, 0, FIRST_PAUSE_SECONDS, 2 * FIRST_PAUSE_SECONDS, 4 * FIRST_PAUSE_SECONDS]
+    assert pauses[-1] == MAX_PAUSE_SECONDS
 
 
 def test_deaths_at_different_entries_are_not_counted_together(tmp_path: Path) -> None:

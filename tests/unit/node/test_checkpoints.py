@@ -15,7 +15,7 @@ import apsw
 import pytest
 
 from django_raftsqlite.node.api import Moved
-from django_raftsqlite.node.apply.checkpoints import QUIET, WARN_AFTER, Checkpoints
+from django_raftsqlite.node.apply.checkpoints import QUIET_SECONDS, WARN_AFTER_SECONDS, Checkpoints
 from django_raftsqlite.node.apply.speculation import ScratchLane
 from django_raftsqlite.node.group.lease import Turn
 from django_raftsqlite.sqlite.connections import Snapshot, open_reader
@@ -57,12 +57,12 @@ class Rig:
         for _ in range(mebibytes * 8):
             self.replica.done("INSERT INTO t(a) VALUES (randomblob(131072))")
             if tend:
-                self.checkpoints.tend()
+                self.checkpoints.maintain()
 
     def tend(self) -> None:
         """As after a second without an entry."""
         self.replica.machine.file.watch.check_files()
-        self.checkpoints.tend()
+        self.checkpoints.maintain()
 
     @property
     def size(self) -> int:
@@ -116,23 +116,23 @@ def test_what_vacuum_leaves_over_is_given_back_although_the_wal_is_below_its_lim
     rig.settle()
     rig.replica.done("DELETE FROM t")
     rig.replica.machine.file.wal.write_back()
-    rig.checkpoints.look()
+    rig.checkpoints.on_idle()
     rig.tend()
     assert rig.checkpoints.left() is None and rig.replica.path.stat().st_size > 4 * LIMIT
     with rig.reader() as reader:
         look(reader)
         rig.replica.done("VACUUM", solo=True)
         assert 0 < rig.size < LIMIT
-        rig.checkpoints.look()
+        rig.checkpoints.on_idle()
         with caplog.at_level(logging.WARNING):
             for _ in range(3):
                 rig.tend()
-                rig.offset += WARN_AFTER
+                rig.offset += WARN_AFTER_SECONDS
         assert rig.replica.path.stat().st_size > 4 * LIMIT
         assert caplog.messages == []
     rig.settle()
     assert rig.replica.path.stat().st_size < LIMIT // 2 and rig.size == 0
-    rig.checkpoints.look()
+    rig.checkpoints.on_idle()
     rig.tend()
     assert rig.checkpoints.left() is None
 
@@ -152,7 +152,7 @@ def test_a_transaction_that_changes_more_than_the_limit_comes_to_its_end(
     rig.lane.enter(turn, {}, left)
     for _ in range(2):
         rig.lane.execute(turn, rewrite)
-        rig.offset += WARN_AFTER
+        rig.offset += WARN_AFTER_SECONDS
         with caplog.at_level(logging.WARNING):
             rig.tend()
     assert "the current transaction changes more than that: UPDATE t" in caplog.text
@@ -202,7 +202,7 @@ def test_an_old_reader_is_named_once_and_after_it_the_wal_shrinks(rig: Rig, capl
         rig.write(3)
         assert not caplog.records
         for _ in range(3):
-            rig.offset += WARN_AFTER
+            rig.offset += WARN_AFTER_SECONDS
             rig.write(1)
         assert rig.size > 5 * LIMIT
         (record,) = caplog.records
@@ -223,7 +223,7 @@ def test_a_reader_of_another_process_is_suspected_where_there_is_none_here(
     with rig.reader() as old:
         look(old)
         rig.write(2)
-        rig.offset += WARN_AFTER
+        rig.offset += WARN_AFTER_SECONDS
         rig.write(1)
     assert "another process that reads the file" in caplog.text
 
@@ -275,11 +275,11 @@ def test_a_plain_copy_of_a_quiet_site_has_everything(rig: Rig) -> None:
     rig.settle()
     for rows in (1, 2):
         rig.replica.done("INSERT INTO t(a) VALUES (1)")
-        rig.checkpoints.look()
-        rig.offset += QUIET / 2
+        rig.checkpoints.on_idle()
+        rig.offset += QUIET_SECONDS / 2
         rig.replica.done("UPDATE t SET a = 2")
-        rig.checkpoints.look()
+        rig.checkpoints.on_idle()
         assert rig.replica.machine.file.wal.frames()[1] == 0, "the site is not quiet yet"
-        rig.offset += QUIET
-        rig.checkpoints.look()
+        rig.offset += QUIET_SECONDS
+        rig.checkpoints.on_idle()
         assert copied() == rows

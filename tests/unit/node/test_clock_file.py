@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from django_raftsqlite.node import clock_file
-from django_raftsqlite.node.clock_file import AHEAD, NAME, ClockFile, host_time
+from django_raftsqlite.node.clock_file import AHEAD_MS, NAME, ClockFile, host_time
 from django_raftsqlite.node.telemetry.clocks import LogTime
 from tests.support.clocks import Clock
 
@@ -57,7 +57,7 @@ def test_the_next_host_continues_exactly_where_a_killed_one_would_be(machine: Ma
 def test_after_a_power_failure_the_clock_is_a_little_ahead_and_never_behind(machine: Machine, seconds: int) -> None:
     shown = machine.host(seconds)[0].now()
     machine.reboot()
-    assert shown <= machine.host()[0].now() <= shown + AHEAD
+    assert shown <= machine.host()[0].now() <= shown + AHEAD_MS
 
 
 def test_after_an_orderly_reboot_the_clock_does_not_leap(machine: Machine) -> None:

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from django_raftsqlite.node.telemetry.clocks import FORGOTTEN, Clocks, DeadlineClock, LogTime
+from django_raftsqlite.node.telemetry.clocks import EXPIRY_SECONDS, Clocks, DeadlineClock, LogTime
 from tests.support.clocks import Clock, set_time
 
 # The other members
@@ -40,7 +40,7 @@ def test_what_was_heard_long_ago_or_in_another_session_is_not_answered() -> None
     clocks = Clocks()
     clocks.receive("b", {"ping": 1.0, "time": 0.0})
     assert "pong" in clocks.stamp("b")
-    clock.now += FORGOTTEN
+    clock.now += EXPIRY_SECONDS
     assert "pong" not in clocks.stamp("b")
     clocks.receive("b", {"ping": 1.0, "time": 0.0})
     clocks.forget("b")

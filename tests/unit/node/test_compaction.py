@@ -8,7 +8,14 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.node.log.compaction import CUT_EVERY, LOOK_EVERY, RETRY_AFTER, Compaction, Cut, Hold
+from django_raftsqlite.node.log.compaction import (
+    CHECK_INTERVAL_SECONDS,
+    RETRY_AFTER_SECONDS,
+    TRUNCATE_INTERVAL_SECONDS,
+    Compaction,
+    Hold,
+    Truncation,
+)
 from django_raftsqlite.raft.config import RaftView
 from tests.support.clocks import set_time
 
@@ -40,7 +47,7 @@ class Log:
         return self.bytes_each * (self.last - self.first)
 
     bytes_each = 100
-    must_cut = False
+    must_truncate = False
 
     def index_beyond(self, size: int) -> int:
         return self.first + -(-size // self.bytes_each)
@@ -51,7 +58,7 @@ class Log:
 
     def look(self) -> None:
         """Time for a look, and for the disk."""
-        self.now += LOOK_EVERY
+        self.now += CHECK_INTERVAL_SECONDS
         self.tick()
         self.disk_answers()
 
@@ -68,10 +75,10 @@ class Log:
             done(result)
         self.jobs.clear()
 
-    def wish(self) -> list[Any]:
+    def lock_request(self) -> list[Any]:
         """Wish for a cut; what is told of it comes into the list."""
         told: list[Any] = []
-        self.compaction.cut(told.append)
+        self.compaction.truncate(told.append)
         return told
 
 
@@ -103,7 +110,7 @@ def test_a_log_that_is_a_little_beyond_its_limits_is_cut_after_a_while(log: Log)
     log.last = 1100
     log.look()
     assert log.cuts == []
-    log.now += CUT_EVERY
+    log.now += TRUNCATE_INTERVAL_SECONDS
     log.look()
     assert log.cuts == [100]
 
@@ -145,7 +152,7 @@ def test_one_look_at_the_disk_at_a_time(log: Log) -> None:
     log.last = 2000
     view = RaftView("leader", 1, None, 2000, 2000, frozenset(), {})
     for _ in range(5):
-        log.now += LOOK_EVERY
+        log.now += CHECK_INTERVAL_SECONDS
         log.compaction.tick(view)
     assert len(log.jobs) == 1
 
@@ -154,7 +161,7 @@ def test_a_disk_that_fails_cuts_nothing(log: Log, caplog: pytest.LogCaptureFixtu
     """It is asked again, since the file may just not have been opened; what a disk has lost it never denies."""
     log.last = 2000
     for _ in range(2):
-        log.now += RETRY_AFTER
+        log.now += RETRY_AFTER_SECONDS
         log.tick()
         log.jobs.pop()[1](OSError(5, "Input/output error"))
         log.tick()
@@ -162,7 +169,7 @@ def test_a_disk_that_fails_cuts_nothing(log: Log, caplog: pytest.LogCaptureFixtu
     assert log.cuts == []
     (said,) = caplog.messages
     assert "Input/output error" in said
-    log.now += RETRY_AFTER
+    log.now += RETRY_AFTER_SECONDS
     log.tick()
     log.disk_answers()
     assert log.cuts == [1000]
@@ -173,11 +180,11 @@ def test_a_disk_that_fails_cuts_nothing(log: Log, caplog: pytest.LogCaptureFixtu
 
 def test_who_wishes_it_has_all_cut_that_is_on_the_disk_and_is_told_how_much(log: Log) -> None:
     log.last, log.on_disk = 100, 90
-    told = log.wish()
+    told = log.lock_request()
     assert told == []
     log.tick()
     log.disk_answers()
-    assert (log.cuts, told) == ([90], [Cut(90, 90)])
+    assert (log.cuts, told) == ([90], [Truncation(90, 90)])
     assert "log index 90" in str(told[0])
     log.look()
     assert log.cuts == [90], "once"
@@ -186,34 +193,34 @@ def test_who_wishes_it_has_all_cut_that_is_on_the_disk_and_is_told_how_much(log:
 def test_a_wish_cuts_nothing_that_others_in_reach_have_yet_to_get(log: Log) -> None:
     """Whoever comes while the file is brought to the disk is counted as well; who lacks it already is not."""
     log.last, log.on_disk, log.first, log.held = 100, 90, 20, [70, 10]
-    told = log.wish()
+    told = log.lock_request()
     log.tick()
     log.held.append(Hold(60, 10))
     log.disk_answers()
-    assert (log.cuts, told) == ([60], [Cut(90, 60)])
+    assert (log.cuts, told) == ([60], [Truncation(90, 60)])
     assert "kept for those that still need them" in str(told[0])
 
 
 def test_a_wish_with_nothing_to_cut_leaves_the_log_where_it_begins(log: Log) -> None:
     log.first, log.last, log.on_disk = 50, 51, 50
-    told = log.wish()
+    told = log.lock_request()
     log.tick()
     log.disk_answers()
-    assert (log.first, told) == (50, [Cut(50, 50)])
+    assert (log.first, told) == (50, [Truncation(50, 50)])
 
 
 def test_wishes_wait_for_what_is_under_way_and_are_then_granted_together(log: Log) -> None:
     log.last, log.on_disk = 2000, 2000
-    log.now += LOOK_EVERY
+    log.now += CHECK_INTERVAL_SECONDS
     log.tick()
-    told = [log.wish(), log.wish()]
+    told = [log.lock_request(), log.lock_request()]
     log.tick()
     assert len(log.jobs) == 1
     log.disk_answers()
     assert (log.cuts, told) == ([1000], [[], []])
     log.tick()
     log.disk_answers()
-    assert (log.cuts, told) == ([1000, 2000], [[Cut(2000, 2000)]] * 2)
+    assert (log.cuts, told) == ([1000, 2000], [[Truncation(2000, 2000)]] * 2)
 
 
 def test_a_wish_on_a_disk_that_fails_is_told_so(log: Log, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -221,7 +228,7 @@ def test_a_wish_on_a_disk_that_fails_is_told_so(log: Log, monkeypatch: pytest.Mo
         raise OSError(5, "Input/output error")
 
     monkeypatch.setattr(log.compaction._applier, "sync", fails)
-    told = log.wish()
+    told = log.lock_request()
     log.tick()
     log.disk_answers()
     assert log.cuts == []

@@ -41,7 +41,7 @@ class Member:
             self.digests,
             raft=SimpleNamespace(send=lambda peer, message: group.wire.append((address, peer, message))),
             host=self,
-            trust=SimpleNamespace(undecided=lambda member, _reason, _index: self.undecided.append(member)),
+            file_health=SimpleNamespace(undecided=lambda member, _reason, _index: self.undecided.append(member)),
         )
 
     def distrust(self, reason: str, _index: int) -> None:
@@ -290,7 +290,7 @@ def watch_fsync(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 
 def test_a_mark_is_seen_by_every_process_of_the_node_at_its_next_read(tmp_path: Path) -> None:
-    host, other = SuspectMarker(tmp_path, look_every=0), SuspectMarker(tmp_path, look_every=0)
+    host, other = SuspectMarker(tmp_path, check_interval=0), SuspectMarker(tmp_path, check_interval=0)
     assert host.permit() == other.permit() == 0
     host.set("a reason")
     for mark in (host, other, SuspectMarker(tmp_path)):
@@ -314,7 +314,7 @@ def test_a_mark_is_on_the_disk_with_its_name_before_the_node_goes_on(
 
 
 def test_an_operator_may_take_the_mark_away(tmp_path: Path) -> None:
-    mark = SuspectMarker(tmp_path, look_every=0)
+    mark = SuspectMarker(tmp_path, check_interval=0)
     mark.set("a reason")
     (tmp_path / NAME).unlink()
     mark.permit()
@@ -322,7 +322,7 @@ def test_an_operator_may_take_the_mark_away(tmp_path: Path) -> None:
 
 
 def test_a_mark_that_is_written_while_it_is_read_is_seen_whole(tmp_path: Path) -> None:
-    mark, other = SuspectMarker(tmp_path), SuspectMarker(tmp_path, look_every=0)
+    mark, other = SuspectMarker(tmp_path), SuspectMarker(tmp_path, check_interval=0)
     stop = threading.Event()
 
     def write() -> None:

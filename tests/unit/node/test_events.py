@@ -25,10 +25,10 @@ def test_observers_are_told_in_order_off_the_callers_thread_and_one_that_fails_d
 
     events = Events((fails, observes), name="x")
     for event in range(10):
-        events.tell(event)
+        events.emit(event)
     assert done.wait(DEADLINE)
     events.close(DEADLINE)
-    events.tell("too late")
+    events.emit("too late")
     assert [event for event, _ in told] == list(range(10))
     assert {name for _, name in told} == {"raftsqlite-events x"}
 
@@ -41,10 +41,10 @@ def test_an_observer_that_hangs_keeps_nobody_waiting() -> None:
         go_on.wait()
 
     events = Events((hangs,), name="x")
-    events.tell(1)
+    events.emit(1)
     assert going.wait(DEADLINE)
     for event in range(5000):
-        events.tell(event)  # does not wait
+        events.emit(event)  # does not wait
     events.close(0.0)
     go_on.set()
     events.close(DEADLINE)

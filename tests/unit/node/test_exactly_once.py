@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from django_raftsqlite.node.exactly_once import IDLE, Origin
+from django_raftsqlite.node.exactly_once import IDLE_SECONDS, Origin
 from django_raftsqlite.node.requests import Request
 from django_raftsqlite.sqlite.parts import Encoded
 from tests.support.clocks import Clock
@@ -83,7 +83,7 @@ def test_after_a_long_idle_time_a_process_goes_on_under_a_new_origin_and_has_the
     origin = Origin()
     origin.mark_opened(origin.id)
     origin.forget(create(origin))
-    clock.now += IDLE
+    clock.now += IDLE_SECONDS
     assert origin.renew_if_idle() is None
     clock.now += 1
     old = origin.id
@@ -94,7 +94,7 @@ def test_after_a_long_idle_time_a_process_goes_on_under_a_new_origin_and_has_the
 def test_an_origin_that_was_never_opened_needs_no_closing() -> None:
     clock = Clock(Origin)
     origin = Origin()
-    clock.now += IDLE + 1
+    clock.now += IDLE_SECONDS + 1
     assert origin.renew_if_idle() is None
 
 
@@ -103,7 +103,7 @@ def test_an_origin_with_an_open_request_is_not_idle() -> None:
     origin = Origin()
     create(origin)
     old = origin.id
-    clock.now += 10 * IDLE
+    clock.now += 10 * IDLE_SECONDS
     assert origin.renew_if_idle() is None and origin.id == old
 
 

@@ -11,8 +11,8 @@ from django_raftsqlite.exceptions import CommitOutcomeUnknown, LeaseTimeout, Una
 from django_raftsqlite.node.api import LeaseLost
 from django_raftsqlite.node.telemetry.figures import (
     ENDS,
-    EVERY,
     NOTES,
+    POINT_INTERVAL_SECONDS,
     POINTS,
     Figures,
     Histogram,
@@ -33,7 +33,7 @@ def test_a_histogram_counts_each_value_once_at_the_least_bound_that_holds_it() -
     histogram = Histogram((1.0, 2.0, 4.0))
     for value in (0.5, 1.0, 1.5, 4.0, 100.0):
         histogram.observe(value)
-    assert histogram.plain() == {"bounds": [1.0, 2.0, 4.0], "counts": [2, 1, 1, 1], "sum": 107.0}
+    assert histogram.to_builtins() == {"bounds": [1.0, 2.0, 4.0], "counts": [2, 1, 1, 1], "sum": 107.0}
 
 
 def test_a_quantile_lies_within_the_bucket_that_holds_it() -> None:
@@ -57,7 +57,7 @@ def test_threads_that_count_at_the_same_time_lose_nothing() -> None:
         thread.start()
     for thread in threads:
         thread.join()
-    plain = figures.plain()
+    plain = figures.to_builtins()
     assert plain["writes"] == {**dict.fromkeys(ENDS, 0), "done": 8000}
     assert sum(plain["histograms"]["commit"]["counts"]) == 8000
     assert plain["counters"] == {
@@ -96,14 +96,16 @@ def test_a_point_has_what_happened_since_the_one_before() -> None:
     commit.observe(0.5)
     recent = Recent(commit)
     recent.tick(version)
-    assert recent.plain() == [], "what was before it began is not part of a point"
+    assert recent.to_builtins() == [], "what was before it began is not part of a point"
     version += 7
     commit.observe(1.5)
-    clock.now += EVERY
+    clock.now += POINT_INTERVAL_SECONDS
     recent.tick(version)
     recent.tick(version)
     clock.now += 1.0
-    assert recent.plain() == [{"ago": 1.0, "seconds": EVERY, "writes": 7, "commits": 1, "p50": 1.5, "p99": 1.99}]
+    assert recent.to_builtins() == [
+        {"ago": 1.0, "seconds": POINT_INTERVAL_SECONDS, "writes": 7, "commits": 1, "p50": 1.5, "p99": 1.99}
+    ]
 
 
 def test_a_restored_database_with_a_lower_version_gives_no_negative_rate() -> None:
@@ -111,9 +113,9 @@ def test_a_restored_database_with_a_lower_version_gives_no_negative_rate() -> No
     recent = Recent(Histogram((1.0,)))
     recent.tick(version)
     version = 3
-    clock.now += EVERY
+    clock.now += POINT_INTERVAL_SECONDS
     recent.tick(version)
-    assert [point["writes"] for point in recent.plain()] == [0]
+    assert [point["writes"] for point in recent.to_builtins()] == [0]
 
 
 def test_no_more_than_the_latest_points_are_kept() -> None:
@@ -121,6 +123,6 @@ def test_no_more_than_the_latest_points_are_kept() -> None:
     recent = Recent(Histogram((1.0,)))
     for version in range(POINTS + 10):
         recent.tick(version)
-        clock.now += EVERY
-    assert len(recent.plain()) == POINTS
-    assert recent.plain()[-1]["ago"] == EVERY
+        clock.now += POINT_INTERVAL_SECONDS
+    assert len(recent.to_builtins()) == POINTS
+    assert recent.to_builtins()[-1]["ago"] == POINT_INTERVAL_SECONDS

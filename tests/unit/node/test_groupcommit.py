@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from django_raftsqlite.node.exactly_once import Origin
-from django_raftsqlite.node.group.groupcommit import COMPANY, LONGEST, MOST, GroupCommit
+from django_raftsqlite.node.group.groupcommit import LINGER_SECONDS, MAX_COMMITS, MAX_HOLD_SECONDS, GroupCommit
 from django_raftsqlite.node.requests import PendingRequest
 from django_raftsqlite.sqlite.entry import Outcome, Status
 from django_raftsqlite.sqlite.parts import Encoded
@@ -100,7 +100,7 @@ def test_a_group_waits_for_as_long_as_commits_keep_coming_but_not_for_ever(node:
     node.waiting = 1
     for attempt in attempts[:3]:
         node.commits.add(attempt)
-        node.now += 0.35 * LONGEST
+        node.now += 0.35 * MAX_HOLD_SECONDS
     assert node.sent == []
     assert not node.commits.add(attempts[3])
     assert node.sent == [attempts]
@@ -108,7 +108,7 @@ def test_a_group_waits_for_as_long_as_commits_keep_coming_but_not_for_ever(node:
 
 @pytest.mark.parametrize(
     ("arrivals", "leaves"),
-    [([], COMPANY), ([0.005], 0.005 + COMPANY), ([0.007, 0.014], LONGEST)],
+    [([], LINGER_SECONDS), ([0.005], 0.005 + LINGER_SECONDS), ([0.007, 0.014], MAX_HOLD_SECONDS)],
 )
 def test_the_first_waits_until_no_other_has_come_for_a_moment(
     node: Node, monkeypatch: pytest.MonkeyPatch, arrivals: list[float], leaves: float
@@ -131,8 +131,8 @@ def test_the_first_waits_until_no_other_has_come_for_a_moment(
 
 
 def test_there_are_never_more_than_scratch_holds(node: Node) -> None:
-    attempts = [node.attempt() for _ in range(MOST + 1)]
+    attempts = [node.attempt() for _ in range(MAX_COMMITS + 1)]
     node.waiting = 100
     first = [node.commits.add(attempt) for attempt in attempts]
-    assert node.sent == [attempts[:MOST]]
-    assert first == [True, *[False] * (MOST - 1), True], "the next group has a first as well"
+    assert node.sent == [attempts[:MAX_COMMITS]]
+    assert first == [True, *[False] * (MAX_COMMITS - 1), True], "the next group has a first as well"

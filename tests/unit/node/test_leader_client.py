@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import msgpack
 
 from django_raftsqlite.node.exactly_once import Origin
-from django_raftsqlite.node.group.leader import RECLAIM, Leader
+from django_raftsqlite.node.group.leader import RECLAIM_SECONDS, Leader
 from django_raftsqlite.node.group.leader_client import LeaderClient, PendingItem, RequestRefused
 from django_raftsqlite.node.group.lease import LeaseQueue, Turn, TurnDenied
 from django_raftsqlite.node.group.staleness import Staleness
@@ -42,7 +42,7 @@ class Port:
         self.address = address
         self.view = group.view_of(address)
         self.reads: list[Callable[[int | None], None]] = []
-        self.hears_a_quorum = True
+        self.has_quorum_contact = True
         self.awaited: dict[str, int] = {}
 
     @property
@@ -119,7 +119,7 @@ class Group:
                 lease_timeout=lease_timeout,
                 applied=self.applied[a],
                 log_time=LogTime(lambda: int(self.now * 1000)),
-                patience=DeadlineClock(0.0),
+                deadline_clock=DeadlineClock(0.0),
                 clocks=Clocks(),
             )
             for a in MEMBERS
@@ -565,7 +565,7 @@ def test_a_commit_that_outlived_its_leader_enters_the_log_again_although_the_lea
         group.cores[address].on_view(group.ports[address].view)
     other = group.take("n3", "other")
     assert not other.decided, "it waits for a word of n2"
-    group.now += RECLAIM
+    group.now += RECLAIM_SECONDS
     group.cores["n3"].tick()
     assert other.wait(0) == 0, "the lease is another's"
     group.refresh()
@@ -630,11 +630,11 @@ def test_a_leader_that_may_have_been_deposed_grants_nothing() -> None:
     """It stood still, and what it would read next is that another one leads."""
     group = Group()
     group.elect("n1")
-    group.ports["n1"].hears_a_quorum = False
+    group.ports["n1"].has_quorum_contact = False
     turn = group.take("n2", "first")
     group.deliver()
     assert not turn.decided
-    group.ports["n1"].hears_a_quorum = True
+    group.ports["n1"].has_quorum_contact = True
     group.cores["n1"].tick()
     group.deliver()
     assert turn.decided
@@ -649,7 +649,7 @@ def test_a_leader_does_not_wait_long_for_a_member_that_says_nothing() -> None:
     other = group.take("n3", "other")
     group.deliver()
     assert group.log == [] and not other.decided
-    group.now += RECLAIM
+    group.now += RECLAIM_SECONDS
     group.cores["n1"].tick()
     assert group.payloads() == [[b"write"]]
     group.commit_all()
@@ -987,11 +987,11 @@ def test_who_cannot_apply_an_entry_leaves_leading_to_whoever_has_got_past_it() -
     core.on_message("n2", {"type": "node.progress", "reluctant": False, "applied": 9, "stuck": "no room"})
     core.on_message("n3", {"type": "node.progress", "reluctant": True, "applied": 3})
     assert core.willing() == frozenset()
-    core.hinder("no room", 10)
+    core.set_stuck("no room", 10)
     assert core.willing() == {"n3"}
     core.on_message("n2", {"type": "node.progress", "reluctant": False, "applied": 10, "stuck": "no room"})
     assert core.willing() == {"n2", "n3"}
-    core.hinder(None)
+    core.set_stuck(None)
     assert core.willing() == frozenset()
     core.distrust("its file was changed")
     assert core.willing() == {"n2", "n3"}
@@ -1039,7 +1039,7 @@ def test_what_waits_at_the_leader_is_not_refused_while_its_patience_stands_still
     group = Group()
     stood = 0.0
     for core in group.cores.values():
-        core.leader._patience = SimpleNamespace(now=lambda: group.now - stood)
+        core.leader._deadline_clock = SimpleNamespace(now=lambda: group.now - stood)
     group.elect("n1")
     group.take_granted("n2", "UPDATE for ever")
     waits = group.request("n1", b"waits")
@@ -1063,9 +1063,9 @@ def test_what_a_leader_says_of_itself_counts_for_a_moment() -> None:
     group.elect("n1")
     for source in ("n1", "n3"):
         group.receive("n2", source, {"type": "node.progress", "applying": source})
-    assert group.cores["n2"].told_by_leader("applying") == "n1"
+    assert group.cores["n2"].leader_report("applying") == "n1"
     group.now += 2
-    assert group.cores["n2"].told_by_leader("applying") is None
+    assert group.cores["n2"].leader_report("applying") is None
 
 
 def test_the_leader_alone_has_forgotten_parts_removed() -> None:

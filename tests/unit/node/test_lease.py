@@ -11,7 +11,7 @@ from collections.abc import Callable
 import pytest
 
 from django_raftsqlite.exceptions import LeaseTimeout
-from django_raftsqlite.node.group.lease import MOMENT, Behind, LeaseQueue, Turn, TurnDenied, take_turn
+from django_raftsqlite.node.group.lease import UNUSABLE_LEASE_SECONDS, Behind, LeaseQueue, Turn, TurnDenied, take_turn
 from django_raftsqlite.node.messages import Host
 from django_raftsqlite.node.threads import Applied
 from tests.support.clocks import set_time
@@ -232,7 +232,7 @@ def test_an_idle_holder_is_passed_over(leader: Leader) -> None:
     for each in (first, second):
         leader.turns.take(each)
     leader.grant()
-    leader.turns.take_away(first, "idle")
+    leader.turns.revoke(first, "idle")
     assert first.lost == "idle" and leader.turns.holder is second
 
 
@@ -348,12 +348,12 @@ def test_each_time_the_lease_is_deferred_the_node_may_take_twice_as_long() -> No
     mine = turn("first")
     assert take_turn(leader.turns, mine, applied, lambda: FOREVER) == 7
     assert leader.deferred == [8, 9, 10] and leader.turns.holder is mine
-    assert applied.waits == [MOMENT * 2**n for n in range(3)]
+    assert applied.waits == [UNUSABLE_LEASE_SECONDS * 2**n for n in range(3)]
 
 
 def test_nothing_is_lent_when_nobody_wants_it() -> None:
     leader, applied = PromptLeader([8], contested=False), Applied(7)
-    ends = iter([FOREVER] + [MOMENT / 10] * 20)
+    ends = iter([FOREVER] + [UNUSABLE_LEASE_SECONDS / 10] * 20)
     with pytest.raises(Behind):
         take_turn(leader.turns, turn("first"), applied, lambda: next(ends, 0.0))
     assert leader.deferred == [] and next(ends, None) is None, "it waited for as long as it could"

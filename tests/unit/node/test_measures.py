@@ -11,8 +11,8 @@ import pytest
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.events import Events, LeaderChanged, MemberChanged, NodeReady
 from django_raftsqlite.node.telemetry.measures import (
+    DISK_CHECK_INTERVAL_SECONDS,
     LAST_BACKUP,
-    LOOK_EVERY,
     LastBackup,
     Measures,
     newest,
@@ -55,7 +55,7 @@ def test_a_change_of_leader_is_told_once_and_not_when_the_same_one_is_elected_ag
     node.view(None, 3, "candidate")
     node.view("a", 3, "leader")
     assert node.told == [LeaderChanged("a", "b", None, 1), LeaderChanged("a", "a", "b", 3)]
-    counters = node.measures.plain()["counters"]
+    counters = node.measures.to_builtins()["counters"]
     assert (counters["leader_changes"], counters["elections"]) == (2, 1)
 
 
@@ -117,7 +117,7 @@ def test_the_note_is_looked_at_now_and_then(tmp_path: Path) -> None:
     assert last() is None
     (tmp_path / LAST_BACKUP).write_text(json.dumps(NOTE))
     assert last() is None
-    clock.now += LOOK_EVERY
+    clock.now += DISK_CHECK_INTERVAL_SECONDS
     assert last() is not None
 
 

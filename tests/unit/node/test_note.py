@@ -34,7 +34,7 @@ def run(config: NodeConfig, *, killed: bool = False) -> None:
     told.caught_up()
     machine = StateMachine(config.name, ())
     machine._connection.execute("CREATE TABLE IF NOT EXISTS t(a); INSERT INTO t VALUES (1)").fetchall()
-    whole = None if killed else machine.file.fold()
+    whole = None if killed else machine.file.merge_wal()
     machine.close()
     if not killed:
         assert whole is not None
@@ -149,7 +149,7 @@ def test_nothing_that_a_power_failure_takes_back_is_told(config: NodeConfig, mon
     assert synced == [draft, folder]
     machine = StateMachine(config.name, ())
     synced.clear()
-    whole = machine.file.fold()
+    whole = machine.file.merge_wal()
     machine.close()
     FileNote(config).keep(whole)
     assert synced == [str(config.name.parent), draft, folder], (
@@ -163,7 +163,7 @@ def test_where_others_have_the_file_open_its_wal_stays_and_is_synced(
     machine = StateMachine(config.name, ())
     with closing(apsw.Connection(str(config.name))) as reader:
         reader.execute("SELECT * FROM sqlite_schema").fetchall()
-        assert machine.file.fold() is None
+        assert machine.file.merge_wal() is None
         machine.close()
         synced = watch_fsync(monkeypatch)
         FileNote(config).keep(None)

@@ -10,10 +10,10 @@ import pytest
 
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.group.preference import (
-    PATIENCE,
-    PAUSE,
-    SHORT_REIGN,
-    STEADY,
+    HANDOVER_TIMEOUT_SECONDS,
+    PAUSE_SECONDS,
+    SHORT_TENURE_SECONDS,
+    STEADY_SECONDS,
     Preference,
     critical_zones,
     promotable,
@@ -55,7 +55,7 @@ class Member:
     def seconds_until_asked(self) -> float:
         began = self.now
         while not self.run(0.5):
-            assert self.now - began < 2 * PAUSE
+            assert self.now - began < 2 * PAUSE_SECONDS
         return self.now - began
 
 
@@ -66,7 +66,7 @@ def member() -> Member:
 
 def test_the_voter_with_the_highest_priority_is_asked_once_it_has_been_healthy_for_a_while(member: Member) -> None:
     member.reports |= {"c": {"priority": 3}, "d": {"priority": 9}}
-    assert member.run(STEADY - 1) == []
+    assert member.run(STEADY_SECONDS - 1) == []
     assert member.run(1.5) == ["c"]
 
 
@@ -76,30 +76,30 @@ def test_the_voter_with_the_highest_priority_is_asked_once_it_has_been_healthy_f
 )
 def test_no_voter_is_asked_that_is_no_better_or_not_healthy(member: Member, report: dict[str, Any]) -> None:
     member.reports["b"] |= report
-    assert member.run(5 * STEADY) == []
+    assert member.run(5 * STEADY_SECONDS) == []
 
 
 def test_a_voter_that_has_the_log_must_also_keep_up_in_applying_it(member: Member) -> None:
     member.behind = 10
-    assert member.run(5 * STEADY) == []
+    assert member.run(5 * STEADY_SECONDS) == []
     member.behind = 1
-    assert member.seconds_until_asked() == pytest.approx(STEADY, abs=3)
+    assert member.seconds_until_asked() == pytest.approx(STEADY_SECONDS, abs=3)
 
 
 def test_the_wait_begins_again_when_the_voter_was_away(member: Member) -> None:
-    member.run(STEADY - 1)
+    member.run(STEADY_SECONDS - 1)
     report = member.reports.pop("b")
     member.run(0.5)
     member.reports["b"] = report
-    assert member.seconds_until_asked() == pytest.approx(STEADY, abs=1)
+    assert member.seconds_until_asked() == pytest.approx(STEADY_SECONDS, abs=1)
 
 
 def test_short_reigns_double_the_wait_up_to_an_hour_and_a_long_one_resets_it(member: Member) -> None:
     for wait in (60, 120, 240, 480, 960, 1920, 3600, 3600):
         member.reign("b", 5)
         assert member.seconds_until_asked() == pytest.approx(wait, abs=1)
-    member.reign("b", SHORT_REIGN + 1)
-    assert member.seconds_until_asked() <= STEADY
+    member.reign("b", SHORT_TENURE_SECONDS + 1)
+    assert member.seconds_until_asked() <= STEADY_SECONDS
 
 
 def test_handovers_that_fail_become_rarer(member: Member) -> None:
@@ -107,18 +107,18 @@ def test_handovers_that_fail_become_rarer(member: Member) -> None:
 
 
 def test_a_transaction_at_work_delays_the_handover_for_a_limited_time(member: Member) -> None:
-    assert member.run(STEADY + PATIENCE - 1, at_work=True) == []
+    assert member.run(STEADY_SECONDS + HANDOVER_TIMEOUT_SECONDS - 1, at_work=True) == []
     assert member.run(2, at_work=True) == ["b"]
 
 
 def test_nobody_is_asked_before_the_group_uses_the_protocol_of_priorities(member: Member) -> None:
-    assert member.run(2 * STEADY, protocol=3) == []
+    assert member.run(2 * STEADY_SECONDS, protocol=3) == []
     assert member.run(0.5) == ["b"]
 
 
 def test_a_transfer_suspends_priorities_for_an_hour(member: Member) -> None:
     member.preference.pause()
-    assert member.seconds_until_asked() == pytest.approx(PAUSE, abs=1)
+    assert member.seconds_until_asked() == pytest.approx(PAUSE_SECONDS, abs=1)
 
 
 def test_a_pause_is_taken_over_from_others_and_its_echo_does_not_extend_it(member: Member) -> None:
@@ -137,30 +137,30 @@ def test_after_a_transfer_priority_0_stays_unless_its_process_will_end_or_it_is_
     reluctant: bool, sound: bool, stays: bool
 ) -> None:
     tiny, willing = Member(priority=0, reluctant=reluctant).preference, frozenset("b")
-    assert tiny.heirs(willing, sound=sound) == willing
+    assert tiny.successors(willing, sound=sound) == willing
     tiny.pause()
-    assert tiny.heirs(willing, sound=sound) == (frozenset() if stays else willing)
+    assert tiny.successors(willing, sound=sound) == (frozenset() if stays else willing)
 
 
 def test_a_voter_must_have_reached_every_voter_that_the_leader_reaches_for_the_whole_wait(member: Member) -> None:
     """The learner d does not count, and makes up for no voter."""
     member.reports |= {"b": {"priority": 2, "reaches": ["a", "d"]}, "d": {}}
-    assert member.run(5 * STEADY) == []
+    assert member.run(5 * STEADY_SECONDS) == []
     member.reports["b"]["reaches"] = ["a", "c"]
-    assert member.seconds_until_asked() == pytest.approx(STEADY, abs=1)
+    assert member.seconds_until_asked() == pytest.approx(STEADY_SECONDS, abs=1)
 
 
 def test_a_voter_that_nobody_reaches_prevents_no_handover(member: Member) -> None:
     member.reports = {"b": {"priority": 2, "reaches": ["a"]}}
-    assert member.run(STEADY + 1) == ["b"]
+    assert member.run(STEADY_SECONDS + 1) == ["b"]
 
 
 def test_only_an_unsound_leader_gives_way_to_a_voter_that_reaches_less() -> None:
     tiny, willing = Member(priority=0), frozenset("bc")
     tiny.reports = {"b": {"reaches": ["a"]}, "c": {"reaches": ["a"]}}
-    assert tiny.run(2 * STEADY) == []
-    assert tiny.preference.heirs(willing, sound=True) == frozenset()
-    assert tiny.preference.heirs(willing, sound=False) == willing
+    assert tiny.run(2 * STEADY_SECONDS) == []
+    assert tiny.preference.successors(willing, sound=True) == frozenset()
+    assert tiny.preference.successors(willing, sound=False) == willing
 
 
 def following(site_leader: str | None, **options: Any) -> Member:
@@ -179,14 +179,14 @@ def test_a_following_cluster_goes_to_the_sites_leader_whatever_the_priorities(re
 
 @pytest.mark.parametrize("site_leader", ["a", None])
 def test_a_following_cluster_ignores_its_own_priorities(site_leader: str | None) -> None:
-    assert following(site_leader).run(5 * STEADY) == []
+    assert following(site_leader).run(5 * STEADY_SECONDS) == []
 
 
 def test_priority_0_keeps_a_following_cluster_only_while_it_leads_the_site() -> None:
     for site_leader, heirs in (("a", ""), ("b", "bc")):
         tiny = following(site_leader, priority=0)
         tiny.run(0.5)
-        assert tiny.preference.heirs(frozenset("bc"), sound=True) == frozenset(heirs)
+        assert tiny.preference.successors(frozenset("bc"), sound=True) == frozenset(heirs)
 
 
 @pytest.mark.parametrize(
@@ -197,7 +197,7 @@ def test_a_following_cluster_skips_a_sites_leader_that_is_unfit_or_of_an_older_r
 ) -> None:
     member = following("c")
     member.reports["c"] |= report
-    assert member.run(5 * STEADY) == []
+    assert member.run(5 * STEADY_SECONDS) == []
 
 
 @pytest.mark.parametrize(("site_leader", "asked"), [(None, ["b"]), ("c", ["b"]), ("a", [])])
@@ -206,7 +206,7 @@ def test_a_following_leader_that_is_cut_off_from_the_sites_hands_over_also_after
 ) -> None:
     member = following(site_leader)
     member.preference.pause()
-    assert member.run(STEADY) == []
+    assert member.run(STEADY_SECONDS) == []
     del member.reports["c"]
     assert member.run(2) == []
     assert member.run(2) == asked

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.node.protocol import Protocol, in_words
+from django_raftsqlite.node.protocol import Protocol, describe_blockers
 from django_raftsqlite.raft.config import RaftView
 from django_raftsqlite.raft.members import Members
 
@@ -121,6 +121,6 @@ def test_who_is_waited_for_is_told() -> None:
         "speaks": [1, 2],
         "waits_for": ["b:1 speaks 1 at most", "c:1 has not been heard from"],
     }
-    assert in_words(leader.protocol.lacking(1)) == []
+    assert describe_blockers(leader.protocol.blockers(1)) == []
     leader.used = 2
     assert leader.protocol.status()["waits_for"] == []

@@ -24,7 +24,7 @@ class Member:
 
     def write(self, index):
         done = []
-        self.receipts.ask(index, done.append)
+        self.receipts.request(index, done.append)
         self.deliver()
         return done
 

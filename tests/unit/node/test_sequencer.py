@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from django_raftsqlite.node.group.sequencer import MAX_BATCH_ITEMS, RUN, Lease, Sequencer, Write
+from django_raftsqlite.node.group.sequencer import MAX_BATCH_ITEMS, RUN_SECONDS, Lease, Sequencer, Write
 from django_raftsqlite.sqlite.entry import Item, ItemKind
 
 FOREVER = float("inf")
@@ -96,7 +96,7 @@ def test_a_holders_node_is_told_once_that_others_wait_and_for_how_long_it_may_go
     sequencer.submit(write("waits"))
     told = sequencer.wanted(0.0)
     assert told is not None and told.id == b"L1"
-    assert told.run(0.0) == RUN and told.run(RUN) == 0.0
+    assert told.run(0.0) == RUN_SECONDS and told.run(RUN_SECONDS) == 0.0
     assert sequencer.wanted(0.0) is None
 
 
@@ -377,7 +377,7 @@ def test_for_locks_a_node_gives_the_lease_back_but_ends_no_transaction() -> None
     assert sequencer.wanted(0.0) is None
     sequencer.submit(write("waits"))
     told = sequencer.wanted(0.0)
-    assert told is not None and told.run(0.0) == RUN
+    assert told is not None and told.run(0.0) == RUN_SECONDS
     assert sequencer.wanted(0.0) is None
 
 

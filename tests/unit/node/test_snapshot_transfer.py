@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from django_raftsqlite.node.log import snapshot_target
-from django_raftsqlite.node.log.snapshot_source import KEPT, PART, RETRY, TAKEN_KEPT, SnapshotSource
-from django_raftsqlite.node.log.snapshot_target import GIVE_UP, SnapshotTarget
+from django_raftsqlite.node.log.snapshot_source import KEEP_SECONDS, KEEP_TAKEN_SECONDS, PART, RETRY, SnapshotSource
+from django_raftsqlite.node.log.snapshot_target import SOURCE_TIMEOUT_SECONDS, SnapshotTarget
 from django_raftsqlite.node.messages import Message
 from django_raftsqlite.node.threads import Worker
 from django_raftsqlite.raft.config import RaftView
@@ -338,7 +338,7 @@ def test_half_a_copy_is_kept_until_the_member_gets_as_far_by_the_log(make, resta
         world.targets["member0"].close()
         world.start("member0")
     world.applied["member0"] = world.index - 1
-    world.run(GIVE_UP + 1)
+    world.run(SOURCE_TIMEOUT_SECONDS + 1)
     assert list((world.folder / "member0").iterdir())
     world.applied["member0"] = world.index
     world.run(1)
@@ -441,9 +441,9 @@ def test_a_copy_that_nobody_asks_for_is_dropped_after_a_while(make: Callable[...
     world = make(size=100 * PART, rate=20 * PART)
     world.run_until(lambda: world.targets["member0"].received_bytes > 10 * PART)
     world.cut()
-    world.run(KEPT / 2)
+    world.run(KEEP_SECONDS / 2)
     assert world.source.needed is not None
-    world.run(KEPT / 2 + 1)
+    world.run(KEEP_SECONDS / 2 + 1)
     assert world.source.needed is None
     assert not list((world.folder / "leader").iterdir())
     world.linked = True
@@ -455,7 +455,7 @@ def test_a_copy_that_all_have_who_asked_for_it_holds_nothing_any_more(make: Call
     """Neither the log nor the disk, after a moment in which another member may ask for it."""
     world = make(count=2)
     world.run_until(lambda: len(world.installed) == 2)
-    world.run(TAKEN_KEPT + 0.5)
+    world.run(KEEP_TAKEN_SECONDS + 0.5)
     assert world.source.needed is None
     assert not list((world.folder / "leader").iterdir())
     assert world.made == 1
@@ -478,7 +478,7 @@ def test_a_transfer_that_stands_still_is_given_up_and_what_is_here_is_kept(make:
     world = make(size=100 * PART, rate=20 * PART)
     world.run_until(lambda: world.targets["member0"].received_bytes > 10 * PART)
     world.cut()
-    world.run(GIVE_UP + 1)
+    world.run(SOURCE_TIMEOUT_SECONDS + 1)
     assert world.targets["member0"].status() is None
     world.linked = True
     world.run_until(lambda: world.installed)
@@ -546,7 +546,7 @@ def test_a_member_that_never_takes_its_copy_costs_less_and_less(make: Callable[.
     """Its disk is full, say: the leader does not fill its own with a copy after the other."""
     world = make()
     world.intercept = lambda message: None if message["type"] == "node.snapshot_offer" else message
-    world.run(40 * KEPT)
+    world.run(40 * KEEP_SECONDS)
     assert world.made <= 9
     world.intercept = lambda message: message
     world.run_until(lambda: world.installed, 3700)

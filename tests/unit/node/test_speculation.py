@@ -79,7 +79,9 @@ class Lane:
 
 @pytest.fixture
 def lane(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Lane]:
-    monkeypatch.setattr("django_raftsqlite.node.apply.speculation.MOST_WORK", math.inf)  # the machine may stand still
+    monkeypatch.setattr(
+        "django_raftsqlite.node.apply.speculation.MAX_WORK_SECONDS", math.inf
+    )  # the machine may stand still
     lane = Lane(tmp_path / "db.sqlite3")
     yield lane
     lane.close()

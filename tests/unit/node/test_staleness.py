@@ -20,7 +20,7 @@ class Node:
         self.staleness = Staleness(self.applied)
 
     def asks(self) -> None:
-        self.staleness.asked()
+        self.staleness.request_sent()
 
     def hears(self, index: int) -> None:
         self.staleness.answered(index)

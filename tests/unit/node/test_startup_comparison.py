@@ -7,7 +7,11 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.node.integrity.startup_comparison import ORDER_EVERY, PATIENCE, StartupComparison
+from django_raftsqlite.node.integrity.startup_comparison import (
+    ORDER_INTERVAL_SECONDS,
+    RESULT_TIMEOUT_SECONDS,
+    StartupComparison,
+)
 from django_raftsqlite.raft.config import RaftView
 from django_raftsqlite.raft.members import Members
 from tests.support.clocks import set_time
@@ -30,7 +34,7 @@ class Node:
             note,
             self.verification,  # type: ignore[arg-type]
             host=self,
-            trust=SimpleNamespace(undecided=lambda member, _reason, _index: self.undecided.append(member)),
+            file_health=SimpleNamespace(undecided=lambda member, _reason, _index: self.undecided.append(member)),
         )
         self.view = RaftView(
             "follower", 1, "b", 0, 0, frozenset(), {}, members=Members.founders(list(members) if members else ["a"])
@@ -63,11 +67,11 @@ def test_a_verification_is_ordered_until_one_begins() -> None:
     for _ in range(3):
         node.tick()
     assert node.ordered == 1
-    node.now += ORDER_EVERY
+    node.now += ORDER_INTERVAL_SECONDS
     node.tick()
     assert node.ordered == 2
     node.verification.latest = {"id": b"1", "digest": None}
-    node.now += ORDER_EVERY
+    node.now += ORDER_INTERVAL_SECONDS
     node.tick()
     assert node.ordered == 2 and node.touched
 
@@ -113,6 +117,6 @@ def test_one_members_word_does_not_count_before_the_others_have_had_time_to_answ
     node = Node("abc")
     node.tick(a="right", b="damaged", c="")
     assert not node.accused
-    node.now += PATIENCE
+    node.now += RESULT_TIMEOUT_SECONDS
     node.tick(a="right", b="damaged", c="right" if answers else "")
     assert (node.touched is None, bool(node.accused)) == (answers, not answers)

@@ -237,7 +237,7 @@ def test_a_log_that_knows_of_nothing_meets_a_group_under_another_id() -> None:
     fresh, old = identity(HIGH, cluster=b"d" * 16, fresh=True, member=b"1" * 16), identity(LOW, member=b"2" * 16)
     dialer, acceptor = Handshake(fresh, dial=LOW), Handshake(old)
     shake(dialer, acceptor)
-    assert (dialer.same_group, acceptor.same_group) == (False, False)
+    assert (dialer.same_cluster, acceptor.same_cluster) == (False, False)
     assert (dialer.member, acceptor.member) == (b"2" * 16, b"1" * 16)
     both_fresh = Handshake(replace(fresh, cluster=b"d" * 16), dial=LOW).start()
     with pytest.raises(HandshakeError, match="another cluster"):

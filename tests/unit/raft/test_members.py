@@ -7,7 +7,7 @@ import itertools
 import msgpack
 import pytest
 
-from django_raftsqlite.raft.members import MOST, ChangeRefused, Member, Members, Role, check_address
+from django_raftsqlite.raft.members import MAX_MEMBERS, ChangeRefused, Member, Members, Role, check_address
 from django_raftsqlite.raft.membership import CatchUp, admitted, check, unbound
 
 ONE, TWO = b"1" * 16, b"2" * 16
@@ -91,7 +91,7 @@ def test_a_configuration_is_read_as_it_was_written() -> None:
         [["b", "voter", ONE], ["a", "voter", TWO]],
         [["a", "voter", ONE], ["a", "voter", TWO]],
         [["a", "voter"]],
-        [[f"{n:03}", "voter", ONE] for n in range(MOST + 1)],
+        [[f"{n:03}", "voter", ONE] for n in range(MAX_MEMBERS + 1)],
         5,
     ],
 )

@@ -8,7 +8,7 @@ import apsw
 
 from django_raftsqlite.raft import log as raft_log
 from django_raftsqlite.raft.log import RaftLog
-from django_raftsqlite.raft.motions import Motion, Step, Verdict, commit_to_tell, encode_motion, verdicts
+from django_raftsqlite.raft.motions import Motion, Step, Verdict, commit_index_for_follower, encode_motion, verdicts
 
 PROPOSED, CARRIED = Motion(7, Step.PROPOSED, 5, b"x"), Motion(9, Step.CARRIED, 5, b"x")
 
@@ -23,7 +23,7 @@ def test_an_entry_is_held_until_the_end_of_its_proposal_is_committed():
 
 
 def test_a_follower_hears_of_the_commit_only_with_all_motions():
-    assert [commit_to_tell([PROPOSED, CARRIED], 12, held) for held in (5, 8, 9)] == [4, 4, 12]
+    assert [commit_index_for_follower([PROPOSED, CARRIED], 12, held) for held in (5, 8, 9)] == [4, 4, 12]
 
 
 def test_motions_outlive_a_restart_and_go_with_their_entries(tmp_path):

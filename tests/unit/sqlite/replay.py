@@ -101,7 +101,7 @@ class Replica:
         self.path = path
         self.registrars = tuple(registrars)
         self.durable = durable
-        self.machine = StateMachine(path, self.registrars, durable=durable, speaks=speaks)
+        self.machine = StateMachine(path, self.registrars, durable=durable, supported=speaks)
         self.sequence = 0
 
     def apply(self, *items: Item, time: int = CLOCK, solo: bool = False) -> list[Outcome]:

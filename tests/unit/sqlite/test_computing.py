@@ -166,9 +166,9 @@ def test_what_a_schema_has_the_c_library_compute_is_found(definition: str, borro
     connection = apsw.Connection(":memory:")
     connection.create_scalar_function("cot", abs, 1, deterministic=True)
     connection.execute("CREATE TABLE t(a)")
-    assert computing.borrowed(connection) == set()
+    assert computing.c_functions_of_schema(connection) == set()
     connection.execute(definition)
-    assert computing.borrowed(connection) == borrowed
+    assert computing.c_functions_of_schema(connection) == borrowed
 
 
 @pytest.mark.parametrize(
@@ -188,4 +188,4 @@ def test_what_a_write_has_the_c_library_compute_is_found(
     sql: str, parameters: Parameters, borrowed: set[str]
 ) -> None:
     """In its text, or by a parameter that says how a date is meant."""
-    assert computing.borrowed_by(sql, parameters) == borrowed
+    assert computing.c_functions_of_statement(sql, parameters) == borrowed

@@ -206,13 +206,13 @@ def test_a_child_that_inherited_a_mutex_says_so_in_place_of_hanging(
         with pytest.raises(OperationalError, match="forked at a moment"):
             open_reader(path, ())
 
-    monkeypatch.setattr(forking, "MUTEX_PATIENCE", 0.1)
+    monkeypatch.setattr(forking, "MUTEX_TIMEOUT_SECONDS", 0.1)
     monkeypatch.setattr(forking, "UnhookedConnection", Stuck)
     in_child(check)
 
 
 def test_a_fork_does_not_wait_for_ever_for_a_thread_that_opens(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(forking, "OPENING_PATIENCE", 0.1)
+    monkeypatch.setattr(forking, "OPEN_TIMEOUT_SECONDS", 0.1)
     held, enough = threading.Event(), threading.Event()
 
     def hold() -> None:

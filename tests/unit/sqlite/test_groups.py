@@ -13,7 +13,7 @@ import pytest
 
 from django_raftsqlite.sqlite.connections import TimeLimit
 from django_raftsqlite.sqlite.entry import NEWEST, Item, RequestId
-from django_raftsqlite.sqlite.errors import NodeFault, NotInGroup
+from django_raftsqlite.sqlite.errors import NodeFault, NotBatchable
 from django_raftsqlite.sqlite.locks import LockAction, LockRequest, SentLockRequest
 from django_raftsqlite.sqlite.machine import StateMachine
 from django_raftsqlite.sqlite.transactions import TransactionLost
@@ -69,7 +69,7 @@ def test_any_grouping_of_any_log_gives_the_same(make_replica: Callable[..., Repl
     while log:
         steps = []
         try:
-            with grouped.machine.group(), suppress(NotInGroup):
+            with grouped.machine.batch(), suppress(NotBatchable):
                 for data in log[: chance.randint(2, 9)]:
                     steps.append(step(grouped.machine, data))
                     assert grouped.machine.applied_index == single.machine.applied_index, "it is not committed yet"
@@ -89,7 +89,7 @@ def test_a_fault_undoes_the_whole_group_and_its_requests_are_executed_later(
 ) -> None:
     replica = make_replica(TABLE)
     before, entry = tables(replica.path), encoded(replica.next("INSERT INTO t(a) VALUES (1)"))
-    with pytest.raises(OSError, match="full"), replica.machine.group():
+    with pytest.raises(OSError, match="full"), replica.machine.batch():
         step(replica.machine, entry)
         raise OSError("full")
     assert tables(replica.path) == before
@@ -99,14 +99,14 @@ def test_a_fault_undoes_the_whole_group_and_its_requests_are_executed_later(
 
 def test_a_database_with_a_search_index_applies_each_entry_alone(make_replica: Callable[..., Replica]) -> None:
     replica = make_replica("CREATE VIRTUAL TABLE ft USING fts5(x)")
-    with pytest.raises(NotInGroup), replica.machine.group():
+    with pytest.raises(NotBatchable), replica.machine.batch():
         step(replica.machine, encoded(replica.next("INSERT INTO ft VALUES ('word')")))
 
 
 def test_a_largest_rowid_that_was_undone_with_its_group_is_forgotten(make_replica: Callable[..., Replica]) -> None:
     replica = make_replica("CREATE TABLE t(id INTEGER PRIMARY KEY)")
     log = [encoded(replica.next(("INSERT INTO t VALUES (?)", [rowid]))) for rowid in (None, 2**63 - 1, 7)]
-    with pytest.raises(OSError, match="full"), replica.machine.group():
+    with pytest.raises(OSError, match="full"), replica.machine.batch():
         first = [step(replica.machine, data) for data in log]
         raise OSError("full")
     assert [step(replica.machine, data) for data in log] == first
@@ -138,7 +138,7 @@ def test_a_brief_group_that_is_interrupted_at_any_step_leaves_no_trace(
     for steps in count():  # round 0 is not interrupted: it fills the caches, so all others take the same steps
         left, log = steps, [create(-1), create(1), create(-1, ignore_check_constraints=1), create(2)]
         try:
-            with grouped.machine.group(brief=True):
+            with grouped.machine.batch(brief=True):
                 found = [step(grouped.machine, data) for data in log]
         except (apsw.InterruptError, NodeFault):
             found = [step(grouped.machine, data) for data in log]

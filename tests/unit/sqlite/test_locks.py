@@ -22,7 +22,7 @@ from django_raftsqlite.sqlite.entry import (
     Transaction,
     encode_entry,
 )
-from django_raftsqlite.sqlite.locks import LONGEST_STEP, NEW_LINEAGE, LockAction, LockRequest, SentLockRequest
+from django_raftsqlite.sqlite.locks import MAX_STEP_MS, NEW_LINEAGE, LockAction, LockRequest, SentLockRequest
 from django_raftsqlite.sqlite.parts import Part, encode_part, encode_pieces
 from django_raftsqlite.sqlite.restoring import prepare, send_file
 from django_raftsqlite.sqlite.wellformed import check_item
@@ -44,18 +44,18 @@ class Group:
         self.time = CLOCK
         replica.apply(use_protocol(3), time=self.time)
 
-    def wish(self, act: LockAction, owner: str, name: str = "a", lease: int = LEASE) -> Item:
+    def lock_request(self, act: LockAction, owner: str, name: str = "a", lease: int = LEASE) -> Item:
         self.replica.sequence += 1
         wish = LockRequest(act, name, owner.encode().ljust(16), lease, owner)
         return Item(*SentLockRequest(wish).named(RequestId(ORIGIN, self.replica.sequence), self.replica.sequence))
 
     def ask(self, act: LockAction, owner: str, name: str = "a", lease: int = LEASE) -> int:
         """The token that a process has after it has asked; 0 for none."""
-        (outcome,) = self.replica.apply(self.wish(act, owner, name, lease), time=self.time)
+        (outcome,) = self.replica.apply(self.lock_request(act, owner, name, lease), time=self.time)
         assert outcome.result is not None, outcome
         return int(outcome.result.rows[0][0])  # type: ignore[arg-type]
 
-    def pass_by(self, milliseconds: int, *, each: int = 100) -> None:
+    def record(self, milliseconds: int, *, each: int = 100) -> None:
         """The log lives on, with an entry every ``each`` ms."""
         for _ in range(0, milliseconds, each):
             self.time += each
@@ -103,11 +103,11 @@ def test_who_would_not_wait_has_no_place_in_the_line(group: Group) -> None:
 
 def test_a_lease_ends_and_a_renewal_does_not_bring_it_back(group: Group) -> None:
     token = group.ask(LockAction.TAKE, "first")
-    group.pass_by(LEASE - 100)
+    group.record(LEASE - 100)
     assert group.ask(LockAction.RENEW, "first") == token
-    group.pass_by(LEASE - 100)
+    group.record(LEASE - 100)
     assert group.ask(LockAction.TRY, "other") == 0
-    group.pass_by(100)
+    group.record(100)
     assert group.ask(LockAction.RENEW, "first") == 0
     assert group.ask(LockAction.TRY, "other") > token
 
@@ -119,7 +119,7 @@ def test_a_place_in_the_line_is_a_lease_too(group: Group) -> None:
     group.ask(LockAction.TAKE, "waits", lease=2 * LEASE)
     group.ask(LockAction.RELEASE, "first")
     assert group.ask(LockAction.TAKE, "waits", lease=2 * LEASE) == 0
-    group.pass_by(LEASE)
+    group.record(LEASE)
     assert group.ask(LockAction.TAKE, "waits") > 0
 
 
@@ -130,14 +130,14 @@ def test_a_lock_outlives_any_time_in_which_nothing_enters_the_log(group: Group) 
     assert group.ask(LockAction.TRY, "other") == 0
     assert group.ask(LockAction.RENEW, "first") == token
     group.time += 600_000
-    group.pass_by(LEASE - LONGEST_STEP - 100)
+    group.record(LEASE - MAX_STEP_MS - 100)
     assert group.ask(LockAction.RENEW, "first") == token
 
 
 def test_a_write_under_a_lock_that_was_lost_leaves_nothing(group: Group) -> None:
     fence = Fence("a", group.ask(LockAction.TAKE, "first"))
     assert group.write("INSERT INTO t VALUES (1)", fence).status is Status.DONE
-    group.pass_by(LEASE)
+    group.record(LEASE)
     over = group.write("INSERT INTO t VALUES (2)", fence)
     assert (over.status, "its lease is over" in over.message) == (Status.FENCED, True), "nobody else took it"
     other = Fence("a", group.ask(LockAction.TAKE, "other"))
@@ -230,11 +230,11 @@ def test_locks_survive_a_restart(group: Group) -> None:
 def test_there_is_a_limit_which_locks_that_are_over_do_not_count(
     group: Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(locks, "MOST", 3)
+    monkeypatch.setattr(locks, "MAX_CLAIMS", 3)
     assert all(group.ask(LockAction.TAKE, "first", name) for name in "abc")
-    (refused,) = group.replica.apply(group.wish(LockAction.TAKE, "first", "d"), time=group.time)
+    (refused,) = group.replica.apply(group.lock_request(LockAction.TAKE, "first", "d"), time=group.time)
     assert (refused.status, refused.message) == (Status.ERROR, "there are 3 locks already")
-    group.pass_by(LEASE)
+    group.record(LEASE)
     assert group.ask(LockAction.TAKE, "first", "d") > 0
     assert group.replica.rows("SELECT name FROM _raftsqlite_lock") == [("d",)]
 
@@ -262,7 +262,7 @@ def test_nodes_agree_however_the_entries_were_batched(make_replica: Make) -> Non
         items, asked = [], []
         for _ in range(chance.randint(1, 5)):
             asked.append((chance.choice(list(LockAction)), chance.choice("xyz"), chance.choice("ab")))
-            items.append(one.wish(*asked[-1]))
+            items.append(one.lock_request(*asked[-1]))
         outcomes = one.replica.apply(*items, time=one.time)
         for each, outcome, (_, owner, name) in zip(items, outcomes, asked, strict=True):
             other.replica.apply(each, time=one.time)

@@ -589,14 +589,14 @@ class TestStateBetweenTransactions:
     def test_it_knows_what_schema_and_writes_have_the_c_library_compute(self, make_replica: Make) -> None:
         """What the schema asks for is forgotten with its definition."""
         replica = make_replica(TABLE)
-        assert replica.machine.borrowed == replica.machine.borrowed_by_writes == set()
+        assert replica.machine.c_functions == replica.machine.c_functions_of_writes == set()
         replica.done("CREATE TABLE u(a, b AS (sin(a)))")
         replica.done("UPDATE t SET b = exp(a)")
-        assert replica.machine.borrowed_by_writes == {"exp"}
+        assert replica.machine.c_functions_of_writes == {"exp"}
         replica.restart()
-        assert replica.machine.borrowed == {"sin"}
+        assert replica.machine.c_functions == {"sin"}
         replica.done("DROP TABLE u")
-        assert replica.machine.borrowed == set()
+        assert replica.machine.c_functions == set()
 
     @pytest.mark.parametrize("fate", ["error", "or rollback"])
     def test_statistics_of_an_undone_transaction_are_forgotten(self, make_replica: Make, fate: str) -> None:

@@ -41,7 +41,7 @@ texts = st.one_of(st.text("abé \n", max_size=12), st.integers(0, 40).map(lambda
 @pytest.fixture
 def elsewhere(monkeypatch: pytest.MonkeyPatch) -> None:
     """Everything is searched in the other process."""
-    monkeypatch.setattr(patterns, "_STEPS", -1.0)
+    monkeypatch.setattr(patterns, "_FAST_STEPS", -1.0)
 
 
 def found(search: Callable[[object, object], object], pattern: object, text: object) -> object:
@@ -63,7 +63,7 @@ def test_the_other_process_gives_the_same_answers(pattern: str, text: str) -> No
 @settings(max_examples=300)
 def test_what_is_searched_here_comes_to_an_end(pattern: str, text: str) -> None:
     """Tried in the other process, with a hundred times what it should take."""
-    if patterns._price(pattern).of(text) <= patterns._STEPS:
+    if patterns._price(pattern).of(text) <= patterns._FAST_STEPS:
         process = patterns._take()
         assert process.search(pattern, text, 20.0) in {True, False}
 
@@ -123,7 +123,7 @@ def test_a_forked_child_has_processes_of_its_own() -> None:
 class TestApply:
     @pytest.fixture
     def replica(self, make_replica: Callable[..., Replica], monkeypatch: pytest.MonkeyPatch) -> Iterator[Replica]:
-        monkeypatch.setattr(functions, "APPLY_LIMIT", 0.5)
+        monkeypatch.setattr(functions, "APPLY_TIMEOUT_SECONDS", 0.5)
         return make_replica("CREATE TABLE t(a)", f"INSERT INTO t VALUES ('{TEXT}')", registrars=(register,))
 
     def test_the_limit_never_gives_a_result(self, replica: Replica) -> None:

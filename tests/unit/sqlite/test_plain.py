@@ -34,7 +34,7 @@ def is_plain(
 ) -> bool:
     reader = open_reader(Path(replica.machine.path), (registrar,))
     try:
-        return KnownSchema().get(lambda: reader).is_plain(sql, classify(reader, sql), parameters)
+        return KnownSchema().get(lambda: reader).is_direct(sql, classify(reader, sql), parameters)
     finally:
         reader.close()
 

@@ -17,7 +17,7 @@ import apsw
 import pytest
 
 from django_raftsqlite.sqlite.copying import Layout
-from django_raftsqlite.sqlite.recognition import find_unlike
+from django_raftsqlite.sqlite.recognition import explain_non_database
 from django_raftsqlite.sqlite.restoring import UnfitFile, prepare
 from tests.support.forks import in_child
 
@@ -107,4 +107,4 @@ def test_a_database_of_any_page_size_is_one(tmp_path: Path) -> None:
         path = tmp_path / str(size)
         with closing(sqlite3.connect(path)) as connection:
             connection.executescript(f"PRAGMA page_size = {size}; CREATE TABLE t(x)")
-        assert find_unlike(path) is None
+        assert explain_non_database(path) is None

@@ -79,33 +79,33 @@ def test_the_folder_is_the_one_that_sqlite_chooses(
 def test_the_systems_folder_is_used_where_it_has_room(database: Path, system: Path, free: Free) -> None:
     """Also where the database has more: reads that need much must not fill the disk of the database."""
     free(64, 10_000)
-    assert not room.make_use_of(database)
+    assert not room.use_best_temporary_folder(database)
     assert room.temporary_folder() == system
 
 
 def test_else_the_databases_folder_is_if_it_has_more(database: Path, system: Path, free: Free) -> None:
     free(63, 64)
-    assert room.make_use_of(database)
+    assert room.use_best_temporary_folder(database)
     assert room.temporary_folder() == folder_of_sqlite(database) == database.parent
-    assert not room.make_use_of(database), "once is enough"
+    assert not room.use_best_temporary_folder(database), "once is enough"
 
 
 def test_a_large_database_needs_as_much_as_it_has(database: Path, system: Path, free: Free) -> None:
     with database.open("wb") as file:
         file.truncate(1000 * MIB)
     free(999, 998)
-    assert not room.make_use_of(database)
-    assert f"999 MiB are free in {system}" in str(room.lacking(database))
+    assert not room.use_best_temporary_folder(database)
+    assert f"999 MiB are free in {system}" in str(room.temporary_space_warning(database))
     free(999, 1001)
-    assert room.lacking(database) is None
-    assert room.make_use_of(database)
+    assert room.temporary_space_warning(database) is None
+    assert room.use_best_temporary_folder(database)
 
 
 def test_without_any_folder_of_the_system_the_databases_is_used(
     database: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(room, "temporary_folder", lambda: None)
-    assert room.make_use_of(database)
+    assert room.use_best_temporary_folder(database)
     assert folder_of_sqlite(database) == database.parent
 
 

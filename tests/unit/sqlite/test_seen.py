@@ -11,10 +11,19 @@ import apsw
 import pytest
 
 from django_raftsqlite.sqlite.digest import Recorder
-from django_raftsqlite.sqlite.entry import NEWEST, Item, Outcome, SeenChanges, Status, Way, result_digest, with_seen
+from django_raftsqlite.sqlite.entry import (
+    NEWEST,
+    ChangeFormat,
+    Item,
+    Outcome,
+    SeenChanges,
+    Status,
+    result_digest,
+    with_seen,
+)
 from django_raftsqlite.sqlite.errors import StatementError
 from django_raftsqlite.sqlite.scratch import Scratch
-from django_raftsqlite.sqlite.transactions import MOST_ROWS
+from django_raftsqlite.sqlite.transactions import MAX_ROWS
 
 from .replay import REGISTRARS, Replica, statement, use_protocol
 
@@ -57,7 +66,7 @@ class Author:
         return item if self.seen is None else with_seen(item, self.seen)
 
     @property
-    def way(self) -> Way | None:
+    def way(self) -> ChangeFormat | None:
         return None if self.seen is None else self.seen.way
 
 
@@ -80,7 +89,7 @@ PROGRAMS = [
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_the_same_changes_are_committed(author: Author, program: tuple[str, ...]) -> None:
     assert author.run(*program).status is Status.DONE
-    assert author.way is Way.RECORDED
+    assert author.way is ChangeFormat.RECORDED
 
 
 @pytest.mark.parametrize(
@@ -90,7 +99,7 @@ def test_the_same_changes_are_committed(author: Author, program: tuple[str, ...]
 def test_what_was_undone_makes_no_difference(author: Author, program: tuple[str, ...], undone: str) -> None:
     whole = ("SAVEPOINT s", undone, "ROLLBACK TO s", "RELEASE s", *program)
     assert author.run(*whole, sent=program).status is Status.DONE
-    assert author.way is Way.BY_ROW
+    assert author.way is ChangeFormat.BY_ROW
 
 
 @pytest.mark.parametrize("undone", [(), ("SAVEPOINT s", "DELETE FROM t", "ROLLBACK TO s")])
@@ -136,18 +145,18 @@ class TestMemory:
     def test_a_transaction_that_is_too_large_is_compared_by_its_answers(
         self, author: Author, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr("django_raftsqlite.sqlite.scratch.MOST_MEMORY", 1000)
+        monkeypatch.setattr("django_raftsqlite.sqlite.scratch.MAX_MEMORY_BYTES", 1000)
         assert author.run("UPDATE t SET a = a + 1").status is Status.DONE
-        assert author.seen == SeenChanges(Way.COUNTED, b"")
+        assert author.seen == SeenChanges(ChangeFormat.COUNTED, b"")
         assert author.replica.rows("SELECT DISTINCT a FROM t") == [(1,)]
 
-    @pytest.mark.parametrize("rows", [10, MOST_ROWS, MOST_ROWS + 1])
+    @pytest.mark.parametrize("rows", [10, MAX_ROWS, MAX_ROWS + 1])
     def test_what_a_node_has_of_it_is_nowhere_in_the_digest(
         self, make_replica: Callable[..., Replica], monkeypatch: pytest.MonkeyPatch, rows: int
     ) -> None:
         digests = set()
         for limit in (0, 1 << 40):
-            monkeypatch.setattr("django_raftsqlite.sqlite.transactions.MOST_MEMORY", limit)
+            monkeypatch.setattr("django_raftsqlite.sqlite.transactions.MAX_MEMORY_BYTES", limit)
             replica = make_replica("CREATE TABLE t(id INTEGER PRIMARY KEY, a, b)")
             replica.apply(use_protocol(NEWEST))
             replica.done(FILL.format(rows, "zeroblob(100)"))
@@ -166,8 +175,8 @@ class TestMemory:
             replica.done(FILL.format(rows, value))
             return replica.machine.digest
 
-        assert digest(MOST_ROWS, 1) != digest(MOST_ROWS, 2)
-        assert digest(MOST_ROWS + 1, 1) == digest(MOST_ROWS + 1, 2)
+        assert digest(MAX_ROWS, 1) != digest(MAX_ROWS, 2)
+        assert digest(MAX_ROWS + 1, 1) == digest(MAX_ROWS + 1, 2)
 
     def test_one_statement_does_not_record_a_whole_table(self, replica: Replica) -> None:
         replica.done("DELETE FROM t")
@@ -187,7 +196,7 @@ class TestMemory:
         recorder.start(3_000)
         for row in range(200):
             connection.execute(f"UPDATE t SET b = zeroblob(100 + {row}) WHERE id = {row % 20}")
-            recorder.look()
+            recorder.check_size()
         assert not recorder.complete
         recorder.stop()
 
@@ -208,7 +217,7 @@ def test_a_table_whose_changes_sqlite_cannot_tell_is_written_all_the_same(
     author = Author(replica)
     assert author.run("UPDATE w SET x1 = 2").status is Status.DONE
     recordable = "KEY" in table and apsw.SQLITE_VERSION_NUMBER < 3_055_000
-    assert author.way is (None if protocol == 2 else Way.RECORDED if recordable else Way.COUNTED)
+    assert author.way is (None if protocol == 2 else ChangeFormat.RECORDED if recordable else ChangeFormat.COUNTED)
     assert (
         author.run("UPDATE w SET x1 = 3", "SELECT 1 FROM nowhere", sent=("UPDATE w SET x1 = 3",)).status
         is Status.DONE
@@ -219,7 +228,9 @@ def test_a_table_whose_changes_sqlite_cannot_tell_is_written_all_the_same(
 
 def test_a_delete_of_all_rows_is_recorded_although_it_first_ran_unrecorded(author: Author, replica: Replica) -> None:
     """Otherwise only the nodes that were restarted since would commit it."""
-    large = with_seen(replica.next("DELETE FROM t", base=replica.machine.base), SeenChanges(Way.COUNTED, b""))
+    large = with_seen(
+        replica.next("DELETE FROM t", base=replica.machine.base), SeenChanges(ChangeFormat.COUNTED, b"")
+    )
     assert replica.apply(large)[0].status is Status.DONE
     replica.done(FILL.format(3, "'new'"))
     assert author.run("DELETE FROM t").status is Status.DONE

@@ -2,7 +2,16 @@
 
 from __future__ import annotations
 
-from django_raftsqlite.sqlite.entry import Entry, Item, ItemKind, RequestId, SeenChanges, Way, encode_entry, with_seen
+from django_raftsqlite.sqlite.entry import (
+    ChangeFormat,
+    Entry,
+    Item,
+    ItemKind,
+    RequestId,
+    SeenChanges,
+    encode_entry,
+    with_seen,
+)
 from django_raftsqlite.sqlite.parts import Parted, encode_parted
 from django_raftsqlite.sqlite.restoring import Restore, encode_restore
 from django_raftsqlite.sqlite.summary import RequestSummary, requests_in
@@ -16,7 +25,7 @@ def test_each_request_is_told_with_its_place_and_its_first_statement() -> None:
     items = (
         open_origin(),
         transaction(1, "UPDATE t\n   SET a = 1", "DELETE FROM t"),
-        with_seen(Item(ItemKind.PARTED_TRANSACTION, encode_parted(PARTED)), SeenChanges(Way.COUNTED, b"")),
+        with_seen(Item(ItemKind.PARTED_TRANSACTION, encode_parted(PARTED)), SeenChanges(ChangeFormat.COUNTED, b"")),
         transaction(2, "SELECT " + "1" * 1000),
     )
     first, second, third = requests_in(encode_entry(Entry(0, items)))

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import apsw
 import pytest
 
-from django_raftsqlite.sqlite.digest import MOST_MEMORY, Recorder
+from django_raftsqlite.sqlite.digest import MAX_MEMORY_BYTES, Recorder
 from django_raftsqlite.sqlite.entry import NEWEST, Status
 from django_raftsqlite.sqlite.scratch import Scratch
 
@@ -61,7 +61,7 @@ class TestOrphans:
         mend, violate = library.next(*MEND), library.next(TWO_ORPHANS)
         if grouped:
             machine, index = library.machine, library.machine.applied_index
-            with machine.group():
+            with machine.batch():
                 outcomes = [machine.apply(index + n, 1, encoded(item))[0][1] for n, item in ((1, mend), (2, violate))]
         else:
             outcomes = library.apply(mend, violate)
@@ -74,7 +74,7 @@ class TestOrphans:
         for sql in MEND:
             scratch.execute(statement(sql))
         scratch.keep()
-        scratch.put_on_top({})
+        scratch.begin_on_top({})
         scratch.execute(statement(TWO_ORPHANS))
         assert scratch.deferred_violations()
         scratch.close()
@@ -102,7 +102,7 @@ class TestLargeRows:
 
         monkeypatch.setattr(Recorder, "stop", measure_and_stop)
         assert replica.done(sql).rowcount == 120
-        assert MOST_MEMORY < max(used) < 4 * MOST_MEMORY
+        assert MAX_MEMORY_BYTES < max(used) < 4 * MAX_MEMORY_BYTES
 
     @pytest.mark.parametrize(
         ("rows", "protocol", "noticed"), [(20, NEWEST, True), (40, NEWEST, False), (40, 3, True)]

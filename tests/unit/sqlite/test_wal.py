@@ -242,7 +242,7 @@ def test_after_an_fsync_that_failed_nothing_is_written_back_before_the_wal_is_wr
         disk.broken = True
         for use in (
             machine.file.wal.write_back,
-            machine.file.fold,
+            machine.file.merge_wal,
             lambda: machine.file.empty_wal(lambda: False),
             lambda: on_disk.done("INSERT INTO t(a) VALUES (2)"),
         ):
@@ -252,7 +252,7 @@ def test_after_an_fsync_that_failed_nothing_is_written_back_before_the_wal_is_wr
         with pytest.raises(OSError, match="since an fsync"):
             machine.sync()
         assert len(codes) == 1 and not disk.holds(wal)
-        machine.file.wal.mend()
+        machine.file.wal.repair()
         assert disk.holds(wal)
         assert machine.sync() == machine.applied_index
         assert machine.file.wal.write_back()[0] == machine.file.wal.write_back()[1] > CHECKPOINT_PAGES
@@ -280,7 +280,7 @@ def test_what_the_system_has_forgotten_is_not_taken_for_what_was_written(on_disk
         file.seek(2_000_000)
         file.write(b"x")
     with pytest.raises(Damaged, match="is not what was written to it"):
-        on_disk.machine.file.wal.mend()
+        on_disk.machine.file.wal.repair()
     on_disk.restart()  # SQLite finds where the WAL ends
     assert on_disk.rows("SELECT a FROM t") == [(1,)]
     fill_wal(on_disk)

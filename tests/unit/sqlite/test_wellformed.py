@@ -10,6 +10,7 @@ import pytest
 
 from django_raftsqlite.sqlite.entry import (
     Base,
+    ChangeFormat,
     Counts,
     Fence,
     Item,
@@ -18,7 +19,6 @@ from django_raftsqlite.sqlite.entry import (
     SeenChanges,
     Statement,
     Transaction,
-    Way,
     with_seen,
 )
 from django_raftsqlite.sqlite.parts import Part, Parted, encode_part, encode_parted
@@ -51,8 +51,10 @@ PARTED = Parted(REQUEST, 1, 700_000, 2, b"h" * 32)
         (ItemKind.TRANSACTION, encode_transaction(TRANSACTION)),
         (ItemKind.PART, encode_part(Part(REQUEST, 1, 8, 0, b"data"))),
         (ItemKind.PARTED_TRANSACTION, encode_parted(PARTED)),
-        with_seen(Item(ItemKind.TRANSACTION, encode_transaction(TRANSACTION)), SeenChanges(Way.RECORDED, b"d" * 16)),
-        with_seen(Item(ItemKind.PARTED_TRANSACTION, encode_parted(PARTED)), SeenChanges(Way.COUNTED, b"")),
+        with_seen(
+            Item(ItemKind.TRANSACTION, encode_transaction(TRANSACTION)), SeenChanges(ChangeFormat.RECORDED, b"d" * 16)
+        ),
+        with_seen(Item(ItemKind.PARTED_TRANSACTION, encode_parted(PARTED)), SeenChanges(ChangeFormat.COUNTED, b"")),
     ],
 )
 def test_what_is_sent_is_well_formed_and_nothing_like_it_is(kind: ItemKind, payload: bytes) -> None:

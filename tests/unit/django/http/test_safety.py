@@ -419,7 +419,7 @@ def test_answers_are_forgotten_after_a_day(client: Client, monkeypatch: pytest.M
     client.execute("CREATE TABLE t(x)")
     insert = "INSERT INTO t VALUES(1)"
     client.post("/db/execute", insert, Idempotency_Key="old")
-    monkeypatch.setattr(repeated, "DAY", -1000)
+    monkeypatch.setattr(repeated, "DAY_MS", -1000)
     client.post("/db/execute", insert, Idempotency_Key="new")
     monkeypatch.undo()
     client.post("/db/execute", insert, Idempotency_Key="old")
@@ -491,7 +491,7 @@ def test_a_large_request_has_more_time(client: Client, monkeypatch: pytest.Monke
 
 
 def test_a_select_without_an_end_is_ended(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "LONGEST_READ", 0.1)
+    monkeypatch.setattr(limits, "MAX_READ_SECONDS", 0.1)
     (result,) = client.post("/db/query", ENDLESS.format("count(*)")).results
     assert result == {"error": "the statement was interrupted after 0.1 s"}
     monkeypatch.undo()
@@ -541,10 +541,10 @@ def test_a_key_that_is_used_after_a_quiet_weekend_is_remembered(
     """The newest entry's time is that of Friday."""
     client.execute("CREATE TABLE t(x)")
     client.post("/db/execute", "SELECT 1", Idempotency_Key="makes its table")
-    monkeypatch.setattr(ProcessNode, "log_time", lambda *_, **__: 3 * repeated.DAY)
+    monkeypatch.setattr(ProcessNode, "log_time", lambda *_, **__: 3 * repeated.DAY_MS)
     client.post("/db/execute", "INSERT INTO t VALUES(1)", Idempotency_Key="monday")
     node = open_node(node_config)
-    assert nodes.read(node, "SELECT time FROM raftsqlite_answers WHERE key = 'monday'") == [(3 * repeated.DAY,)]
+    assert nodes.read(node, "SELECT time FROM raftsqlite_answers WHERE key = 'monday'") == [(3 * repeated.DAY_MS,)]
 
 
 def test_a_queued_write_that_is_dropped_is_counted(

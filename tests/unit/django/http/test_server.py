@@ -20,7 +20,7 @@ ASK = b"GET /readyz?noleader HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
 @pytest.fixture
 def silence() -> float:
-    return wsgi.SILENCE
+    return wsgi.SILENCE_SECONDS
 
 
 @pytest.fixture
@@ -31,7 +31,7 @@ def connect(
     from waitress import wasyncore
 
     monkeypatch.setattr(wsgi, "MOST_CONNECTIONS", 4)  # the server itself has two
-    monkeypatch.setattr(wsgi, "SILENCE", silence)
+    monkeypatch.setattr(wsgi, "SILENCE_SECONDS", silence)
     server = wsgi.make_server(Api("default", node_config), "127.0.0.1", 0, loads=False)
     thread = threading.Thread(target=server.run)
     thread.start()
