@@ -18,7 +18,7 @@ class RaftSQLiteConfig(AppConfig):
 
     def ready(self) -> None:
         from .cache.backend import watch_hosted_cache  # noqa: PLC0415
-        from .management.second_terminal import use_running_cluster  # noqa: PLC0415
+        from .management.local.second_terminal import use_running_cluster  # noqa: PLC0415
         from .signals import leader_changed  # noqa: PLC0415
         from .validation import check_deployment, check_settings  # noqa: PLC0415
         from .web.serving import open_nodes_of_servers  # noqa: PLC0415 - after the settings

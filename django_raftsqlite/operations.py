@@ -14,8 +14,8 @@ from django.utils.functional import cached_property
 from django.utils.timezone import get_current_timezone
 
 from .dbapi.types import adapt
-from .sqlite.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED
 from .sqlite.entry import SQLiteValue
+from .sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED
 
 __all__ = ["DatabaseOperations"]
 

@@ -20,8 +20,8 @@ from ..node.log.archive_segments import (
     folder_of,
     parse_name,
 )
-from ..sqlite.aborts import Abort, aborts_in
 from ..sqlite.entry import ItemKind, decode_entry
+from ..sqlite.replay.aborts import Abort, aborts_in
 from .manifest import Manifest
 from .ownership import Left, Owner, OwnerDescription
 from .places import Place

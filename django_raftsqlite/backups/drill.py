@@ -14,7 +14,7 @@ from ..common import files, wording
 from ..common.clock import monotonic
 from ..node.api import NodeConfig
 from ..node.log.archive_watch import drill_note, read_drills
-from ..sqlite.connections import open_for_inspection
+from ..sqlite.determinism.connections import open_for_inspection
 from ..sqlite.tables import State, load_state
 from .archived_log import Log, upload_seconds
 from .exporting import export

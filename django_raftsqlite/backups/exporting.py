@@ -14,9 +14,9 @@ import apsw
 from ..common import files
 from ..common.unhooked import UnhookedConnection
 from ..node.api import NodeConfig
-from ..sqlite.connections import open_for_inspection
-from ..sqlite.copying import layout_of, need_space
-from ..sqlite.restoring import prepare
+from ..sqlite.determinism.connections import open_for_inspection
+from ..sqlite.file.copying import layout_of, need_space
+from ..sqlite.replay.restoring import prepare
 from ..sqlite.tables import PREFIX
 from ..sqlite.text import quoted
 from .progress import SILENT, Progress

@@ -11,11 +11,11 @@ from pathlib import Path
 import apsw
 
 from ..node.api import NodeConfig
-from ..sqlite.aborts import Abort
-from ..sqlite.copying import need_space
 from ..sqlite.entry import decode_entry
 from ..sqlite.errors import NodeFault
-from ..sqlite.machine import StateMachine
+from ..sqlite.file.copying import need_space
+from ..sqlite.replay.aborts import Abort
+from ..sqlite.replay.machine import StateMachine
 from .archived_log import End, Log, NoMoment
 from .keeping import fetch
 from .manifest import Manifest

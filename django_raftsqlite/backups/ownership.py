@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from ..node.api import NodeConfig
 from ..node.registry import open_node
-from ..sqlite.connections import open_for_inspection
+from ..sqlite.determinism.connections import open_for_inspection
 from ..sqlite.tables import (
     NO_LINEAGE,
     PREFIX,

@@ -16,8 +16,8 @@ from ..exceptions import Error
 from ..node.api import NodeConfig
 from ..node.process import ProcessNode
 from ..node.registry import open_node
-from ..sqlite.copying import SPARE_BYTES, Layout, NoSpace, layout_of, need_space
-from ..sqlite.restoring import UnfitFile, prepare
+from ..sqlite.file.copying import SPARE_BYTES, Layout, NoSpace, layout_of, need_space
+from ..sqlite.replay.restoring import UnfitFile, prepare
 from ..sqlite.tables import holds_tables
 from .archived_log import NoMoment
 from .keeping import NoBackup, fetch

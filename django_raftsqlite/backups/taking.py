@@ -28,9 +28,9 @@ from ..node.registry import open_node
 from ..node.telemetry.measures import LAST_BACKUP
 from ..signals import send_backup_finished
 from ..sqlite import forking
-from ..sqlite.connections import Connection
-from ..sqlite.copying import BYTES_AT_ONCE, NoSpace, copy_database
-from ..sqlite.functions import register
+from ..sqlite.determinism.connections import Connection
+from ..sqlite.determinism.functions import register
+from ..sqlite.file.copying import BYTES_AT_ONCE, NoSpace, copy_database
 from ..sqlite.tables import Archive, State, load_archive, load_database, load_state
 from .keeping import name_for
 from .manifest import SUFFIX, Manifest

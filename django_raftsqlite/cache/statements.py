@@ -1,7 +1,7 @@
 """The cache's table, and all that is asked of it.
 
 Times are log time (`raftsqlite_time()`), so that an entry ends on all nodes at once, whatever their clocks say. What
-writes is plain (:mod:`~..sqlite.plain`): it needs no write lease.
+writes is plain (:mod:`~..sqlite.sql.direct_writes`): it needs no write lease.
 """
 
 from __future__ import annotations

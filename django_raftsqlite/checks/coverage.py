@@ -15,7 +15,7 @@ from ..configuration import configure
 from ..configuration.following import followed_by
 from ..configuration.purposes import holds_cache, holds_files, only_caches
 from ..node.api import NodeConfig
-from ..node.members_file import is_alone
+from ..node.start.members_file import is_alone
 from ..status import aliases
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from ..common.addresses import split_address
 from ..configuration.following import FirstGroup
 from ..configuration.given import Problem
-from ..node import members_file
 from ..node.api import NodeConfig
+from ..node.start import members_file
 
 
 def wrong_offset(alias: str, node: NodeConfig) -> Problem | None:

@@ -22,13 +22,13 @@ from ..common.unhooked import UnhookedConnection
 from ..configuration import Configuration
 from ..configuration.following import followed_by
 from ..exceptions import OperationalError
-from ..node import members_file
 from ..node.api import NodeConfig
-from ..node.ownership import find_closed
-from ..sqlite.classify import Kind, classify
-from ..sqlite.computing import extensions_of
-from ..sqlite.pragmas import IGNORED
-from ..sqlite.room import temporary_folder, temporary_space_warning
+from ..node.start import members_file
+from ..node.start.ownership import find_closed
+from ..sqlite.determinism.capabilities import extensions_of
+from ..sqlite.free_space import temporary_folder, temporary_space_warning
+from ..sqlite.sql.classify import Kind, classify
+from ..sqlite.sql.pragmas import IGNORED
 from ..web.access import TOKEN_MINIMUM
 from . import certificates
 from .following import wrong_offset

@@ -14,7 +14,7 @@ from django.core.management import get_commands, load_command_class
 from ..common.addresses import is_loopback, split_address
 from ..configuration import Configuration
 from ..middleware import SessionConsistencyMiddleware
-from ..node.members_file import is_alone
+from ..node.start.members_file import is_alone
 from .caches import is_a
 from .settings import NETWORK_FILE_SYSTEMS, file_system_of
 

@@ -8,7 +8,7 @@ import stat
 from pathlib import Path
 
 from ..common.wording import kind
-from ..node.ownership import find_inaccessible_folder
+from ..node.start.ownership import find_inaccessible_folder
 from .given import Given
 from .values import DEFAULTS
 

@@ -10,11 +10,11 @@ from django.utils.module_loading import import_string
 
 from ..common.wording import kind, listed, suggest
 from ..dbapi.freshness import LEVELS, Level
-from ..sqlite.functions import Registrar
+from ..sqlite.determinism.functions import Registrar
 from .given import Given
 
 if TYPE_CHECKING:
-    from ..sqlite.functions import FunctionRegistry
+    from ..sqlite.determinism.functions import FunctionRegistry
 
 TRANSACTION_MODES = ("DEFERRED", "IMMEDIATE", "EXCLUSIVE", "CONCURRENT")
 

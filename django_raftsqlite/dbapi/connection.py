@@ -12,9 +12,9 @@ from typing import Any, TypeVar
 from ..exceptions import NotSupportedError, OperationalError, ProgrammingError
 from ..node.api import Node
 from ..sqlite import forking
+from ..sqlite.determinism.extensions import Library
+from ..sqlite.determinism.functions import COLLATION, FunctionRegistry
 from ..sqlite.entry import Fence
-from ..sqlite.extensions import Library
-from ..sqlite.functions import COLLATION, FunctionRegistry
 from . import dump
 from .cursor import Cursor
 from .executor import Executor

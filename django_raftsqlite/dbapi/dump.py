@@ -15,7 +15,7 @@ import apsw
 
 from ..common.unhooked import UnhookedConnection
 from ..exceptions import NotSupportedError
-from ..sqlite.room import best_place
+from ..sqlite.free_space import best_place
 from ..sqlite.tables import PREFIX
 from ..sqlite.text import statements
 

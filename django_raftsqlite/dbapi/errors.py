@@ -18,9 +18,9 @@ from ..exceptions import (
     OperationalError,
     ProgrammingError,
 )
-from ..sqlite.connections import Connection
+from ..sqlite.determinism.connections import Connection
 from ..sqlite.errors import StatementError, convert_error
-from ..sqlite.readers import ReaderPool
+from ..sqlite.file.readers import ReaderPool
 
 _BY_PRIMARY_CODE: dict[int, type[Error]] = {
     apsw.SQLITE_INTERNAL: InternalError,

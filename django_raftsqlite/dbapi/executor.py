@@ -21,15 +21,15 @@ from ..exceptions import (
     TransactionConflict,
 )
 from ..node.api import Allowance, LeaseLost, Node
-from ..sqlite import pragmas
-from ..sqlite.classify import Classified, Kind, classify, may_count, names_private
-from ..sqlite.computing import c_functions_of_statement
+from ..sqlite.determinism.capabilities import c_functions_of_statement
 from ..sqlite.entry import COUNTS_SINCE, Counts, Fence, Parameters, Result, Statement
 from ..sqlite.errors import StatementError
-from ..sqlite.plain import Schema
+from ..sqlite.sql import pragmas
+from ..sqlite.sql.classify import Classified, Kind, classify, may_count, names_private
+from ..sqlite.sql.direct_writes import Schema
 from ..sqlite.tables import read_protocol
 from ..sqlite.text import DEFINING, DML, has_from, statements, traits
-from .alike import refuse_if_members_differ
+from .capabilities import refuse_if_members_differ
 from .concurrent import ConcurrentTransaction
 from .counting import Counting, Inserted
 from .errors import from_reader, from_statement, operational

@@ -14,9 +14,9 @@ from typing import Any, Final
 import apsw
 
 from ..exceptions import NotSupportedError
-from ..sqlite.extensions import Library, wording
-from ..sqlite.functions import COLLATION, FunctionRegistry
-from ..sqlite.names import (
+from ..sqlite.determinism.extensions import Library, wording
+from ..sqlite.determinism.functions import COLLATION, FunctionRegistry
+from ..sqlite.determinism.names import (
     Names,
     Registration,
     SchemaUses,

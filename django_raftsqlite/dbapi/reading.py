@@ -14,12 +14,13 @@ from typing import Any, Protocol, TypeVar
 import apsw
 
 from ..common.clock import monotonic
-from ..sqlite import clock, forking
-from ..sqlite.connections import Connection, Snapshot
+from ..sqlite import forking
+from ..sqlite.determinism import clock
+from ..sqlite.determinism.connections import Connection, Snapshot
 from ..sqlite.entry import Row
-from ..sqlite.execution import describe
-from ..sqlite.plain import Schema
-from ..sqlite.readers import ReaderPool
+from ..sqlite.file.readers import ReaderPool
+from ..sqlite.replay.execution import describe
+from ..sqlite.sql.direct_writes import Schema
 from .counting import Inserted
 from .errors import from_reader, operational
 from .script import Read

@@ -16,10 +16,10 @@ from ..dbapi.freshness import LOCAL, Freshness, SeenState
 from ..node.api import Availability, Ended, NodeConfig
 from ..node.status_types import NodeStatus
 from ..node.telemetry.clocks import uptime
-from ..sqlite.connections import Connection as SQLiteConnection
+from ..sqlite.determinism.connections import Connection as SQLiteConnection
 from ..sqlite.entry import Fence, Result, Row, SQLiteValue
 from ..sqlite.forking import keep_for_ever
-from ..sqlite.locks import LONGEST_NAME, MAX_LEASE_MS
+from ..sqlite.replay.locks import LONGEST_NAME, MAX_LEASE_MS
 from ..sqlite.tables import PREFIX
 from .access import Gateway, Position, gateway
 from .files import DatabaseFile

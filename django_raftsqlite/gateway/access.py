@@ -24,9 +24,9 @@ from ..node.process import ProcessNode
 from ..node.registry import attach_node, find_node, open_node
 from ..node.status_types import NodeStatus
 from ..sqlite import forking
-from ..sqlite.connections import Connection as SQLiteConnection
-from ..sqlite.copying import copy_database
+from ..sqlite.determinism.connections import Connection as SQLiteConnection
 from ..sqlite.entry import GROUPS_SINCE
+from ..sqlite.file.copying import copy_database
 from ..sqlite.tables import load_state, read_base, read_protocol
 from . import batches, locks
 from .connections import require_node
@@ -135,7 +135,7 @@ class Gateway:
         return self.file
 
     def copy_to(self, path: Path) -> None:
-        """Write a copy of the database into a new file. Raises what :func:`~..sqlite.copying.copy_database` does."""
+        """Write a copy of the database into a new file. Raises what :func:`~..sqlite.file.copying.copy_database` does."""
         self._node.readers.permit()
         copy_database(self.config.name, path, self.config.mode, lambda: None)
 

@@ -9,9 +9,9 @@ from typing import NamedTuple
 import apsw
 
 from ..sqlite import forking
-from ..sqlite.connections import Connection, open_reader
-from ..sqlite.functions import Registrar, register
-from ..sqlite.overlay import open_overlay
+from ..sqlite.determinism.connections import Connection, open_reader
+from ..sqlite.determinism.functions import Registrar, register
+from ..sqlite.file.overlay import open_overlay
 
 
 class DatabaseFile(NamedTuple):

@@ -16,7 +16,7 @@ from ..exceptions import CommitOutcomeUnknown, Error, LeaseTimeout, LockLost, Lo
 from ..node.api import Node
 from ..sqlite.entry import Fence
 from ..sqlite.errors import StatementError
-from ..sqlite.locks import LONGEST_NAME, OVERDUE_SHARE, Claim, LockAction, LockRequest, read_claims, read_left
+from ..sqlite.replay.locks import LONGEST_NAME, OVERDUE_SHARE, Claim, LockAction, LockRequest, read_claims, read_left
 from .batches import flush_fenced
 
 logger = logging.getLogger("django_raftsqlite.locks")

@@ -25,7 +25,7 @@ from ..backups.taking import BackupFailed
 from ..common.clock import monotonic
 from ..exceptions import CommitOutcomeUnknown, OperationalError, Unavailable
 from ..gateway import Gateway, NodeConfig
-from ..sqlite.copying import NoSpace
+from ..sqlite.file.copying import NoSpace
 from .addresses import Advertised, urls_of
 from .answers import OUTAGES, StatementOutcome, encode, encode_in_pieces, explain, logged, results_of
 from .bodies import Body, read_body, read_rest

@@ -13,7 +13,7 @@ from ..backups.places import BLOCK, Folder
 from ..backups.restoring import from_file
 from ..backups.taking import scratch_folder, take_backup
 from ..gateway import PREFIX, Gateway, SQLiteConnection
-from ..sqlite.copying import need_space
+from ..sqlite.file.copying import need_space
 from ..sqlite.text import quoted
 from .bodies import Stream
 from .credentials import Hidden, needs_permission

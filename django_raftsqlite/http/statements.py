@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 import apsw
 
 from ..gateway import PREFIX, DatabaseFile, SQLiteConnection
-from ..sqlite import pragmas
+from ..sqlite.sql import pragmas
 from ..sqlite.text import CONTROL, DEFINING, tokens, traits, without_comments
 from .credentials import NOTHING, Hidden, named_table, refuse_implicit_joins
 from .limits import Refused

@@ -9,7 +9,7 @@ import threading
 import time
 from types import FrameType
 
-from ..management.service import StopSignals
+from ..management.processes.service import StopSignals
 
 STOPPING = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
 NUDGE = signal.SIGURG

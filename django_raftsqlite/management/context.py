@@ -18,11 +18,11 @@ from ..configuration.following import with_followers
 from ..exceptions import OperationalError
 from ..node.api import NodeConfig
 from ..node.attach.client import AttachedNode
-from ..node.members_file import is_alone
 from ..node.registry import attach_node
+from ..node.start.members_file import is_alone
 from ..node.status_types import NodeStatus
 from ..status import aliases
-from .service import notify
+from .processes.service import notify
 
 
 @dataclass(frozen=True)

@@ -3,9 +3,9 @@
 The way of an INSERT in autocommit, through the files of this folder unless another one is named::
 
     the author's thread
-        dbapi/executor           asks sqlite/classify what the statement is. A SELECT stays here: dbapi/reading reads
+        dbapi/executor           asks sqlite/sql/classify what the statement is. A SELECT stays here: dbapi/reading reads
                                  this node's own file, and keeps the rows of a SELECT that is half read
-        process, exactly_once    number the statement as a request, encode it (sqlite/parts), and send it until its
+        process, exactly_once    number the statement as a request, encode it (sqlite/replay/parts), and send it until its
                                  outcome is known
         backends                 chooses the node that this process hosts, or attach/client, which asks the host
         calls                    leaves the request to the loop thread, and waits for the outcome (requests, threads)
@@ -17,7 +17,7 @@ The way of an INSERT in autocommit, through the files of this folder unless anot
         host                     queues the entry for the apply thread
     the apply thread, on every node (or still the loop, for a plain INSERT of one row)
         apply/applier            takes the entry; apply/speculation clears the way, since SQLite has one writer
-        sqlite/machine           runs the statement and commits it, with its outcome
+        sqlite/replay/machine           runs the statement and commits it, with its outcome
         calls, requests          give the outcome to the thread that waits for it, if that is on this node
     the author's thread
         exactly_once             returns rows, rowcount and lastrowid, or raises the error

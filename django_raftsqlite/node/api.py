@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import IO, Any, Literal, NamedTuple, Protocol
 
 from ..exceptions import OperationalError
-from ..sqlite.connections import PAGE_SIZE
+from ..sqlite.determinism.connections import PAGE_SIZE
+from ..sqlite.determinism.functions import Registrar
 from ..sqlite.entry import NEWEST, OLDEST, Answer, Base, Fence, Outcome, Result, Statement
 from ..sqlite.errors import StatementError
-from ..sqlite.functions import Registrar
-from ..sqlite.locks import LockRequest
-from ..sqlite.readers import ReaderPool
+from ..sqlite.file.readers import ReaderPool
+from ..sqlite.replay.locks import LockRequest
 from .events import Observer
 from .requests import Request
 from .status_types import NodeStatus

@@ -18,21 +18,21 @@ from ..common import files
 from ..common.clock import monotonic
 from ..exceptions import HostLost, OperationalError, Unavailable
 from ..sqlite import forking
-from ..sqlite.connections import Snapshot
+from ..sqlite.determinism.connections import Snapshot
 from ..sqlite.errors import NodeFault
-from ..sqlite.readers import ReaderPool
-from . import ownership
+from ..sqlite.file.readers import ReaderPool
 from .api import Backend, NodeConfig
 from .apply.old_readers import SnapshotWatch
 from .apply.reserve import reserve_next_start, room_to_start
 from .attach import wire
 from .attach.client import AttachedNode
 from .attach.server import AttachServer
-from .greenlets import who_replaced_threads
 from .host import HostedNode
 from .integrity.suspect import SuspectMarker
-from .lock import FolderLock
 from .reopening import Reopener
+from .start import ownership
+from .start.greenlets import who_replaced_threads
+from .start.lock import FolderLock
 from .status_types import NodeStatus
 
 logger = logging.getLogger("django_raftsqlite.node")

@@ -16,32 +16,32 @@ from ..raft.driver import RaftDriver
 from ..raft.members import ChangeRefused
 from ..sqlite.cleanup import Cleanup, cleanup_in
 from ..sqlite.entry import ItemKind, Outcome, Status
-from ..sqlite.locks import is_renewal
+from ..sqlite.replay.locks import is_renewal
 from .api import NOBODY, UNLIMITED, Allowance, Author, Availability, LeaseLost, NodeConfig
 from .apply.applier import Applier
 from .apply.reserve import Reserve
 from .apply.session import LocalSession
 from .apply.speculation import ScratchLane
-from .busy import Busy
+from .cluster.aborts import Aborts
+from .cluster.groupcommit import GroupCommit
+from .cluster.leader_client import LeaderClient, PendingItem, RequestRefused
+from .cluster.lease import Behind, LeaseQueue, Turn, TurnDenied, take_turn
+from .cluster.member_changes import MemberChange, MemberChangeSender
+from .cluster.receipts import MAX_WAIT_SECONDS as LONGEST_FOR_RECEIPTS
+from .cluster.receipts import Receipts
+from .cluster.staleness import REFRESH_SHARE
+from .cluster.transactions import ROLLED_BACK, EndRequest, EndRequests, Transactions
 from .errors import locked, of_refusal, stuck, unavailable, unknown
-from .group.aborts import Aborts
-from .group.groupcommit import GroupCommit
-from .group.leader_client import LeaderClient, PendingItem, RequestRefused
-from .group.lease import Behind, LeaseQueue, Turn, TurnDenied, take_turn
-from .group.member_changes import MemberChange, MemberChangeSender
-from .group.receipts import MAX_WAIT_SECONDS as LONGEST_FOR_RECEIPTS
-from .group.receipts import Receipts
-from .group.staleness import REFRESH_SHARE
-from .group.transactions import ROLLED_BACK, EndRequest, EndRequests, Transactions
 from .integrity.suspect import FileHealth
 from .integrity.suspect import unavailable as suspect_node
 from .log.compaction import Truncation
 from .log.retention import Upkeep
 from .messages import Outcomes
 from .protocol import CLAIM_BACKUP, LOCKS, RECEIPTS, RESTORE, VERIFY, Protocol, describe_blockers
-from .report import Report
 from .requests import OriginClosed, PendingRequest, Request, Requests
 from .serving import Serving
+from .status.busy import Busy
+from .status.report import Report
 from .status_types import NodeStatus
 from .telemetry.clocks import DeadlineClock, LogTime
 from .telemetry.figures import end_of

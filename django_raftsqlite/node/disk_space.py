@@ -11,15 +11,15 @@ import apsw
 
 from ..common.clock import monotonic
 from ..raft.driver import RaftDriver
-from ..sqlite import room
+from ..sqlite import free_space
 from ..sqlite.cleanup import Cleanup, cleanup_in
-from ..sqlite.database_file import DatabaseFile
 from ..sqlite.entry import Item, ItemKind, without_seen
-from ..sqlite.parts import PART_BYTES, decode_part, decode_parted
+from ..sqlite.file.database_file import DatabaseFile
+from ..sqlite.replay.parts import PART_BYTES, decode_part, decode_parted
 
 if TYPE_CHECKING:
     from .apply.applier import Applier
-    from .group.leader_client import LeaderClient
+    from .cluster.leader_client import LeaderClient
     from .log.retention import Upkeep
 
 MIB = 1024 * 1024
@@ -241,7 +241,7 @@ class DiskSpace:
         """Replace the report, and limit the WAL. A disk that cannot be measured has an empty report."""
         report: Space = {}
         with suppress(OSError, apsw.Error):
-            size, free = room.disk_space(self._file.path.parent)
+            size, free = free_space.disk_space(self._file.path.parent)
             pages, reusable = self._file.page_bytes()
             database, wal = self._file.path.stat().st_size, self._file.wal.size
             # The floor follows the space within the node's reach, so a small site on a crowded disk needs little.

@@ -22,7 +22,7 @@ from ..exceptions import (
     Unavailable,
 )
 from ..sqlite.entry import LOCKS_SINCE, Base, Fence, ItemKind, Outcome, RequestId, Statements, Status, Transaction
-from ..sqlite.parts import Part, TransactionTooLarge, encode_part, encode_pieces
+from ..sqlite.replay.parts import Part, TransactionTooLarge, encode_part, encode_pieces
 from ..sqlite.tables import read_protocol
 from .api import Backend, BackendSession, NodeConfig
 from .backends import MIN_WAIT_SECONDS, RETRY_SECONDS, Backends, left

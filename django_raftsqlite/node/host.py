@@ -17,42 +17,36 @@ from ..exceptions import OperationalError
 from ..raft.clock import until_multiple
 from ..raft.config import RaftView
 from ..raft.driver import RaftDriver
-from ..raft.handshake import Difference, Facts, Hello
-from ..raft.log import LogFault, StateMismatch
 from ..raft.members import Members
-from ..sqlite.aborts import Abort
-from ..sqlite.connections import Snapshot
+from ..raft.net.handshake import Difference, Facts, Hello
+from ..raft.storage.log import LogFault, StateMismatch
+from ..sqlite.determinism.connections import Snapshot
 from ..sqlite.entry import ItemKind
 from ..sqlite.errors import Distrust, ForeignWrite
-from ..sqlite.scratch import Scratch
-from ..sqlite.wellformed import check_item
-from . import members_file
-from .adoption import ADOPTED, how_to_load
-from .agreement import Agreement, cluster_name_fact
+from ..sqlite.replay.aborts import Abort
+from ..sqlite.replay.scratch import Scratch
+from ..sqlite.replay.wellformed import check_item
 from .api import NodeConfig
 from .apply.applier import Applier
 from .apply.attempts import Attempts
 from .apply.speculation import ScratchLane
 from .apply.stuck import Stuck
-from .busy import Busy
 from .calls import Calls
-from .clock_file import ClockFile
+from .cluster.aborts import Aborts
+from .cluster.groupcommit import GroupCommit
+from .cluster.leader_client import LeaderClient, PendingItem
+from .cluster.lease import LeaseQueue, Turn
+from .cluster.member_changes import PREFIX as MEMBERS
+from .cluster.member_changes import MemberChangeSender
+from .cluster.member_lookup import MemberLookup
+from .cluster.overdue_locks import OverdueLocks
+from .cluster.preference import Preference, promotable
+from .cluster.receipts import PREFIX as RECEIPTS
+from .cluster.receipts import Receipts
+from .cluster.transactions import PREFIX as TRANSACTIONS
+from .cluster.transactions import EndRequests, Transactions
 from .disk_space import DiskSpace
 from .events import Events
-from .facts import handshake_facts
-from .group.aborts import Aborts
-from .group.groupcommit import GroupCommit
-from .group.leader_client import LeaderClient, PendingItem
-from .group.lease import LeaseQueue, Turn
-from .group.member_changes import PREFIX as MEMBERS
-from .group.member_changes import MemberChangeSender
-from .group.member_lookup import MemberLookup
-from .group.overdue_locks import OverdueLocks
-from .group.preference import Preference, promotable
-from .group.receipts import PREFIX as RECEIPTS
-from .group.receipts import Receipts
-from .group.transactions import PREFIX as TRANSACTIONS
-from .group.transactions import EndRequests, Transactions
 from .integrity.divergence import PREFIX as DIVERGENCE
 from .integrity.divergence import Divergence
 from .integrity.note import FileNote
@@ -60,17 +54,23 @@ from .integrity.startup_comparison import ORDER_INTERVAL_SECONDS, StartupCompari
 from .integrity.suspect import FileHealth
 from .integrity.verification import PREFIX as VERIFIED
 from .integrity.verification import Verification
-from .lock import FolderLock
 from .log.archive import Archiver
 from .log.archive_fetch import PREFIX as MISSING
 from .log.archive_fetch import EntryFetcher
 from .log.retention import PREFIX, Upkeep
-from .members_file import is_alone
 from .messages import Message
 from .protocol import SHARED_CLOCK, VERIFY, Protocol
-from .report import Report
 from .serving import Serving
-from .startup import open_machine, raft_config
+from .start import members_file
+from .start.adoption import ADOPTED, how_to_load
+from .start.agreement import Agreement, cluster_name_fact
+from .start.clock_file import ClockFile
+from .start.facts import handshake_facts
+from .start.lock import FolderLock
+from .start.members_file import is_alone
+from .start.startup import open_machine, raft_config
+from .status.busy import Busy
+from .status.report import Report
 from .telemetry.catching_up import CatchingUp
 from .telemetry.clocks import LogTime, is_log_time
 from .telemetry.measures import Measures

@@ -6,14 +6,14 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol
 
 from ..raft.config import RaftView
-from ..sqlite.aborts import Abort
-from ..sqlite.connections import Snapshot
+from ..sqlite.determinism.connections import Snapshot
 from ..sqlite.entry import Outcome, RequestId
 from ..sqlite.errors import Distrust
+from ..sqlite.replay.aborts import Abort
 
 if TYPE_CHECKING:
     from .apply.stuck import Stuck
-    from .group.lease import Turn
+    from .cluster.lease import Turn
 
 Message = dict[str, Any]
 Outcomes = list[tuple[RequestId, Outcome]]

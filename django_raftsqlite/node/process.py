@@ -12,15 +12,15 @@ from ..common.clock import boottime, monotonic
 from ..exceptions import OperationalError, Unavailable
 from ..sqlite.entry import Answer, Base, Fence, Result, Statement
 from ..sqlite.errors import StatementError
-from ..sqlite.locks import LockRequest, SentLockRequest
-from ..sqlite.readers import ReaderPool
-from ..sqlite.restoring import send_file
+from ..sqlite.file.readers import ReaderPool
+from ..sqlite.replay.locks import LockRequest, SentLockRequest
+from ..sqlite.replay.restoring import send_file
 from ..sqlite.tables import read_time
 from .api import NOBODY, UNLIMITED, Allowance, Author, Backend, BackendSession, Moved, NodeConfig
 from .backends import Backends, left
-from .clock_file import host_time
+from .cluster.staleness import REFRESH_SHARE
 from .exactly_once import Origin, RequestSender
-from .group.staleness import REFRESH_SHARE
+from .start.clock_file import host_time
 from .status_types import NodeStatus
 from .telemetry import tracing
 from .telemetry.clocks import LogTime, uptime
@@ -216,7 +216,7 @@ class ProcessNode:
         self._backends.call_idempotent(lambda backend, left: backend.claim_backup(name, timeout=left), deadline)
 
     def restore(self, path: Path, *, timeout: float, told: Callable[[int], object] = lambda _: None) -> bytes:
-        """Put the content of a file that :func:`~..sqlite.restoring.prepare` made in the place of the whole group's.
+        """Put the content of a file that :func:`~..sqlite.replay.restoring.prepare` made in the place of the whole group's.
 
         Returns when that is applied here: the lineage that began with it. Every part of the file may take ``timeout``
         seconds; ``told`` hears how many bytes were sent. Until all are, nothing has changed. Raises Unavailable,

@@ -10,7 +10,7 @@ from ..sqlite.entry import OLDEST
 from .messages import Host, Message, RaftPort
 
 if TYPE_CHECKING:
-    from .group.leader_client import LeaderClient
+    from .cluster.leader_client import LeaderClient
 
 VERIFY = 2
 """Verifications in the log."""

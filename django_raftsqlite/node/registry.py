@@ -14,8 +14,8 @@ from ..sqlite import forking
 from .api import NodeConfig
 from .attach import wire
 from .attach.client import AttachedNode
-from .ownership import find_closed, refusal
 from .process import ProcessNode
+from .start.ownership import find_closed, refusal
 
 _mutex = threading.Lock()
 _nodes: dict[Path, ProcessNode] = {}

@@ -11,7 +11,7 @@ from ..raft.config import RaftView
 from ..raft.driver import RaftDriver
 from .api import Availability, NodeConfig
 from .apply.applier import Applier
-from .group.leader_client import LeaderClient
+from .cluster.leader_client import LeaderClient
 from .integrity.note import FileNote
 from .integrity.read_gate import ReadGate
 from .integrity.start_gate import StartGate, election_seconds, is_receiving

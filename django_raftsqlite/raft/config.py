@@ -28,13 +28,13 @@ class RaftConfig:
         databases).
     ``election_timeout``, ``fixed_timeout``
         The shortest time (seconds) without a leader before an election; the longest is twice that. It grows with the
-        round trip to the nearest majority (:class:`~.roundtrips.RoundTrips`) unless it is fixed.
+        round trip to the nearest majority (:class:`~.member.roundtrips.RoundTrips`) unless it is fixed.
     ``secret``, ``second_secret``
         Either is accepted, so that one can replace the other.
     ``certificate``, ``key``, ``authority``
         PEM paths, all or none. There may be several authorities; any of them may have signed a peer's certificate.
     ``reluctant``
-        Leaves leadership to other members if possible; see :class:`~.handover.Reluctance`.
+        Leaves leadership to other members if possible; see :class:`~.member.handover.Reluctance`.
     ``unlogged``
         The log index up to which the state machine contains changes that are not in the log.
     ``seeks``
@@ -43,7 +43,7 @@ class RaftConfig:
     ``founding_delay``
         Seconds for which a sole founder with an empty log listens for an existing group before it begins a new one.
     ``linger``
-        Seconds for which what nobody waits for may collect in a burst of writes; see :class:`~.progress.Pace`.
+        Seconds for which what nobody waits for may collect in a burst of writes; see :class:`~.engine.progress.Pace`.
     ``protocols``
         The oldest protocol version that it speaks, which :meth:`~.driver.RaftDriver.require_protocol` raises, and the newest.
     """

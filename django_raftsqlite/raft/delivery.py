@@ -8,8 +8,8 @@ from collections.abc import Iterable
 from typing import Any, Protocol
 
 from .config import RaftView
-from .handshake import Difference, Hello
-from .reads import Done
+from .member.reads import Done
+from .net.handshake import Difference, Hello
 
 logger = logging.getLogger("django_raftsqlite.raft")
 
@@ -46,7 +46,7 @@ class Listener(Protocol):
         return True
 
     def compare(self, _here: Hello, _there: Hello, /) -> Iterable[Difference]:
-        """Return how the two sides of a handshake differ; see :class:`~.handshake.Identity`."""
+        """Return how the two sides of a handshake differ; see :class:`~.net.handshake.Identity`."""
         return ()
 
 

@@ -13,24 +13,24 @@ from typing import Any
 import msgpack
 
 from ..common import files
-from .admission import CLUSTER
-from .bootstrap import check_decision, check_members, note_unlogged
-from .certificates import Certificates
 from .config import RaftConfig, RaftView
-from .consensus import payload_of
 from .delivery import Delivery, Listener
-from .filter import ProtocolViolation
-from .handshake import Difference, Facts, Hello, Identity
-from .history import FACT, committed, log_end, marks, parting
-from .installation import REPLACED
-from .log import FLAT_SINCE, LogFault, RaftLog, StateMismatch
+from .engine.consensus import payload_of
+from .engine.filter import ProtocolViolation
+from .member.admission import CLUSTER
+from .member.bootstrap import check_decision, check_members, note_unlogged
+from .member.installation import REPLACED
+from .member.replica import Replica
 from .members import ChangeRefused, Member, Members
-from .motions import SINCE as MOTIONS_SINCE
-from .motions import Motion, Step, Verdict, verdicts
-from .replica import Replica
-from .session import PeerFault
+from .net.certificates import Certificates
+from .net.handshake import Difference, Facts, Hello, Identity
+from .net.history import FACT, committed, log_end, marks, parting
+from .net.session import PeerFault
+from .net.transport import Transport
+from .storage.log import FLAT_SINCE, LogFault, RaftLog, StateMismatch
+from .storage.motions import SINCE as MOTIONS_SINCE
+from .storage.motions import Motion, Step, Verdict, verdicts
 from .thread import LoopThread, lower_switch_interval
-from .transport import Transport
 
 logger = logging.getLogger("django_raftsqlite.raft")
 
@@ -46,7 +46,7 @@ class RaftDriver:
     Everything else is for code on the loop, which must not block it: a loop that stands still for an election timeout
     costs its member the leadership.
 
-    ``listener`` is told what happens. ``facts`` are sent in each handshake; see :class:`~.handshake.Identity`.
+    ``listener`` is told what happens. ``facts`` are sent in each handshake; see :class:`~.net.handshake.Identity`.
 
     ``applied`` None means that the state machine's file is not to be relied on; the member then starts halted
     (:meth:`halt`). It also does if the log shows that file and log do not match (``mismatch`` has the reason), unless

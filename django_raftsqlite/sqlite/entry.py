@@ -140,7 +140,7 @@ class ChangeFormat(enum.IntEnum):
 class SeenChanges(NamedTuple):
     """The changes that a transaction's author saw: a digest of :data:`SEEN_BYTES` bytes, empty if ``way`` is COUNTED.
 
-    See :class:`~.digest.Recorder`.
+    See :class:`~.replay.digest.Recorder`.
     """
 
     way: ChangeFormat
@@ -217,7 +217,7 @@ _kind = cache(ItemKind)
 
 OLDEST, NEWEST = 1, 4
 """The versions of the protocol that this program speaks. What came with a version is named below, in
-:mod:`django_raftsqlite.node.protocol` and in :data:`django_raftsqlite.raft.roundtrips.SINCE`."""
+:mod:`django_raftsqlite.node.protocol` and in :data:`django_raftsqlite.raft.member.roundtrips.SINCE`."""
 
 SINCE = {
     ItemKind.VERIFY: 2,
@@ -262,13 +262,13 @@ ORPHANS_SINCE = 4
 
 class Item(NamedTuple):
     """``payload`` by kind: an encoded transaction; an origin id (16 bytes) to open or close; msgpack
-    ``[idle_versions, idle_ms]`` for EXPIRE_ORIGINS; an encoded :class:`~.parts.Part` or :class:`~.parts.Parted`;
+    ``[idle_versions, idle_ms]`` for EXPIRE_ORIGINS; an encoded :class:`~.replay.parts.Part` or :class:`~.replay.parts.Parted`;
     msgpack ``[idle_ms]`` for EXPIRE_PARTS; 16 bytes that name a verification, an archive, or a backup of this
-    database; an encoded :class:`~.restoring.Restore`; for LEAVE_ARCHIVE, the name of the archive, that of the one
+    database; an encoded :class:`~.replay.restoring.Restore`; for LEAVE_ARCHIVE, the name of the archive, that of the one
     that takes its place, and the last index (8 bytes) of which the former one has this group's entries; msgpack
     ``[version]``: from here on the group uses this version of the protocol; the 16 bytes of a new lineage; for SEEN,
-    what :func:`with_seen` makes of a transaction; for LOCK, an encoded :class:`~.locks.LoggedLockRequest`; an
-    encoded :class:`~.aborts.Abort`."""
+    what :func:`with_seen` makes of a transaction; for LOCK, an encoded :class:`~.replay.locks.LoggedLockRequest`; an
+    encoded :class:`~.replay.aborts.Abort`."""
 
     kind: ItemKind
     payload: bytes
@@ -350,7 +350,7 @@ def make_statement(fields: Sequence[Any]) -> Statement:
 
 
 def decode_transaction(data: bytes) -> Transaction:
-    """The inverse of :func:`~.parts.encode_pieces`, of all pieces together; raises MalformedEntry."""
+    """The inverse of :func:`~.replay.parts.encode_pieces`, of all pieces together; raises MalformedEntry."""
     try:
         *head, statements = unpack(data)
         return make_transaction(head, tuple(map(make_statement, statements)))

@@ -6,7 +6,7 @@ import re
 
 import apsw
 
-from .room import described
+from .free_space import described
 
 
 class StatementError(Exception):

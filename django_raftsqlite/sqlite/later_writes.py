@@ -24,8 +24,8 @@ from .entry import (
     without_seen,
 )
 from .errors import MalformedEntry
-from .parts import decode_part, decode_parted
-from .restoring import decode_restore
+from .replay.parts import decode_part, decode_parted
+from .replay.restoring import decode_restore
 from .tables import State
 from .text import tokens, traits
 

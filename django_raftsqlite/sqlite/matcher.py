@@ -1,4 +1,4 @@
-"""The other process of :mod:`.patterns`: searches one text after the other, until its input ends.
+"""The other process of :mod:`.determinism.patterns`: searches one text after the other, until its input ends.
 
 It runs alone, without this package, and is killed when a search takes too long: nothing else can interrupt :mod:`re`.
 """

@@ -23,10 +23,10 @@ from django.db import connections
 
 from ..configuration import configure
 from ..exceptions import OperationalError
-from ..node.greenlets import who_replaced_threads
-from ..node.members_file import is_alone
 from ..node.process import ProcessNode
 from ..node.registry import open_node
+from ..node.start.greenlets import who_replaced_threads
+from ..node.start.members_file import is_alone
 from ..status import aliases
 
 logger = logging.getLogger("django_raftsqlite.node")

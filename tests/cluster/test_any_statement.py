@@ -21,9 +21,9 @@ from django_raftsqlite import dbapi
 from django_raftsqlite.dbapi.executor import Executor
 from django_raftsqlite.exceptions import Error, NotSupportedError
 from django_raftsqlite.node.apply.applier import Applier
-from django_raftsqlite.sqlite import functions
-from django_raftsqlite.sqlite.functions import FunctionRegistry
-from django_raftsqlite.sqlite.patterns import limited
+from django_raftsqlite.sqlite.determinism import functions
+from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
+from django_raftsqlite.sqlite.determinism.patterns import limited
 from tests.support.absurd import ROWS, SCHEMA, Absurdities, Spoken
 from tests.support.dumps import dump
 from tests.support.nodes import Group, group, write

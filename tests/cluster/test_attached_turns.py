@@ -9,7 +9,7 @@ import pytest
 from django_raftsqlite import dbapi
 from django_raftsqlite.exceptions import LeaseTimeout
 from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.sqlite.classify import FOR_UPDATE
+from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
 from tests.support.nodes import eventually, group, read, write
 
 CREATE = "INSERT INTO t (name) VALUES (?) RETURNING id"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from django_raftsqlite.raft.reads import ReadIndex
+from django_raftsqlite.raft.member.reads import ReadIndex
 from tests.support.audit import Bare, Clock, Shell, acknowledge, append_entries, member_id
 from tests.support.simulation import Simulation
 

@@ -9,8 +9,9 @@ import pytest
 
 from django_raftsqlite import dbapi
 from django_raftsqlite.node.apply import applier
-from django_raftsqlite.sqlite import machine, wal
-from django_raftsqlite.sqlite.connections import TimeLimit
+from django_raftsqlite.sqlite.determinism.connections import TimeLimit
+from django_raftsqlite.sqlite.file import wal
+from django_raftsqlite.sqlite.replay import machine
 from tests.support.nodes import eventually, group, read
 
 CREATE = 'INSERT INTO "t" ("a") VALUES (?) RETURNING "id"'

@@ -19,9 +19,9 @@ import pytest
 
 from django_raftsqlite.dbapi.connection import Connection
 from django_raftsqlite.exceptions import OperationalError, TransactionConflict
-from django_raftsqlite.node import adoption
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.node.start import adoption
 from tests.support.forks import fork
 from tests.support.nodes import eventually, group, read, write
 from tests.support.ports import free_ports

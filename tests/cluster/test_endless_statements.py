@@ -11,7 +11,7 @@ from django.db.backends.sqlite3._functions import register
 
 from django_raftsqlite import dbapi
 from django_raftsqlite.exceptions import OperationalError, TransactionConflict
-from django_raftsqlite.sqlite import functions
+from django_raftsqlite.sqlite.determinism import functions
 from tests.support.nodes import Group, eventually, group, read, write
 
 FOR_EVER = "(WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n)"

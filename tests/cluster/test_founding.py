@@ -13,7 +13,7 @@ from django_raftsqlite.configuration import FOUNDING_DELAY, configure
 from django_raftsqlite.exceptions import OperationalError, Unavailable
 from django_raftsqlite.node.api import NodeConfig, TLSFiles
 from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.raft.history import log_end, marks
+from django_raftsqlite.raft.net.history import log_end, marks
 from tests.support.audit import Shell, member_id
 from tests.support.endpoints import Authority
 from tests.support.nodes import DEADLINE, Group, eventually, group, read, write

@@ -11,7 +11,7 @@ import pytest
 from django_raftsqlite import dbapi
 from django_raftsqlite.node.calls import Calls
 from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.sqlite.classify import FOR_UPDATE_SKIP_LOCKED
+from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE_SKIP_LOCKED
 from tests.support.nodes import Group, group, read, write
 
 NEXT = f"SELECT id FROM job WHERE worker IS NULL ORDER BY id LIMIT 1 {FOR_UPDATE_SKIP_LOCKED}"

@@ -20,8 +20,8 @@ from django_raftsqlite.gateway import locks
 from django_raftsqlite.gateway.locks import Held, take
 from django_raftsqlite.node.fences import environment
 from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.sqlite import locks as applied
 from django_raftsqlite.sqlite.entry import Fence
+from django_raftsqlite.sqlite.replay import locks as applied
 from tests.support.nodes import Group, eventually, group, read, write
 
 SOAK = "RAFTSQLITE_SOAK_SECONDS" in os.environ

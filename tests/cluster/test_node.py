@@ -33,7 +33,7 @@ from django_raftsqlite.node.api import LeaseLost, Moved, NodeConfig, WriteSessio
 from django_raftsqlite.node.attach import wire
 from django_raftsqlite.node.attach import wire as socketpath
 from django_raftsqlite.node.attach.client import AttachedSession
-from django_raftsqlite.node.group.lease import Turn
+from django_raftsqlite.node.cluster.lease import Turn
 from django_raftsqlite.node.integrity import note
 from django_raftsqlite.node.integrity import suspect as suspicion
 from django_raftsqlite.node.process import ProcessNode
@@ -391,7 +391,7 @@ def increment_locked(node: ProcessNode, readers: Readers, table: str, timeout: f
 def test_the_commits_of_a_run_leave_before_its_lease(trio: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     """However many of a node's transactions wait, and wherever its run ends: what the next one reads has them."""
     monkeypatch.setattr(
-        "django_raftsqlite.node.group.sequencer.RUN_SECONDS", 0.002
+        "django_raftsqlite.node.cluster.sequencer.RUN_SECONDS", 0.002
     )  # so that it ends while others wait
     write(trio.nodes[0], "CREATE TABLE counter (id INTEGER PRIMARY KEY, x)")
     write(trio.nodes[0], "INSERT INTO counter VALUES (1, 0)")
@@ -422,7 +422,7 @@ def test_what_a_transaction_has_locked_stays_locked_while_leadership_moves(
 ) -> None:
     """Every new leader grants the lease to whom it belongs, and lets nobody write past it."""
     monkeypatch.setattr(
-        "django_raftsqlite.node.group.leader.RECLAIM_SECONDS", 20.0
+        "django_raftsqlite.node.cluster.leader.RECLAIM_SECONDS", 20.0
     )  # at most: until all have told what they hold
     with group(tmp_path, 3, lease_timeout=None) as trio:
         write(trio.nodes[0], "CREATE TABLE t (id INTEGER PRIMARY KEY, x)")

@@ -16,12 +16,12 @@ from typing import Any
 import pytest
 
 from django_raftsqlite.exceptions import OperationalError, Unavailable
-from django_raftsqlite.management.certificates import init_authority, issue_certificate
+from django_raftsqlite.management.init.certificates import init_authority, issue_certificate
 from django_raftsqlite.management.text import render
-from django_raftsqlite.node import members_file as roster
 from django_raftsqlite.node.api import NodeConfig, TLSFiles
 from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.node.recovery import plan_recovery, readdress
+from django_raftsqlite.node.start import members_file as roster
+from django_raftsqlite.node.start.recovery import plan_recovery, readdress
 from tests.support.nodes import Group, eventually, group, read, statement
 from tests.support.ports import free_ports
 

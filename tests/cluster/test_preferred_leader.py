@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from django_raftsqlite.management.text import render
-from django_raftsqlite.node.group import preference
+from django_raftsqlite.node.cluster import preference
 from django_raftsqlite.node.process import ProcessNode
 from tests.support.nodes import DEADLINE, Group, eventually, read, write
 

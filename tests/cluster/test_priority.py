@@ -7,8 +7,8 @@ import pytest
 
 from django_raftsqlite import dbapi
 from django_raftsqlite.common.priority import PRIORITY, ReadThrottle
-from django_raftsqlite.raft.log import RaftLog
-from django_raftsqlite.sqlite.machine import StateMachine
+from django_raftsqlite.raft.storage.log import RaftLog
+from django_raftsqlite.sqlite.replay.machine import StateMachine
 from tests.support.nodes import eventually, group, write
 
 

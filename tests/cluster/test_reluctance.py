@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.raft.handover import CLOSE, HOLD_BACK_TIMEOUTS, RETRY_TIMEOUTS, Reluctance
+from django_raftsqlite.raft.member.handover import CLOSE, HOLD_BACK_TIMEOUTS, RETRY_TIMEOUTS, Reluctance
 from tests.support.nodes import Group, eventually, read, write
 from tests.support.simulation import Simulation
 

@@ -13,8 +13,8 @@ import pytest
 
 from django_raftsqlite import dbapi
 from django_raftsqlite.exceptions import OperationalError, TransactionConflict
-from django_raftsqlite.sqlite.copying import Layout
-from django_raftsqlite.sqlite.restoring import prepare
+from django_raftsqlite.sqlite.file.copying import Layout
+from django_raftsqlite.sqlite.replay.restoring import prepare
 from tests.support.nodes import Group, eventually, group, read, write
 
 ROWS = 3_000

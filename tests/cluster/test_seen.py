@@ -11,8 +11,8 @@ import pytest
 from django_raftsqlite import dbapi
 from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.sqlite.functions import FunctionRegistry
-from django_raftsqlite.sqlite.parts import PART_BYTES
+from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
+from django_raftsqlite.sqlite.replay.parts import PART_BYTES
 from tests.support.nodes import Group, group, read, write
 
 numbers = count()

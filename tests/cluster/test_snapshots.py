@@ -15,8 +15,8 @@ from django_raftsqlite.exceptions import OperationalError, Unavailable
 from django_raftsqlite.node.apply import applier
 from django_raftsqlite.node.log.snapshot_source import SnapshotSource
 from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.sqlite import machine, replacing
-from django_raftsqlite.sqlite.copying import NoSpace
+from django_raftsqlite.sqlite.file.copying import NoSpace
+from django_raftsqlite.sqlite.replay import machine, replacing
 from tests.support.nodes import Group, eventually, group, read, write
 
 pytestmark = pytest.mark.slow

@@ -13,12 +13,12 @@ import pytest
 
 from django_raftsqlite import dbapi
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, Unavailable
-from django_raftsqlite.node import report
 from django_raftsqlite.node.apply import stuck as pauses
 from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.node.status import report
 from django_raftsqlite.sqlite.entry import decode_entry
 from django_raftsqlite.sqlite.errors import NodeFault
-from django_raftsqlite.sqlite.machine import StateMachine
+from django_raftsqlite.sqlite.replay.machine import StateMachine
 from tests.support.clocks import set_time
 from tests.support.nodes import DEADLINE, Group, eventually, group, read, write
 

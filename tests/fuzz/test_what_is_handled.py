@@ -20,8 +20,8 @@ from django_raftsqlite.node.attach import wire
 from django_raftsqlite.node.attach import wire as socketpath
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.registry import attach_node
-from django_raftsqlite.raft.session import Session
-from django_raftsqlite.raft.transport import Transport
+from django_raftsqlite.raft.net.session import Session
+from django_raftsqlite.raft.net.transport import Transport
 from tests.fuzz.fuzzing import SECONDS, damaged
 from tests.support.nodes import eventually, group, read, write
 from tests.support.seeds import choose_seed

@@ -26,7 +26,7 @@ class Difference(AssertionError):
 
 def machines(checkout: Checkout) -> Callable[[Path], Any]:
     """What opens a file with a checkout's state machine."""
-    kind = checkout["sqlite.machine"].StateMachine
+    kind = checkout["sqlite.replay.machine"].StateMachine
     return lambda path: kind(path, (), durable=False)
 
 

@@ -10,11 +10,15 @@ from types import ModuleType
 
 PACKAGE = "django_raftsqlite"
 
-_ONCE = ("common.unhooked", "sqlite.clock", "sqlite.forking", "sqlite.vfs")
+_ONCE = ("common.unhooked", "sqlite.determinism.clock", "sqlite.forking", "sqlite.determinism.vfs")
 """What there is once in a process, since SQLite or APSW knows it by its name."""
 
-_FORMERLY = {"common.unhooked": "unhooked"}
-"""Where older checkouts have these modules."""
+
+def _name_in(folder: Path, name: str) -> str:
+    """Return a module's name in the package at ``folder``. Older checkouts have fewer subfolders."""
+    parts = name.split(".")
+    candidates = (parts, [parts[0], parts[-1]], parts[-1:])
+    return next(".".join(each) for each in candidates if folder.joinpath(*each).with_suffix(".py").exists())
 
 
 class Checkout:
@@ -26,8 +30,9 @@ class Checkout:
             self._load(root / PACKAGE)
 
     def __getitem__(self, name: str) -> ModuleType:
-        """A module by its name within the package, as ``"raft.log"``."""
-        return import_module(f"{self.name}.{name}")
+        """A module by its name within the package, as ``"raft.storage.log"``."""
+        (folder,) = import_module(self.name).__path__
+        return import_module(f"{self.name}.{_name_in(Path(folder), name)}")
 
     def _load(self, folder: Path) -> None:
         spec = spec_from_file_location(self.name, folder / "__init__.py", submodule_search_locations=[str(folder)])
@@ -35,7 +40,7 @@ class Checkout:
         package = sys.modules[self.name] = module_from_spec(spec)
         spec.loader.exec_module(package)
         for name in _ONCE:
-            theirs = name if (folder / f"{name.replace('.', '/')}.py").exists() else _FORMERLY[name]
+            theirs = _name_in(folder, name)
             parent, _, child = f"{self.name}.{theirs}".rpartition(".")
             shared = sys.modules[f"{self.name}.{theirs}"] = import_module(f"{PACKAGE}.{name}")
             setattr(import_module(parent), child, shared)

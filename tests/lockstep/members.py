@@ -19,8 +19,8 @@ from unittest import mock
 import apsw
 
 from django_raftsqlite.raft.config import RaftConfig
-from django_raftsqlite.raft.log import RaftLog
 from django_raftsqlite.raft.members import Members
+from django_raftsqlite.raft.storage.log import RaftLog
 from tests.support.simulation import Simulation
 
 from .applying import Difference
@@ -51,7 +51,7 @@ class Pair:
         self._members = checkout["raft.members"].Members
         self._told: deque[tuple[Any, ...]] = deque()
         self._path = log.path.with_name(f"{log.path.name}-shadow")
-        self._log = _copy(log, self._path, checkout["raft.log"].RaftLog)
+        self._log = _copy(log, self._path, checkout["raft.storage.log"].RaftLog)
 
         def sends(peer: str, message: dict[str, Any]) -> bool:
             copy = dict(message)
@@ -189,12 +189,12 @@ def in_lockstep(checkout: Checkout, other: type | None = None) -> Iterator[Calla
     of the other's, or ``other``.
     """
     mine = Checkout()
-    kind = other or checkout["raft.replica"].Replica
+    kind = other or checkout["raft.member.replica"].Replica
     with (
-        mock.patch.object(mine["raft.pinned"].MemberNode, "__hash__", _hash),
-        mock.patch.object(checkout["raft.pinned"].MemberNode, "__hash__", _hash),
+        mock.patch.object(mine["raft.engine.pinned"].MemberNode, "__hash__", _hash),
+        mock.patch.object(checkout["raft.engine.pinned"].MemberNode, "__hash__", _hash),
     ):
-        yield partial(Pair, mine["raft.replica"].Replica, kind, checkout)
+        yield partial(Pair, mine["raft.member.replica"].Replica, kind, checkout)
 
 
 def _hash(member: Any) -> int:

@@ -14,8 +14,8 @@ from typing import Any, NoReturn
 from django_raftsqlite.node.apply.applier import Applier
 from django_raftsqlite.node.attach import wire
 from django_raftsqlite.raft.driver import RaftDriver
-from django_raftsqlite.raft.log import RaftLog
-from django_raftsqlite.sqlite.machine import StateMachine
+from django_raftsqlite.raft.storage.log import RaftLog
+from django_raftsqlite.sqlite.replay.machine import StateMachine
 
 
 def die() -> NoReturn:

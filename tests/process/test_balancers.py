@@ -20,7 +20,7 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.management.site_plan import Plan, Project
+from django_raftsqlite.management.init.site_plan import Plan, Project
 from tests.support.ports import free_ports
 
 from .cluster import wait_until

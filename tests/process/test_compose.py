@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 import yaml
 
-from django_raftsqlite.management.certificates import init_authority, issue_certificate
+from django_raftsqlite.management.init.certificates import init_authority, issue_certificate
 from tests.support.ports import free_ports
 from tests.support.printing import Printing
 from tests.unit.test_deploy import command_of_image

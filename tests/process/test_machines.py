@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.management.certificates import init_authority, issue_certificate
+from django_raftsqlite.management.init.certificates import init_authority, issue_certificate
 from tests.support.ports import free_range
 
 from .cluster import ROOT, wait_until

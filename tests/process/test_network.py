@@ -13,7 +13,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from django_raftsqlite.management.certificates import init_authority, issue_certificate
+from django_raftsqlite.management.init.certificates import init_authority, issue_certificate
 from tests.support.deadlines import scaled
 from tests.support.history import Append, Audit, Read, Transfer
 from tests.support.seeds import SOAK

@@ -17,7 +17,7 @@ import pytest
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.apply.attempts import last_attempt
 from django_raftsqlite.node.log.archive_segments import decode_digests, decode_segment, encode_segment, parse_name
-from django_raftsqlite.node.recovery import plan_recovery
+from django_raftsqlite.node.start.recovery import plan_recovery
 from django_raftsqlite.sqlite.entry import NEWEST
 from tests.fixtures.make import PEERS, SECRET, TABLES
 from tests.support.nodes import eventually
@@ -198,7 +198,7 @@ def test_a_rebuilt_site_keeps_its_source_its_drills_and_the_history_of_its_uploa
         assert site("from django_raftsqlite.storage.history import History", f"{in_gap}.holder('a.jpg')") is None
 
         # However old the fixture gets, its drill counts as this week's.
-        site("from django_raftsqlite.management.drills import PAUSES", "PAUSES['passed'] *= 5000", "None")
+        site("from django_raftsqlite.management.backup.drills import PAUSES", "PAUSES['passed'] *= 5000", "None")
         assert "drill" not in site.raft("backup --nightly 03:00 --keep 1 --drill")
 
         site.raft(f"restore --to {expected['before_bert']} --yes")

@@ -126,7 +126,7 @@ def test_the_drill_runs_once_a_week_where_there_is_room_and_status_tells(site, k
         "archive_watch.READ_INTERVAL_SECONDS = measures.DISK_CHECK_INTERVAL_SECONDS = 0",
         "import shutil",
         "usage = shutil.disk_usage",
-        "from django_raftsqlite.management import drills",
+        "from django_raftsqlite.management.backup import drills",
         "drills.shutil = type('Full', (), {'disk_usage': lambda path: usage(path)._replace(free=10**6)})",
         "node_status('cache')",
     )

@@ -6,9 +6,9 @@ import hashlib
 from itertools import count, takewhile
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from django_raftsqlite.raft.consensus import payload_of
-from django_raftsqlite.raft.log import CONFIGURATION
+from django_raftsqlite.raft.engine.consensus import payload_of
 from django_raftsqlite.raft.members import Members
+from django_raftsqlite.raft.storage.log import CONFIGURATION
 from django_raftsqlite.sqlite.entry import Outcome, RequestId, Status
 
 from .restores import Rows

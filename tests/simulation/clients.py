@@ -23,9 +23,9 @@ from django_raftsqlite.exceptions import (
 )
 from django_raftsqlite.node.integrity.start_gate import LEAST_SECONDS
 from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.sqlite.classify import FOR_UPDATE
 from django_raftsqlite.sqlite.entry import Fence
-from django_raftsqlite.sqlite.locks import LockAction, LockRequest
+from django_raftsqlite.sqlite.replay.locks import LockAction, LockRequest
+from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
 
 from .guests import Share
 from .history import DONE, FAILED, NOTHING, TOKENS, UNKNOWN, Counter

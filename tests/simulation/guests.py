@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 from django_raftsqlite.exceptions import HostLost, OperationalError, Unavailable
 from django_raftsqlite.node.api import Backend
 from django_raftsqlite.node.backends import Backends
-from django_raftsqlite.node.group.lease import Turn
+from django_raftsqlite.node.cluster.lease import Turn
 from django_raftsqlite.node.process import ProcessNode
 
 from .machine import Machine

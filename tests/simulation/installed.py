@@ -20,13 +20,18 @@ import pysyncobj.syncobj as library
 from django_raftsqlite.common import disks, files, priority
 from django_raftsqlite.dbapi.connection import Connection
 from django_raftsqlite.gateway import batches
-from django_raftsqlite.node import calls, clock_file, host, process
+from django_raftsqlite.node import calls, host, process
 from django_raftsqlite.node.integrity import note, suspect
 from django_raftsqlite.node.log import archive, snapshot_source, snapshot_target
-from django_raftsqlite.raft import driver, flatfile, pinned
-from django_raftsqlite.raft import log as raft_log
-from django_raftsqlite.sqlite import clock, connections, copying, room, wal
-from django_raftsqlite.sqlite import vfs as replay_vfs
+from django_raftsqlite.node.start import clock_file
+from django_raftsqlite.raft import driver
+from django_raftsqlite.raft.engine import pinned
+from django_raftsqlite.raft.storage import flatfile
+from django_raftsqlite.raft.storage import log as raft_log
+from django_raftsqlite.sqlite import free_space
+from django_raftsqlite.sqlite.determinism import clock, connections
+from django_raftsqlite.sqlite.determinism import vfs as replay_vfs
+from django_raftsqlite.sqlite.file import copying, wal
 
 from . import disk
 from .clients import leave_to_the_dead
@@ -35,7 +40,14 @@ from .network import Network, Transport
 from .primitives import Threads
 from .world import World
 
-_OUTSIDE = ("raft.thread", "raft.transport", "raft.session", "raft.handshake", "sqlite.forking", "node.facts")
+_OUTSIDE = (
+    "raft.thread",
+    "raft.net.transport",
+    "raft.net.session",
+    "raft.net.handshake",
+    "sqlite.forking",
+    "node.start.facts",
+)
 """Modules that are replaced as a whole, are not used, or belong to the process that simulates."""
 
 assert process, "the modules of the node are loaded"
@@ -171,7 +183,7 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
         simulated = _files_on(system)
         for each in (clock_file, snapshot_target, copying, wal, note, suspect, raft_log, flatfile):
             put(each, "files", simulated)
-        for each in (disks, room):
+        for each in (disks, free_space):
             put(each, "shutil", Substitute(each.shutil, disk_usage=vfs.usage))
         put(library, "monotonicTime", threads.time.monotonic)
         put(library, "random", chance)

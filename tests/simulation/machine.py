@@ -11,11 +11,11 @@ from django_raftsqlite.exceptions import HostLost
 from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
 from django_raftsqlite.node.host import HostedNode
 from django_raftsqlite.raft.members import Members
-from django_raftsqlite.sqlite.aborts import Work
 from django_raftsqlite.sqlite.entry import RequestId
 from django_raftsqlite.sqlite.errors import NodeFault
-from django_raftsqlite.sqlite.machine import StateMachine
-from django_raftsqlite.sqlite.replacing import Replacer
+from django_raftsqlite.sqlite.replay.aborts import Work
+from django_raftsqlite.sqlite.replay.machine import StateMachine
+from django_raftsqlite.sqlite.replay.replacing import Replacer
 
 from .disk import Disk
 from .history import NOTHING, Counter

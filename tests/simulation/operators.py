@@ -21,10 +21,10 @@ from unittest import mock
 from django_raftsqlite.configuration import FOUNDING_DELAY
 from django_raftsqlite.dbapi.connection import Connection
 from django_raftsqlite.exceptions import DatabaseError, HostLost, OperationalError
-from django_raftsqlite.node import recovery
 from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.raft.handshake import Handshake, HandshakeError, Unfit
-from django_raftsqlite.raft.history import FACT, committed
+from django_raftsqlite.node.start import recovery
+from django_raftsqlite.raft.net.handshake import Handshake, HandshakeError, Unfit
+from django_raftsqlite.raft.net.history import FACT, committed
 from tests.support.scratch import scratch_folder
 from tests.support.written import members
 
@@ -584,7 +584,7 @@ class Operators(Simulation):
         return told[0]
 
     def who_answers(self, config: Any, addresses: Collection[str]) -> dict[str, int | None]:
-        """In place of :func:`~django_raftsqlite.raft.inquiry.who_answers`."""
+        """In place of :func:`~django_raftsqlite.raft.net.inquiry.who_answers`."""
         found = {}
         for address in addresses:
             transport = self.network.listening.get(address)

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 import apsw
 
 from django_raftsqlite.exceptions import OperationalError
-from django_raftsqlite.raft.motions import Motion, Step
+from django_raftsqlite.raft.storage.motions import Motion, Step
 from django_raftsqlite.sqlite.entry import RequestId
-from django_raftsqlite.sqlite.summary import requests_in
+from django_raftsqlite.sqlite.replay.summary import requests_in
 
 from .scenario import Fault
 

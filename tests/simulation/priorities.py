@@ -14,7 +14,7 @@ from pathlib import Path
 from unittest import mock
 
 from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.group import preference
+from django_raftsqlite.node.cluster import preference
 from tests.support.scratch import scratch_folder
 
 from . import simulation

@@ -18,8 +18,8 @@ from django_raftsqlite.exceptions import (
     Unavailable,
     WriteAborted,
 )
-from django_raftsqlite.sqlite.copying import NoSpace, copy_database, layout_of
-from django_raftsqlite.sqlite.restoring import prepare
+from django_raftsqlite.sqlite.file.copying import NoSpace, copy_database, layout_of
+from django_raftsqlite.sqlite.replay.restoring import prepare
 
 from .guests import Share
 from .history import DONE, FAILED, OPEN, UNKNOWN

@@ -12,7 +12,7 @@ import apsw
 
 from django_raftsqlite.backups.archived_log import Log
 from django_raftsqlite.node.log.archive_segments import BadSegment, SegmentName, decode_segment, parse_name
-from django_raftsqlite.sqlite.machine import StateMachine
+from django_raftsqlite.sqlite.replay.machine import StateMachine
 
 from .checks import hash_payload
 from .world import Process, Violation

@@ -8,30 +8,32 @@ from unittest import mock
 
 from django_raftsqlite.node.apply.applier import Applier
 from django_raftsqlite.node.apply.file_guard import FileGuard
-from django_raftsqlite.node.group.aborts import Aborts
+from django_raftsqlite.node.cluster.aborts import Aborts
 from django_raftsqlite.node.integrity import divergence
 from django_raftsqlite.node.integrity.read_gate import ReadGate
 from django_raftsqlite.node.integrity.suspect import SuspectMarker
 from django_raftsqlite.node.integrity.verification import Verification
 from django_raftsqlite.node.log.snapshot_target import SnapshotTarget
-from django_raftsqlite.raft import consensus, driver, outbox, progress, replica
-from django_raftsqlite.raft import filter as filters
-from django_raftsqlite.raft import membership as changes
-from django_raftsqlite.raft.consensus import Consensus
+from django_raftsqlite.raft import driver
 from django_raftsqlite.raft.driver import RaftDriver
-from django_raftsqlite.raft.elections import Elections
-from django_raftsqlite.raft.filter import Filter
-from django_raftsqlite.raft.flatfile import FlatFile
-from django_raftsqlite.raft.installation import Installation
-from django_raftsqlite.raft.log import RaftLog
+from django_raftsqlite.raft.engine import consensus, outbox, progress
+from django_raftsqlite.raft.engine import filter as filters
+from django_raftsqlite.raft.engine.consensus import Consensus
+from django_raftsqlite.raft.engine.filter import Filter
+from django_raftsqlite.raft.member import membership as changes
+from django_raftsqlite.raft.member import replica
+from django_raftsqlite.raft.member.elections import Elections
+from django_raftsqlite.raft.member.installation import Installation
+from django_raftsqlite.raft.member.reads import ReadIndex, ReadRounds
+from django_raftsqlite.raft.member.replica import Replica
 from django_raftsqlite.raft.members import Members
-from django_raftsqlite.raft.milestones import Milestones
-from django_raftsqlite.raft.motions import Step
-from django_raftsqlite.raft.reads import ReadIndex, ReadRounds
-from django_raftsqlite.raft.replica import Replica
-from django_raftsqlite.sqlite.ledger import Ledger
-from django_raftsqlite.sqlite.machine import StateMachine
-from django_raftsqlite.sqlite.watch import Watch
+from django_raftsqlite.raft.storage.flatfile import FlatFile
+from django_raftsqlite.raft.storage.log import RaftLog
+from django_raftsqlite.raft.storage.milestones import Milestones
+from django_raftsqlite.raft.storage.motions import Step
+from django_raftsqlite.sqlite.file.foreign_writes import Watch
+from django_raftsqlite.sqlite.replay.ledger import Ledger
+from django_raftsqlite.sqlite.replay.machine import StateMachine
 
 Patch = tuple[Any, str, Any]
 

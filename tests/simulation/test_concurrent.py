@@ -10,8 +10,8 @@ from django_raftsqlite.dbapi.concurrent import ConcurrentTransaction
 from django_raftsqlite.dbapi.script import Script
 from django_raftsqlite.exceptions import TransactionConflict
 from django_raftsqlite.node.api import Ended
-from django_raftsqlite.sqlite.locks import LockAction, LockRequest
-from django_raftsqlite.sqlite.scratch import Scratch
+from django_raftsqlite.sqlite.replay.locks import LockAction, LockRequest
+from django_raftsqlite.sqlite.replay.scratch import Scratch
 
 from .scripted import scripted
 

@@ -7,7 +7,7 @@ from unittest import mock
 
 from django_raftsqlite.exceptions import Unavailable
 from django_raftsqlite.node.disk_space import MIB, Budget, DiskSpace
-from django_raftsqlite.sqlite import room
+from django_raftsqlite.sqlite import free_space
 
 from .scripted import scripted
 
@@ -21,7 +21,7 @@ def cluster():
     free = {}
     with (
         scripted() as made,
-        mock.patch.object(room, "disk_space", lambda folder: (DISK, free.get(folder, DISK))),
+        mock.patch.object(free_space, "disk_space", lambda folder: (DISK, free.get(folder, DISK))),
     ):
 
         def leave(size, *machines):

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from django_raftsqlite.raft.founding import Founding
+from django_raftsqlite.raft.member.founding import Founding
 
 from . import switches
 from .scenario import Fault, Scenario

@@ -6,7 +6,7 @@ from itertools import pairwise
 
 import pytest
 
-from django_raftsqlite.node.group import preference
+from django_raftsqlite.node.cluster import preference
 
 from .priorities import LONGEST_WAIT, STEADY, ranked, run
 from .scenario import Scenario

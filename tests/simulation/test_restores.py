@@ -13,7 +13,7 @@ import pytest
 from django_raftsqlite.node.log import archive
 from django_raftsqlite.node.log.archive import Archiver
 from django_raftsqlite.node.log.compaction import Hold
-from django_raftsqlite.sqlite import machine, restoring
+from django_raftsqlite.sqlite.replay import machine, restoring
 
 from .scenario import make
 from .simulation import run

@@ -15,8 +15,8 @@ from typing import Any
 import apsw
 import pytest
 
-from django_raftsqlite.raft import log as raft_log
-from django_raftsqlite.raft.log import RaftLog
+from django_raftsqlite.raft.storage import log as raft_log
+from django_raftsqlite.raft.storage.log import RaftLog
 
 from . import scenario as scenarios
 from .disk import VFS_NAME, Calls, Disk, DiskVFS

@@ -9,7 +9,7 @@ import pytest
 
 from django_raftsqlite.exceptions import LockTimeout, Unavailable
 from django_raftsqlite.gateway import locks
-from django_raftsqlite.raft.replica import Replica
+from django_raftsqlite.raft.member.replica import Replica
 
 from .primitives import Threads
 from .scripted import scripted

@@ -7,10 +7,10 @@ from dataclasses import replace
 import pytest
 
 from django_raftsqlite.exceptions import WriteAborted
-from django_raftsqlite.node import report
 from django_raftsqlite.node.apply import attempts
-from django_raftsqlite.node.group.aborts import Aborts
-from django_raftsqlite.sqlite.database_file import DatabaseFile
+from django_raftsqlite.node.cluster.aborts import Aborts
+from django_raftsqlite.node.status import report
+from django_raftsqlite.sqlite.file.database_file import DatabaseFile
 
 from . import poisons
 from .scenario import Fault, Scenario

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, Unavailable
-from django_raftsqlite.sqlite.locks import LockAction, LockRequest
+from django_raftsqlite.sqlite.replay.locks import LockAction, LockRequest
 
 from .scripted import scripted
 

@@ -19,8 +19,8 @@ from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
 from django_raftsqlite.raft.config import RaftConfig
-from django_raftsqlite.raft.filter import ANSWERS, QUESTIONS
-from django_raftsqlite.raft.replica import Replica
+from django_raftsqlite.raft.engine.filter import ANSWERS, QUESTIONS
+from django_raftsqlite.raft.member.replica import Replica
 from tests.support.simulation import BreakableLog
 
 Message = dict[str, Any]

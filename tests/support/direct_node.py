@@ -32,10 +32,10 @@ from django_raftsqlite.sqlite.entry import (
     with_seen,
 )
 from django_raftsqlite.sqlite.errors import StatementError
-from django_raftsqlite.sqlite.locks import LockRequest, SentLockRequest
-from django_raftsqlite.sqlite.machine import StateMachine
-from django_raftsqlite.sqlite.readers import ReaderPool
-from django_raftsqlite.sqlite.scratch import Scratch
+from django_raftsqlite.sqlite.file.readers import ReaderPool
+from django_raftsqlite.sqlite.replay.locks import LockRequest, SentLockRequest
+from django_raftsqlite.sqlite.replay.machine import StateMachine
+from django_raftsqlite.sqlite.replay.scratch import Scratch
 from tests.support.entries import encode_transaction
 
 SQLITE_CONSTRAINT_FOREIGNKEY = 787

@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, TypeVar
 
-from django_raftsqlite.node.agreement import differences
+from django_raftsqlite.node.start.agreement import differences
 from django_raftsqlite.raft.config import RaftConfig, RaftView
 from django_raftsqlite.raft.delivery import Listener
 from django_raftsqlite.raft.driver import RaftDriver

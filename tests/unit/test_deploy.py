@@ -16,7 +16,7 @@ import yaml
 
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.management.commands import raft
-from django_raftsqlite.management.served import NODE_STOP_SECONDS
+from django_raftsqlite.management.serve.served import NODE_STOP_SECONDS
 
 ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "deploy"

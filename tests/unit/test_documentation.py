@@ -22,7 +22,7 @@ from django_raftsqlite.configuration import archive, given
 from django_raftsqlite.configuration.values import DEFAULTS
 from django_raftsqlite.management.commands import raft, runcluster
 from django_raftsqlite.node.api import TLSFiles
-from django_raftsqlite.sqlite import pragmas
+from django_raftsqlite.sqlite.sql import pragmas
 from tests.unit.django.test_public_names import NAMES, listed
 
 ROOT = Path(__file__).parents[2]
@@ -131,7 +131,14 @@ def test_every_cross_reference_in_the_source_names_something_that_is_there() -> 
     assert {(module, reference) for module, reference in named if not is_meant(reference, sources)} == set()
 
 
-@pytest.mark.parametrize("folder", ["node", "raft", "sqlite"])
+CORE_FOLDERS = [
+    str(path.parent.relative_to(ROOT / "django_raftsqlite"))
+    for layer in ("dbapi", "node", "raft", "sqlite")
+    for path in sorted((ROOT / "django_raftsqlite" / layer).rglob("__init__.py"))
+]
+
+
+@pytest.mark.parametrize("folder", CORE_FOLDERS)
 def test_the_map_of_a_folder_names_everything_in_it(folder: str) -> None:
     package = ROOT / "django_raftsqlite" / folder
     there = {path.stem for path in package.glob("*.py")} | {path.parent.name for path in package.glob("*/*.py")}

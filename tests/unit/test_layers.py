@@ -1,6 +1,6 @@
 """Imports point one way: Django modules -> dbapi -> node -> {raft, sqlite}; exceptions.py is below all of them.
 
-So do those among the folders of node/, and no modules import each other in a circle. Services reach the core only
+So do those among the folders of a layer, and no modules import each other in a circle. Services reach the core only
 through gateway/.
 """
 
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ast
 import re
+from collections import Counter
 from collections.abc import Iterator
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
@@ -111,7 +112,7 @@ def test_every_layer_is_looked_at() -> None:
         ("node/x.py", "from .. import dbapi"),
         ("node/x.py", "def f():\n    import django.db"),
         ("sqlite/x.py", "from ..node.api import Node"),
-        ("sqlite/x.py", "import django_raftsqlite.raft.log"),
+        ("sqlite/x.py", "import django_raftsqlite.raft.storage.log"),
         ("raft/x.py", "from ..sqlite.machine import StateMachine"),
         ("dbapi/x.py", "from django.db import connection"),
         ("dbapi/x.py", "from ..raft import config"),
@@ -132,7 +133,7 @@ def test_an_import_upwards_is_found(
 
 SERVICES = {"batches", "cache", "channels", "http", "jobs", "keys", "later", "locks", "notices", "storage"}
 CORE = {"dbapi", "node", "raft", "sqlite"}
-SQL_TOOLS = ("sqlite.text.", "sqlite.pragmas", "sqlite.copying.NoSpace", "sqlite.copying.need_space")
+SQL_TOOLS = ("sqlite.text.", "sqlite.sql.pragmas", "sqlite.file.copying.NoSpace", "sqlite.file.copying.need_space")
 """What the HTTP API may import all the same. These know neither a node nor its file."""
 INSIDES = re.compile(r"\b_raftsqlite_[a-z]+|\bconnection\.connection\.\w+|\.readers\b|\b_from_testcase|\bnode_of\b")
 """Ways round the gateway that need no import of the core: its tables, the driver's connection, and a node."""
@@ -183,26 +184,29 @@ def test_a_way_round_the_gateway_is_found(
     assert ways_round_the_gateway(path) != []
 
 
-ROOMS = (
-    {"api", "events", "messages", "protocol", "requests", "status_types", "threads"},  # what all of them speak of
-    {"telemetry"},
-    {"integrity"},
-    {"group"},
-    {"apply"},
-    {"log"},
-    {"attach"},
-)
-"""The modules and folders of node/, in the order in which they may import: each those before it. The rest of its
-modules, which make a node of these, come last."""
+ORDER = {
+    "sqlite": ["entry errors forking free_space matcher tables text", "determinism", "sql", "file", "replay"],
+    "raft": ["clock config members", "storage", "engine", "net", "member"],
+    "node": [
+        "api events messages protocol requests status_types threads",
+        *("telemetry", "integrity", "cluster", "apply", "log", "disk_space serving", "attach", "start", "status"),
+    ],
+    "management": [
+        "processes",
+        "arguments context guard members overview text",
+        *("backup", "serve", "local", "init", "deploy_steps", "verbs", "commands"),
+    ],
+}
+"""The modules and folders of each layer, in order: each may import only those before it. The modules that are not
+listed assemble these parts, and come last."""
+MAX_LOOSE_FILES = 20
 
 
-def room_of(name: str) -> int | None:
-    """The place in ROOMS of a module, by its name without the package's; None where it is not in node/."""
+def rank_of(name: str) -> int:
+    """Return the position in ORDER of a module, by its name without the package's."""
     layer, _, rest = name.partition(".")
-    first = rest.partition(".")[0]
-    if layer != "node" or not first:
-        return None
-    return next((place for place, names in enumerate(ROOMS) if first in names), len(ROOMS))
+    parts = ORDER.get(layer, [])
+    return next((rank for rank, names in enumerate(parts) if rest.partition(".")[0] in names.split()), len(parts))
 
 
 def modules() -> dict[str, Path]:
@@ -236,24 +240,31 @@ def circle() -> list[str]:
 
 
 def climbs() -> list[str]:
-    """The imports within node/ of a room that comes later."""
+    """Return the imports within a layer of a part that comes later."""
     return [
         f"{module} imports {name}"
         for module, names in graph().items()
         for name in names
-        if (room := room_of(module)) is not None and (room_of(name) or 0) > room
+        if name.partition(".")[0] == module.partition(".")[0] and rank_of(name) > rank_of(module)
     ]
 
 
-def test_the_rooms_of_node_import_in_one_direction() -> None:
+def test_the_parts_of_a_layer_import_in_one_direction() -> None:
     assert climbs() == []
 
 
-def test_every_room_of_node_has_its_place_in_the_order() -> None:
-    """A folder that is new, or was renamed, would count as the rest, which may import everything."""
-    there = {path.stem for path in (ROOT / "node").iterdir() if path.suffix == ".py"}
-    folders = {path.parent.name for path in (ROOT / "node").glob("*/*.py")}
-    assert folders <= set().union(*ROOMS) <= there | folders
+@pytest.mark.parametrize("layer", ORDER)
+def test_every_folder_of_a_layer_has_its_place_in_the_order(layer: str) -> None:
+    """A new or renamed folder would otherwise come last, where it may import everything."""
+    there = {path.stem for path in (ROOT / layer).glob("*.py")}
+    folders = {path.parent.name for path in (ROOT / layer).glob("*/*.py")}
+    assert folders <= set(" ".join(ORDER[layer]).split()) <= there | folders
+
+
+@pytest.mark.parametrize("layer", sorted(CORE))
+def test_no_folder_of_the_core_has_more_than_twenty_loose_files(layer: str) -> None:
+    counts = Counter(path.parent for path in (ROOT / layer).rglob("*.py"))
+    assert {folder: count for folder, count in counts.items() if count > MAX_LOOSE_FILES} == {}
 
 
 def test_no_modules_import_each_other_in_a_circle() -> None:
@@ -271,7 +282,7 @@ def test_no_modules_import_each_other_in_a_circle() -> None:
         ("from . import events", False, False),
     ],
 )
-def test_a_circle_and_an_import_of_a_later_room_are_found(
+def test_a_circle_and_an_import_of_a_later_part_are_found(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, statement: str, is_circle: bool, climbs_up: bool
 ) -> None:
     monkeypatch.setattr(f"{__name__}.ROOT", tmp_path)

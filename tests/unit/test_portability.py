@@ -14,8 +14,8 @@ import pytest
 import django_raftsqlite
 from django_raftsqlite.common import files
 from django_raftsqlite.node.attach import wire
-from django_raftsqlite.raft.log import RaftLog
-from django_raftsqlite.sqlite.connections import open_writer
+from django_raftsqlite.raft.storage.log import RaftLog
+from django_raftsqlite.sqlite.determinism.connections import open_writer
 
 PACKAGE = Path(django_raftsqlite.__file__).parent
 

@@ -14,7 +14,7 @@ import pytest
 import django_raftsqlite
 from django_raftsqlite import dbapi
 from django_raftsqlite.common.unhooked import UnhookedConnection
-from django_raftsqlite.sqlite.copying import copy_database
+from django_raftsqlite.sqlite.file.copying import copy_database
 
 ROOT = Path(django_raftsqlite.__file__).parent
 

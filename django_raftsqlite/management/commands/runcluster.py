@@ -27,11 +27,17 @@ from django_raftsqlite.configuration import configure
 from django_raftsqlite.configuration.environment import MERGED, environment_variable, merge, read_environment
 from django_raftsqlite.configuration.following import followed_by
 from django_raftsqlite.exceptions import OperationalError
-from django_raftsqlite.management.child import Program
-from django_raftsqlite.management.cluster import LOOPBACK, ClusterError, PlannedNode, plan_cluster, require_free_ports
-from django_raftsqlite.management.reloading import FileWatch
-from django_raftsqlite.management.second_terminal import VARIABLE, announced
-from django_raftsqlite.management.supervisor import Report, Supervisor
+from django_raftsqlite.management.local.cluster import (
+    LOOPBACK,
+    ClusterError,
+    PlannedNode,
+    plan_cluster,
+    require_free_ports,
+)
+from django_raftsqlite.management.local.reloading import FileWatch
+from django_raftsqlite.management.local.second_terminal import VARIABLE, announced
+from django_raftsqlite.management.local.supervisor import Report, Supervisor
+from django_raftsqlite.management.processes.child import Program
 from django_raftsqlite.management.text import table
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.registry import attach_node

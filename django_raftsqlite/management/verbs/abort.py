@@ -1,4 +1,4 @@
-"""``manage.py raft abort`` aborts a request that no member in reach can apply; see ``node/group/aborts.py``."""
+"""``manage.py raft abort`` aborts a request that no member in reach can apply; see ``node/cluster/aborts.py``."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from django.core.management.base import CommandError
 
 from ...common.clock import monotonic
 from ...node.attach.client import AttachedNode
-from ...node.recovery import refusal
+from ...node.start.recovery import refusal
 from ...node.status_types import UndecidedStatus
 from ..arguments import Verbs, add_database, add_timeout
 from ..context import Context, user_name

@@ -7,11 +7,19 @@ import sys
 from django.core.management.base import CommandError
 
 from ...backups.taking import take_backup
-from .. import drills, nightly
 from ..arguments import ARCHIVED, Verbs, add_database
-from ..backups import add_storage, at_least_one, backup_errors, destination, owner_for, progress_for, remove_old
+from ..backup import drills, nightly
+from ..backup.backups import (
+    add_storage,
+    at_least_one,
+    backup_errors,
+    destination,
+    owner_for,
+    progress_for,
+    remove_old,
+)
+from ..backup.scope import covered, for_each, is_site_wide, tell_left_out
 from ..context import Context
-from ..scope import covered, for_each, is_site_wide, tell_left_out
 
 
 def add(verbs: Verbs) -> None:

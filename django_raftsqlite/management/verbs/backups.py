@@ -11,9 +11,9 @@ from ...backups.keeping import adopt, find_backups
 from ...backups.places import Place
 from ...node.registry import open_node
 from ..arguments import ARCHIVED, Verbs, add_database, add_format
-from ..backups import add_storage, backup_errors, destination, owner_for
+from ..backup.backups import add_storage, backup_errors, destination, owner_for
+from ..backup.scope import covered, for_each, names_place, tell_left_out
 from ..context import Context
-from ..scope import covered, for_each, names_place, tell_left_out
 from ..text import table
 
 

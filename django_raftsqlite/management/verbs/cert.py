@@ -5,7 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from ..arguments import Verbs
-from ..certificates import (
+from ..context import Context
+from ..init.certificates import (
     AUTHORITY_DAYS,
     MEMBER_DAYS,
     CertificateError,
@@ -13,7 +14,6 @@ from ..certificates import (
     issue_certificate,
     require_cryptography,
 )
-from ..context import Context
 
 
 def add(verbs: Verbs) -> None:

@@ -7,10 +7,10 @@ from datetime import timedelta
 
 from ...backups.times import parse_duration
 from ..arguments import ARCHIVED, Verbs, add_database
-from ..backups import add_storage
+from ..backup.backups import add_storage
+from ..backup.drills import MAX_AGE, drill, has_nothing_to_restore
+from ..backup.scope import covered, for_each, tell_left_out
 from ..context import Context
-from ..drills import MAX_AGE, drill, has_nothing_to_restore
-from ..scope import covered, for_each, tell_left_out
 
 
 def add(verbs: Verbs) -> None:

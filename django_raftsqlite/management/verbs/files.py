@@ -15,9 +15,9 @@ from ...storage.backend import group_storage
 from ...storage.store import Store
 from ...storage.transfer import Transfer
 from ..arguments import Verbs
-from ..backups import moment, progress_for
+from ..backup.backups import moment, progress_for
+from ..backup.uploads import restore_names
 from ..context import Context
-from ..uploads import restore_names
 
 
 def add(verbs: Verbs) -> None:

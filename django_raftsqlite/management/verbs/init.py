@@ -22,10 +22,10 @@ from ...configuration.following import with_followers
 from ...status import aliases
 from ...storage import GroupStorage
 from ..arguments import Verbs, add_settings
-from ..certificates import require_cryptography
 from ..context import Context
-from ..site_folder import NAME, SiteFolder
-from ..site_plan import BODY_LIMIT, RAFT_PORT, Plan, Project, checked_host, with_port
+from ..init.certificates import require_cryptography
+from ..init.site_folder import NAME, SiteFolder
+from ..init.site_plan import BODY_LIMIT, RAFT_PORT, Plan, Project, checked_host, with_port
 
 
 def add(verbs: Verbs) -> None:

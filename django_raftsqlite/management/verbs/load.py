@@ -9,9 +9,9 @@ from django.core.management.base import CommandError
 
 from ...backups.restoring import from_file
 from ..arguments import Verbs, add_database
-from ..backups import Replacement, add_replacing, backup_errors, progress_for, replace_contents
+from ..backup.backups import Replacement, add_replacing, backup_errors, progress_for, replace_contents
+from ..backup.scope import with_data
 from ..context import Context
-from ..scope import with_data
 
 
 def add(verbs: Verbs) -> None:

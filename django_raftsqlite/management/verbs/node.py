@@ -7,8 +7,8 @@ import signal
 from ...configuration.following import with_followers
 from ..arguments import Verbs, add_database
 from ..context import Context
-from ..hosting import POLL_SECONDS, Hosting
-from ..service import StopSignals
+from ..processes.service import StopSignals
+from ..serve.hosting import POLL_SECONDS, Hosting
 
 
 def add(verbs: Verbs) -> None:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ...node import members_file
-from ...node.recovery import readdress
+from ...node.start import members_file
+from ...node.start.recovery import readdress
 from ..arguments import Verbs, add_database, check_address
 from ..context import Context, command_errors
 from ..members import address_in

@@ -11,11 +11,11 @@ from django.core.management.base import CommandError
 from ...backups.exporting import check_target, export, latest_migrations
 from ...backups.moments import NEWEST, Target
 from ..arguments import ARCHIVED, Verbs, add_database
-from ..backups import add_replacing, add_storage, backup_errors, moment, progress_for
+from ..backup.backups import add_replacing, add_storage, backup_errors, moment, progress_for
+from ..backup.restoring import check_origins, restore
+from ..backup.scope import covered, names_place, tell_left_out, with_data
+from ..backup.states import States
 from ..context import Context
-from ..restoring import check_origins, restore
-from ..scope import covered, names_place, tell_left_out, with_data
-from ..states import States
 
 
 def add(verbs: Verbs) -> None:

@@ -23,9 +23,9 @@ from ...storage import GroupStorage
 from ...storage.history import History, file_fields
 from ...storage.store import clean_name
 from ..arguments import Verbs, add_database
-from ..backups import backup_errors, moment, progress_for
+from ..backup.backups import backup_errors, moment, progress_for
+from ..backup.states import States
 from ..context import Context
-from ..states import States
 
 
 def add(verbs: Verbs) -> None:

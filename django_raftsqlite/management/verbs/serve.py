@@ -28,15 +28,15 @@ from django.utils.module_loading import import_string
 from ...common.clock import monotonic
 from ...configuration.environment import FINGERPRINT, environment_variable, merge, read_environment
 from ...status import aliases
-from .. import nightly
 from ..arguments import Verbs, add_settings
-from ..backups import at_least_one
-from ..child import Service
+from ..backup import nightly
+from ..backup.backups import at_least_one
 from ..context import Context, configuration_of
-from ..control import ControlFile, reload_running
-from ..fingerprint import differences, fingerprint
-from ..hosting import POLL_SECONDS, Hosting
-from ..served import GRACE_SECONDS, RESTART, WEB, Backup, Outcome, Services
+from ..processes.child import Service
+from ..serve.control import ControlFile, reload_running
+from ..serve.fingerprint import differences, fingerprint
+from ..serve.hosting import POLL_SECONDS, Hosting
+from ..serve.served import GRACE_SECONDS, RESTART, WEB, Backup, Outcome, Services
 
 MOST_WORKERS = 256
 RELOAD_TIMEOUT_SECONDS = 3600.0

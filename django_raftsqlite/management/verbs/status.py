@@ -18,8 +18,8 @@ from ...status import Demands, aliases, awaits_founders, has_leader, obstacles
 from ...verdict import judge
 from ..arguments import Verbs, add_database, add_format
 from ..context import Context
+from ..serve.unattended import unattended
 from ..text import render, render_overview, render_verdict
-from ..unattended import unattended
 
 WATCH_POLL_SECONDS = 1.0
 WAIT_POLL_SECONDS = 0.2

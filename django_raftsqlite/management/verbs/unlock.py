@@ -5,7 +5,7 @@ from __future__ import annotations
 from django.core.management.base import CommandError
 
 from ...node.registry import open_node
-from ...sqlite.locks import LockAction, LockRequest
+from ...sqlite.replay.locks import LockAction, LockRequest
 from ..arguments import Verbs, add_database
 from ..context import Context, command_errors
 

@@ -19,17 +19,17 @@ import apsw
 from ...common.clock import monotonic
 from ...common.heap import HeapTrimmer
 from ...common.priority import PRIORITY
-from ...raft.motions import Verdict
-from ...sqlite.aborts import Abort, Cause, RequestFault, Work, aborts_in
-from ...sqlite.copying import Layout
+from ...raft.storage.motions import Verdict
 from ...sqlite.entry import Base
 from ...sqlite.errors import Distrust, NodeFault, NotBatchable
-from ...sqlite.locks import Locks
-from ...sqlite.machine import StateMachine
-from ...sqlite.room import explain, of_disks
-from ...sqlite.summary import requests_in
+from ...sqlite.file.clean_stop import FileIdentity
+from ...sqlite.file.copying import Layout
+from ...sqlite.free_space import explain, of_disks
+from ...sqlite.replay.aborts import Abort, Cause, RequestFault, Work, aborts_in
+from ...sqlite.replay.locks import Locks
+from ...sqlite.replay.machine import StateMachine
+from ...sqlite.replay.summary import requests_in
 from ...sqlite.tables import Archive, State
-from ...sqlite.whole import FileIdentity
 from ..integrity.divergence import Digests
 from ..messages import Host, Outcomes
 from ..telemetry.figures import Figures

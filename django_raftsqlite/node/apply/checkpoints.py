@@ -11,9 +11,9 @@ import apsw
 
 from ...common.clock import monotonic
 from ...common.disks import free_bytes
-from ...sqlite.database_file import DatabaseFile
 from ...sqlite.errors import ForeignWrite, LostWrite
-from ..group.lease import Turn
+from ...sqlite.file.database_file import DatabaseFile
+from ..cluster.lease import Turn
 from ..messages import Host
 from .old_readers import FAR_ABOVE, shown
 from .speculation import ScratchLane

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import apsw
 
 from ...sqlite.errors import Distrust, ForeignWrite, NodeFault
-from ...sqlite.machine import StateMachine
+from ...sqlite.replay.machine import StateMachine
 from ..messages import Host
 from ..threads import Latch, Stopped
 from .speculation import ScratchLane

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ...sqlite.errors import Distrust
-from ...sqlite.machine import StateMachine
+from ...sqlite.replay.machine import StateMachine
 from ..messages import Host
 from ..threads import Stopped
 from .file_guard import FileGuard

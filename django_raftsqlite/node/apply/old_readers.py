@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from ...common.clock import monotonic
-from ...sqlite.readers import ReaderPool
+from ...sqlite.file.readers import ReaderPool
 
 logger = logging.getLogger("django_raftsqlite.node")
 

@@ -6,7 +6,7 @@ import re
 from math import isinf
 
 from ...common.clock import monotonic
-from ..group.lease import Turn
+from ..cluster.lease import Turn
 
 _CHECK_AFTER_SECONDS = 1.0
 """Seconds of a statement after which it is looked whether anybody still waits for it."""

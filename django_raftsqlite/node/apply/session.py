@@ -9,8 +9,8 @@ from ...exceptions import LeaseTimeout, OperationalError, Unavailable
 from ...sqlite.entry import Base, Outcome, Result, SeenChanges, Statement, Status
 from ...sqlite.errors import NodeFault, StatementError
 from ..api import Allowance, LeaseLost
-from ..group.lease import LeaseQueue, Turn
-from ..group.transactions import COMMITTED, ROLLED_BACK, UNKNOWN, Transactions
+from ..cluster.lease import LeaseQueue, Turn
+from ..cluster.transactions import COMMITTED, ROLLED_BACK, UNKNOWN, Transactions
 from ..requests import Request
 from .speculation import ScratchLane
 

@@ -22,9 +22,9 @@ from ...sqlite.entry import (
     result_digest,
 )
 from ...sqlite.errors import NodeFault, StatementError
-from ...sqlite.scratch import Scratch
+from ...sqlite.replay.scratch import Scratch
 from ..api import Ended, LeaseLost, Moved
-from ..group.lease import Turn
+from ..cluster.lease import Turn
 from ..requests import Request
 from .overtime import Running
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from ...common.clock import monotonic
-from ...sqlite.aborts import Cause, Work
+from ...sqlite.replay.aborts import Cause, Work
 
 FIRST_PAUSE_SECONDS = 0.5
 MAX_PAUSE_SECONDS = 30.0

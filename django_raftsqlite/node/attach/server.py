@@ -15,9 +15,9 @@ from ... import __version__
 from ...common.clock import monotonic
 from ...sqlite.entry import ItemKind, encode_outcome, make_statement
 from ...sqlite.errors import StatementError
-from ...sqlite.wellformed import check_item
+from ...sqlite.replay.wellformed import check_item
 from ..api import Allowance, Author, Moved
-from ..group.lease import Turn
+from ..cluster.lease import Turn
 from ..requests import Request
 from ..status_types import NodeStatus
 from . import wire

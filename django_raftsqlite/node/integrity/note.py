@@ -13,8 +13,8 @@ import apsw
 
 from ...common import files
 from ...common.disks import NO_SPACE_ERRNOS
-from ...sqlite import wal
-from ...sqlite.whole import FileIdentity, identify, identify_without_wal, is_intact_without_wal
+from ...sqlite.file import wal
+from ...sqlite.file.clean_stop import FileIdentity, identify, identify_without_wal, is_intact_without_wal
 from ..api import NodeConfig
 
 REPLACED = FileIdentity(b"", -1, b"")

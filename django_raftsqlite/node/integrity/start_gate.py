@@ -14,7 +14,7 @@ from ..threads import Applied
 from .note import FileNote
 
 if TYPE_CHECKING:
-    from ..group.leader_client import LeaderClient
+    from ..cluster.leader_client import LeaderClient
 
 logger = logging.getLogger("django_raftsqlite.node")
 

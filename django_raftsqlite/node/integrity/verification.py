@@ -15,9 +15,9 @@ import apsw
 from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
-from ...sqlite.connections import Connection
-from ...sqlite.content import Content, hash_content
-from ...sqlite.machine import StateMachine
+from ...sqlite.determinism.connections import Connection
+from ...sqlite.file.content import Content, hash_content
+from ...sqlite.replay.machine import StateMachine
 from ..messages import Host, Message
 from ..threads import Stopped, Worker
 from .divergence import majority

@@ -12,11 +12,11 @@ from typing import Any
 from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
-from ...raft.motions import Step
+from ...raft.storage.motions import Step
 from ...sqlite.tables import Archive
 from ..api import ArchiveConfig, ArchiveStore
 from ..apply.applier import Applier
-from ..group.leader_client import LeaderClient
+from ..cluster.leader_client import LeaderClient
 from ..protocol import ARCHIVE, LEAVE_ARCHIVE
 from ..threads import Latch, Stopped, Worker
 from .archive_fetch import EntryFetcher

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
-from ..group.leader_client import LeaderClient
+from ..cluster.leader_client import LeaderClient
 from ..messages import Message
 from .archive_segments import LogEntry
 

@@ -11,11 +11,11 @@ import apsw
 
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
-from ...sqlite.copying import Copied, copy_database, inspect_copy
 from ...sqlite.errors import NodeFault
+from ...sqlite.file.copying import Copied, copy_database, inspect_copy
 from ..api import NodeConfig
 from ..apply.applier import Applier
-from ..group.leader_client import LeaderClient
+from ..cluster.leader_client import LeaderClient
 from ..integrity.suspect import FileHealth
 from ..messages import Host, Message
 from ..threads import Stopped, Worker

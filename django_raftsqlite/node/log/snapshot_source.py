@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING, Any
 from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
-from ...sqlite.copying import Copied
+from ...sqlite.file.copying import Copied
 from ..apply.applier import Applier
-from ..group.leader import Leader
+from ..cluster.leader import Leader
 from ..messages import Message
 from ..threads import Stopped, Worker
 from .compaction import Hold

@@ -15,7 +15,7 @@ from ...common import files
 from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
-from ...sqlite.copying import Layout, NoSpace, need_space
+from ...sqlite.file.copying import Layout, NoSpace, need_space
 from ..messages import Host, Message
 from ..threads import Stopped, Worker
 from .snapshot_source import LARGEST_PART, PART, digest_of

@@ -7,7 +7,7 @@ import pytest
 from django_raftsqlite import dbapi
 from django_raftsqlite.dbapi import script
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, TransactionConflict
-from django_raftsqlite.sqlite.classify import FOR_UPDATE
+from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
 
 SCHEMA = """
 CREATE TABLE "Item" (id INTEGER NOT NULL PRIMARY KEY AUTOINCREMENT, name TEXT UNIQUE, n INTEGER DEFAULT 7);

@@ -21,8 +21,8 @@ from django_raftsqlite.exceptions import (
     TransactionConflict,
     Unavailable,
 )
-from django_raftsqlite.sqlite.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT
 from django_raftsqlite.sqlite.entry import Statement
+from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT
 from tests.support.direct_node import DirectNode
 
 LEADER = Freshness("leader")

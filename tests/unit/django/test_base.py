@@ -36,7 +36,7 @@ from django_raftsqlite import exceptions as driver
 from django_raftsqlite.base import DatabaseWrapper
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.node.registry import open_node
-from django_raftsqlite.sqlite.classify import FOR_UPDATE
+from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
 
 pytestmark = pytest.mark.usefixtures("database")
 

@@ -15,7 +15,7 @@ from django.core.management import CommandError, call_command
 from django.db import connections
 
 from django_raftsqlite.checks import certificates as certificate_checks
-from django_raftsqlite.management import certificates
+from django_raftsqlite.management.init import certificates
 from django_raftsqlite.raft.config import RaftConfig
 from django_raftsqlite.validation import check_alias, check_deployment
 from tests.support.drivers import free_addresses

@@ -18,7 +18,7 @@ from django_raftsqlite.checks import node as node_checks
 from django_raftsqlite.checks import settings as settings_checks
 from django_raftsqlite.checks import site as site_checks
 from django_raftsqlite.configuration import configure
-from django_raftsqlite.sqlite import room
+from django_raftsqlite.sqlite import free_space
 from django_raftsqlite.validation import check_alias, check_deployment, check_group, check_settings
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -68,13 +68,13 @@ def test_a_system_that_tells_no_mounts_is_no_fault(tmp_path: Path, monkeypatch: 
 def test_a_database_larger_than_what_is_free_for_temporary_files_is_warned_about(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: int, found: list[str]
 ) -> None:
-    monkeypatch.setattr(room, "needed", lambda _database: size)
+    monkeypatch.setattr(free_space, "needed", lambda _database: size)
     free = shutil.disk_usage(tmp_path)  # others write to that disk meanwhile
     monkeypatch.setattr(shutil, "disk_usage", lambda _folder: free)
     (tmp_path / "db.sqlite3").touch()
     messages = check_alias("default", settings(tmp_path))
     assert ids(messages) == found
-    assert all(str(room.temporary_folder()) in str(message.msg) for message in messages)
+    assert all(str(free_space.temporary_folder()) in str(message.msg) for message in messages)
 
 
 @pytest.mark.parametrize("mode", ["IMMEDIATE", "EXCLUSIVE", "DEFERRED", None])

@@ -11,7 +11,7 @@ import pytest
 
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.configuration.environment import merge
-from django_raftsqlite.management.cluster import ClusterError, PlannedNode, plan_cluster, require_free_ports
+from django_raftsqlite.management.local.cluster import ClusterError, PlannedNode, plan_cluster, require_free_ports
 from tests.support.ports import free_ports
 
 

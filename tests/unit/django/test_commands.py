@@ -193,7 +193,7 @@ def test_systemd_restarts_a_node_that_failed_unless_it_was_removed(
     monkeypatch: pytest.MonkeyPatch, removed: bool
 ) -> None:
     node = Mock(status=lambda: {"role": "failed", "reason": "why", "removed": removed})
-    monkeypatch.setattr("django_raftsqlite.management.hosting.open_node", lambda _config: node)
+    monkeypatch.setattr("django_raftsqlite.management.serve.hosting.open_node", lambda _config: node)
     monkeypatch.setattr(f"{VERBS}.node.StopSignals", lambda *_signals: Mock(within=lambda _seconds: False))
     with pytest.raises(CommandError, match="stopped itself: why") as error:
         shown("node")

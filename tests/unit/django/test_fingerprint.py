@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.management import fingerprint
+from django_raftsqlite.management.serve import fingerprint
 from django_raftsqlite.sqlite import entry
 
 

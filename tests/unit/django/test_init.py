@@ -22,7 +22,7 @@ from django.test import override_settings
 
 from django_raftsqlite.common import files
 from django_raftsqlite.configuration import configure
-from django_raftsqlite.management.hosting import REMOVED
+from django_raftsqlite.management.serve.hosting import REMOVED
 
 THREE = ("10.0.0.1", "db2.example.com", "fd00::3")
 

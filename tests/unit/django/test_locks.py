@@ -39,7 +39,7 @@ from django_raftsqlite.gateway import gateway
 from django_raftsqlite.gateway import locks as driver
 from django_raftsqlite.locks import lock
 from django_raftsqlite.management.commands import raft
-from django_raftsqlite.sqlite import locks as applied
+from django_raftsqlite.sqlite.replay import locks as applied
 from tests.support.nodes import eventually
 
 pytestmark = pytest.mark.usefixtures("database")

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 from django.test import override_settings
 
-from django_raftsqlite.management import served
-from django_raftsqlite.management.child import Service
-from django_raftsqlite.management.nightly import period, time_of_day
+from django_raftsqlite.management.backup.nightly import period, time_of_day
+from django_raftsqlite.management.processes.child import Service
+from django_raftsqlite.management.serve import served
 from tests.support.deadlines import scaled
 
 

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from django.utils.autoreload import file_changed
 
-from django_raftsqlite.management import reloading
-from django_raftsqlite.management.reloading import FileWatch
+from django_raftsqlite.management.local import reloading
+from django_raftsqlite.management.local.reloading import FileWatch
 from tests.support.deadlines import scaled
 
 DEADLINE = scaled(30.0)

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.management.service import StopSignals, notify
+from django_raftsqlite.management.processes.service import StopSignals, notify
 
 NUMBER = signal.SIGUSR1
 

@@ -14,10 +14,10 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.management import children
-from django_raftsqlite.management import supervisor as module
-from django_raftsqlite.management.child import Child, Program, describe_exit
-from django_raftsqlite.management.supervisor import Report, Supervisor
+from django_raftsqlite.management.local import supervisor as module
+from django_raftsqlite.management.local.supervisor import Report, Supervisor
+from django_raftsqlite.management.processes import children
+from django_raftsqlite.management.processes.child import Child, Program, describe_exit
 from tests.support.deadlines import scaled
 from tests.support.processes import alive
 
@@ -288,7 +288,7 @@ def test_children_end_when_their_parent_is_killed(tmp_path: Path) -> None:
             sys.executable,
             "-c",
             "import sys, time\n"
-            "from django_raftsqlite.management.child import Child, Program\n"
+            "from django_raftsqlite.management.processes.child import Child, Program\n"
             "child = Child(Program('node1', tuple(sys.argv[1:])))\n"
             "time.sleep(600)",
             str(script),

@@ -14,7 +14,7 @@ from django.db import connection, connections
 
 from django_raftsqlite import validation
 from django_raftsqlite.configuration import find_problems
-from django_raftsqlite.node import members_file as roster
+from django_raftsqlite.node.start import members_file as roster
 from django_raftsqlite.raft.members import Members
 from django_raftsqlite.validation import check_alias, check_settings
 

@@ -8,10 +8,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from django_raftsqlite.node.agreement import Agreement, cluster_name_fact, differences
 from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.facts import handshake_facts
-from django_raftsqlite.raft.handshake import Difference, Facts, Hello
+from django_raftsqlite.node.start.agreement import Agreement, cluster_name_fact, differences
+from django_raftsqlite.node.start.facts import handshake_facts
+from django_raftsqlite.raft.net.handshake import Difference, Facts, Hello
 
 FIRST_RELEASE = ("sqlite", "sqlite source", "architecture", "python", "django", "tz", "tzdata", "functions")
 """What 0.1.0 tells."""

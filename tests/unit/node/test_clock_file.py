@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.node import clock_file
-from django_raftsqlite.node.clock_file import AHEAD_MS, NAME, ClockFile, host_time
+from django_raftsqlite.node.start import clock_file
+from django_raftsqlite.node.start.clock_file import AHEAD_MS, NAME, ClockFile, host_time
 from django_raftsqlite.node.telemetry.clocks import LogTime
 from tests.support.clocks import Clock
 

@@ -8,7 +8,7 @@ import pytest
 
 from django_raftsqlite.node.exactly_once import IDLE_SECONDS, Origin
 from django_raftsqlite.node.requests import Request
-from django_raftsqlite.sqlite.parts import Encoded
+from django_raftsqlite.sqlite.replay.parts import Encoded
 from tests.support.clocks import Clock
 
 

@@ -9,10 +9,10 @@ import django
 import pytest
 
 from django_raftsqlite.configuration.sql import register_django_functions
-from django_raftsqlite.node import facts
-from django_raftsqlite.node.facts import handshake_facts
-from django_raftsqlite.raft.handshake import LONGEST_FACT, Identity
-from django_raftsqlite.sqlite import computing
+from django_raftsqlite.node.start import facts
+from django_raftsqlite.node.start.facts import handshake_facts
+from django_raftsqlite.raft.net.handshake import LONGEST_FACT, Identity
+from django_raftsqlite.sqlite.determinism import capabilities
 
 
 def registrar(connection: object) -> None:
@@ -36,11 +36,11 @@ def test_a_build_with_more_options_than_a_hello_can_carry_is_told_too(
 ) -> None:
     """Distributions may have them; a hello with a longer text would be refused as malformed."""
     options = [f"OMIT_NUMBER_{number}" for number in range(100)]
-    monkeypatch.setattr(computing, "build", lambda: " ".join(options))
+    monkeypatch.setattr(capabilities, "build", lambda: " ".join(options))
     told = handshake_facts([])["sqlite build"]
     assert len(told) <= LONGEST_FACT
     assert told.split()[:20] == options[:20]
-    monkeypatch.setattr(computing, "build", lambda: " ".join(options[:-1]))
+    monkeypatch.setattr(capabilities, "build", lambda: " ".join(options[:-1]))
     assert handshake_facts([])["sqlite build"] != told
 
 

@@ -11,18 +11,18 @@ from types import SimpleNamespace
 
 import msgpack
 
+from django_raftsqlite.node.cluster.leader import RECLAIM_SECONDS, Leader
+from django_raftsqlite.node.cluster.leader_client import LeaderClient, PendingItem, RequestRefused
+from django_raftsqlite.node.cluster.lease import LeaseQueue, Turn, TurnDenied
+from django_raftsqlite.node.cluster.staleness import Staleness
 from django_raftsqlite.node.exactly_once import Origin
-from django_raftsqlite.node.group.leader import RECLAIM_SECONDS, Leader
-from django_raftsqlite.node.group.leader_client import LeaderClient, PendingItem, RequestRefused
-from django_raftsqlite.node.group.lease import LeaseQueue, Turn, TurnDenied
-from django_raftsqlite.node.group.staleness import Staleness
 from django_raftsqlite.node.messages import Message
 from django_raftsqlite.node.requests import PendingRequest, Request, Requests
 from django_raftsqlite.node.telemetry.clocks import Clocks, DeadlineClock, LogTime
 from django_raftsqlite.node.threads import Applied
 from django_raftsqlite.raft.config import RaftView
 from django_raftsqlite.sqlite.entry import ItemKind, decode_entry
-from django_raftsqlite.sqlite.parts import Encoded, decode_part
+from django_raftsqlite.sqlite.replay.parts import Encoded, decode_part
 from tests.support.clocks import set_time
 
 MEMBERS = ("n1", "n2", "n3")

@@ -11,7 +11,14 @@ from collections.abc import Callable
 import pytest
 
 from django_raftsqlite.exceptions import LeaseTimeout
-from django_raftsqlite.node.group.lease import UNUSABLE_LEASE_SECONDS, Behind, LeaseQueue, Turn, TurnDenied, take_turn
+from django_raftsqlite.node.cluster.lease import (
+    UNUSABLE_LEASE_SECONDS,
+    Behind,
+    LeaseQueue,
+    Turn,
+    TurnDenied,
+    take_turn,
+)
 from django_raftsqlite.node.messages import Host
 from django_raftsqlite.node.threads import Applied
 from tests.support.clocks import set_time

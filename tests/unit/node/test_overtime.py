@@ -6,7 +6,7 @@ import pytest
 
 from django_raftsqlite.node.api import UNLIMITED, Allowance
 from django_raftsqlite.node.apply.overtime import Running
-from django_raftsqlite.node.group.lease import Turn
+from django_raftsqlite.node.cluster.lease import Turn
 from tests.support.clocks import set_time
 
 BLOCK, TRIED = Allowance(5.0), Allowance(5.0, 65.0)

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.group.preference import (
+from django_raftsqlite.node.cluster.preference import (
     HANDOVER_TIMEOUT_SECONDS,
     PAUSE_SECONDS,
     SHORT_TENURE_SECONDS,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from django_raftsqlite.node.group.receipts import Receipts
+from django_raftsqlite.node.cluster.receipts import Receipts
 from django_raftsqlite.node.threads import Applied
 from django_raftsqlite.raft.config import RaftView
 

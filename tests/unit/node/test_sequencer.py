@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from django_raftsqlite.node.group.sequencer import MAX_BATCH_ITEMS, RUN_SECONDS, Lease, Sequencer, Write
+from django_raftsqlite.node.cluster.sequencer import MAX_BATCH_ITEMS, RUN_SECONDS, Lease, Sequencer, Write
 from django_raftsqlite.sqlite.entry import Item, ItemKind
 
 FOREVER = float("inf")

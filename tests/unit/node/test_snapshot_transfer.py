@@ -18,7 +18,7 @@ from django_raftsqlite.node.log.snapshot_target import SOURCE_TIMEOUT_SECONDS, S
 from django_raftsqlite.node.messages import Message
 from django_raftsqlite.node.threads import Worker
 from django_raftsqlite.raft.config import RaftView
-from django_raftsqlite.sqlite.copying import Copied, Layout, NoSpace
+from django_raftsqlite.sqlite.file.copying import Copied, Layout, NoSpace
 from tests.support.clocks import set_time
 
 LAYOUT = Layout(4096, "UTF-8")

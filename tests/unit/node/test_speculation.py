@@ -12,7 +12,7 @@ import pytest
 
 from django_raftsqlite.node.api import Allowance, LeaseLost, Moved
 from django_raftsqlite.node.apply.speculation import MOST_BELOW, ScratchLane
-from django_raftsqlite.node.group.lease import Turn
+from django_raftsqlite.node.cluster.lease import Turn
 from django_raftsqlite.node.requests import Request
 from django_raftsqlite.sqlite.entry import (
     Base,
@@ -24,7 +24,7 @@ from django_raftsqlite.sqlite.entry import (
     result_digest,
 )
 from django_raftsqlite.sqlite.errors import StatementError
-from django_raftsqlite.sqlite.scratch import Scratch
+from django_raftsqlite.sqlite.replay.scratch import Scratch
 from tests.support.entries import encode_transaction
 from tests.unit.sqlite.replay import ORIGIN, Replica, encoded, open_origin, statement
 

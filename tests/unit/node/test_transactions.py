@@ -7,8 +7,8 @@ from unittest.mock import Mock
 import pytest
 
 from django_raftsqlite.node.api import Author, Ended, Moved
-from django_raftsqlite.node.group.lease import LeaseQueue, Turn
-from django_raftsqlite.node.group.transactions import COMMITTED, REMEMBERED, ROLLED_BACK, Transactions
+from django_raftsqlite.node.cluster.lease import LeaseQueue, Turn
+from django_raftsqlite.node.cluster.transactions import COMMITTED, REMEMBERED, ROLLED_BACK, Transactions
 from django_raftsqlite.node.messages import Host
 
 

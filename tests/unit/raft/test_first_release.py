@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from django_raftsqlite.raft.handshake import Handshake, HandshakeError, Identity
+from django_raftsqlite.raft.net.handshake import Handshake, HandshakeError, Identity
 
 LOW, HIGH = "127.0.0.1:7101", "127.0.0.1:7102"
 FIRST = dict.fromkeys(

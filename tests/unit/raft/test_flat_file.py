@@ -12,9 +12,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from django_raftsqlite.common.disks import waits_for_room
-from django_raftsqlite.raft import flatfile
-from django_raftsqlite.raft.log import CONFIGURATION, LogFault, RaftLog
 from django_raftsqlite.raft.members import Member, Members, Role
+from django_raftsqlite.raft.storage import flatfile
+from django_raftsqlite.raft.storage.log import CONFIGURATION, LogFault, RaftLog
 from tests.support.scratch import scratch_folder
 
 

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.raft.handshake import LONGEST_FACT
-from django_raftsqlite.raft.history import marks, parting
-from django_raftsqlite.raft.log import LogFault, RaftLog
+from django_raftsqlite.raft.net.handshake import LONGEST_FACT
+from django_raftsqlite.raft.net.history import marks, parting
+from django_raftsqlite.raft.storage.log import LogFault, RaftLog
 
 
 def log_of(path: Path, entries: str, *, committed: int | None = None) -> RaftLog:

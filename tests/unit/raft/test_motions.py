@@ -6,9 +6,16 @@ from contextlib import closing
 
 import apsw
 
-from django_raftsqlite.raft import log as raft_log
-from django_raftsqlite.raft.log import RaftLog
-from django_raftsqlite.raft.motions import Motion, Step, Verdict, commit_index_for_follower, encode_motion, verdicts
+from django_raftsqlite.raft.storage import log as raft_log
+from django_raftsqlite.raft.storage.log import RaftLog
+from django_raftsqlite.raft.storage.motions import (
+    Motion,
+    Step,
+    Verdict,
+    commit_index_for_follower,
+    encode_motion,
+    verdicts,
+)
 
 PROPOSED, CARRIED = Motion(7, Step.PROPOSED, 5, b"x"), Motion(9, Step.CARRIED, 5, b"x")
 

@@ -22,7 +22,7 @@ from django_raftsqlite.sqlite.entry import (
     Transaction,
     encode_entry,
 )
-from django_raftsqlite.sqlite.machine import StateMachine
+from django_raftsqlite.sqlite.replay.machine import StateMachine
 from tests.support.entries import encode_transaction
 
 ORIGIN = bytes(range(16))

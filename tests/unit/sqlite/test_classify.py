@@ -9,9 +9,10 @@ import apsw
 import pytest
 
 from django_raftsqlite.exceptions import NotSupportedError, ProgrammingError
-from django_raftsqlite.sqlite import classify as module
-from django_raftsqlite.sqlite import pragmas
-from django_raftsqlite.sqlite.classify import (
+from django_raftsqlite.sqlite.determinism.connections import Connection, open_reader
+from django_raftsqlite.sqlite.sql import classify as module
+from django_raftsqlite.sqlite.sql import pragmas
+from django_raftsqlite.sqlite.sql.classify import (
     FOR_UPDATE,
     FOR_UPDATE_NOWAIT,
     FOR_UPDATE_SKIP_LOCKED,
@@ -19,7 +20,6 @@ from django_raftsqlite.sqlite.classify import (
     Kind,
     classify,
 )
-from django_raftsqlite.sqlite.connections import Connection, open_reader
 from django_raftsqlite.sqlite.text import tokens, traits
 
 from .replay import REGISTRARS, Replica

@@ -7,7 +7,7 @@ import pytest
 from django_raftsqlite.jobs import once
 from django_raftsqlite.sqlite.cleanup import Cleanup, cleanup_in
 from django_raftsqlite.sqlite.entry import Item, RequestId, Statement, Transaction
-from django_raftsqlite.sqlite.parts import PART_BYTES, encode_pieces
+from django_raftsqlite.sqlite.replay.parts import PART_BYTES, encode_pieces
 from django_raftsqlite.storage import store
 
 TASKS = 'UPDATE "django_tasks_database_dbtaskresult" SET '

@@ -15,16 +15,17 @@ from pathlib import Path
 import apsw
 import pytest
 
-from django_raftsqlite.sqlite import computing, pragmas
+from django_raftsqlite.sqlite.determinism import capabilities
+from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
 from django_raftsqlite.sqlite.entry import Parameters
-from django_raftsqlite.sqlite.functions import FunctionRegistry
+from django_raftsqlite.sqlite.sql import pragmas
 
 WITHOUT_FMA = "glibc.cpu.hwcaps=-AVX2,-FMA,-FMA4,-AVX2_Usable,-FMA_Usable"
 
 
 def elsewhere(expression: str, before: str = "", **environment: str) -> str:
     """What an expression gives in a process with another environment."""
-    program = f"import apsw\n{before}\nfrom django_raftsqlite.sqlite import computing\nprint({expression})"
+    program = f"import apsw\n{before}\nfrom django_raftsqlite.sqlite.determinism import capabilities as computing\nprint({expression})"
     command = [sys.executable, "-c", program]
     return subprocess.run(
         command, env={**os.environ, **environment}, capture_output=True, text=True, check=True, timeout=60
@@ -36,14 +37,14 @@ def answers(told: str) -> dict[str, str]:
 
 
 def test_two_processes_of_one_machine_tell_the_same() -> None:
-    here = [computing.mathematics(), computing.build(), computing.limits([]), computing.settings([])]
+    here = [capabilities.mathematics(), capabilities.build(), capabilities.limits([]), capabilities.settings([])]
     there = "*[computing.mathematics(), computing.build(), computing.limits([]), computing.settings([])]"
     assert elsewhere(there) == " ".join(here)
-    assert elsewhere("computing.local_time()") == computing.local_time()
+    assert elsewhere("computing.local_time()") == capabilities.local_time()
 
 
 def test_each_function_of_the_c_library_is_told_by_itself() -> None:
-    told = answers(computing.mathematics())
+    told = answers(capabilities.mathematics())
     assert {"acos", "exp", "ln", "log2", "pow", "sin", "tanh"} <= told.keys()
     assert "none" not in told.values()
     assert len(set(told.values())) == len(told)
@@ -61,10 +62,10 @@ def processor_has_fma() -> bool:
     reason="only glibc can be told to overlook a part of the processor",
 )
 def test_a_processor_on_which_the_last_digit_is_another_one_is_told() -> None:
-    here = answers(computing.mathematics())
+    here = answers(capabilities.mathematics())
     there = answers(elsewhere("computing.mathematics()", GLIBC_TUNABLES=WITHOUT_FMA))
     assert {"exp", "pow", "sin"} <= {name for name in here if here[name] != there[name]}
-    assert elsewhere("computing.build()", GLIBC_TUNABLES=WITHOUT_FMA) == computing.build()
+    assert elsewhere("computing.build()", GLIBC_TUNABLES=WITHOUT_FMA) == capabilities.build()
 
 
 @pytest.mark.parametrize(
@@ -73,14 +74,14 @@ def test_a_processor_on_which_the_last_digit_is_another_one_is_told() -> None:
 def test_what_is_asked_is_hard_to_round(name: str, exactly: Callable[[Context, Decimal], Decimal]) -> None:
     """The exact result lies within a thousandth of the middle between two numbers, so that libraries disagree."""
     context = Context(prec=60, Emax=10**6, Emin=-(10**6))
-    for argument in dict(computing._hard())[name]:
+    for argument in dict(capabilities._hard())[name]:
         result = exactly(context, Decimal(argument / 1024))
         steps = context.divide(result, Decimal(math.ulp(float(result))))
         assert abs(context.remainder(steps, Decimal(1)) - Decimal("0.5")) < Decimal("0.001")
 
 
 def test_the_build_tells_what_statements_depend_on_and_nothing_else() -> None:
-    told = {word.partition("=")[0] for word in computing.build().split()}
+    told = {word.partition("=")[0] for word in capabilities.build().split()}
     assert {"ENABLE_MATH_FUNCTIONS", "COVERING_INDEX_SCAN", "NUMBERS"} <= told
     assert not {word for word in told if word.startswith(("COMPILER", "THREADSAFE", "DEFAULT_", "MAX_", "MUTEX"))}
 
@@ -88,11 +89,14 @@ def test_the_build_tells_what_statements_depend_on_and_nothing_else() -> None:
 def test_a_process_that_lets_sqlite_plan_otherwise_tells_so() -> None:
     before = "apsw.shutdown(); apsw.config(apsw.SQLITE_CONFIG_COVERING_INDEX_SCAN, False)"
     there = elsewhere("computing.build()", before)
-    assert set(there.split()) ^ set(computing.build().split()) == {"COVERING_INDEX_SCAN=0", "COVERING_INDEX_SCAN=1"}
+    assert set(there.split()) ^ set(capabilities.build().split()) == {
+        "COVERING_INDEX_SCAN=0",
+        "COVERING_INDEX_SCAN=1",
+    }
 
 
 def test_the_limits_are_those_that_a_statement_meets() -> None:
-    told = dict(word.split("=") for word in computing.limits([]).split())
+    told = dict(word.split("=") for word in capabilities.limits([]).split())
     connection = apsw.Connection(":memory:")
     assert int(told["VARIABLE_NUMBER"]) == connection.limit(apsw.SQLITE_LIMIT_VARIABLE_NUMBER)
     assert int(told["LENGTH"]) == connection.limit(apsw.SQLITE_LIMIT_LENGTH)
@@ -113,7 +117,7 @@ def test_a_registrar_that_runs_a_pragma_is_told(pragma: str, told: str) -> None:
     def registrar(registry: FunctionRegistry) -> None:
         registry.execute(f"PRAGMA {pragma}")
 
-    assert set(computing.settings([registrar]).split()) - set(computing.settings([]).split()) == {told}
+    assert set(capabilities.settings([registrar]).split()) - set(capabilities.settings([]).split()) == {told}
 
 
 def test_what_each_transaction_sets_anew_is_no_difference() -> None:
@@ -121,7 +125,7 @@ def test_what_each_transaction_sets_anew_is_no_difference() -> None:
         for name, default in pragmas.STATE.items():
             registry.execute(f"PRAGMA {name} = {1 - default}")
 
-    assert computing.settings([registrar]) == computing.settings([])
+    assert capabilities.settings([registrar]) == capabilities.settings([])
 
 
 @pytest.fixture
@@ -131,7 +135,7 @@ def zone(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[str], str]]:
     def local_time_in(name: str) -> str:
         monkeypatch.setenv("TZ", name)
         time.tzset()
-        return computing.local_time()
+        return capabilities.local_time()
 
     with monkeypatch.context() as monkeypatch:
         yield local_time_in
@@ -166,9 +170,9 @@ def test_what_a_schema_has_the_c_library_compute_is_found(definition: str, borro
     connection = apsw.Connection(":memory:")
     connection.create_scalar_function("cot", abs, 1, deterministic=True)
     connection.execute("CREATE TABLE t(a)")
-    assert computing.c_functions_of_schema(connection) == set()
+    assert capabilities.c_functions_of_schema(connection) == set()
     connection.execute(definition)
-    assert computing.c_functions_of_schema(connection) == borrowed
+    assert capabilities.c_functions_of_schema(connection) == borrowed
 
 
 @pytest.mark.parametrize(
@@ -188,4 +192,4 @@ def test_what_a_write_has_the_c_library_compute_is_found(
     sql: str, parameters: Parameters, borrowed: set[str]
 ) -> None:
     """In its text, or by a parameter that says how a date is meant."""
-    assert computing.c_functions_of_statement(sql, parameters) == borrowed
+    assert capabilities.c_functions_of_statement(sql, parameters) == borrowed

@@ -10,9 +10,9 @@ import apsw
 import pytest
 
 from django_raftsqlite.node.threads import Stopped
-from django_raftsqlite.sqlite import content
-from django_raftsqlite.sqlite.content import Content
 from django_raftsqlite.sqlite.entry import Item, ItemKind
+from django_raftsqlite.sqlite.file import content
+from django_raftsqlite.sqlite.file.content import Content
 
 from .replay import Replica
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.sqlite.connections import Connection, open_writer
-from django_raftsqlite.sqlite.digest import Recorder
+from django_raftsqlite.sqlite.determinism.connections import Connection, open_writer
+from django_raftsqlite.sqlite.replay.digest import Recorder
 from django_raftsqlite.sqlite.tables import create
 
 MANY = (
@@ -39,7 +39,7 @@ def test_changes_are_hashed_alike_at_once_and_piece_by_piece(connection: Connect
     recorder = recorded(connection, MANY.format(500))
     small, large = hashlib.blake2b(), hashlib.blake2b()
     assert not recorder.feed(small)
-    monkeypatch.setattr("django_raftsqlite.sqlite.digest._STREAM_ABOVE", 10)
+    monkeypatch.setattr("django_raftsqlite.sqlite.replay.digest._STREAM_ABOVE", 10)
     assert recorder.feed(large), "not looked at, so the largest rowid may be among them"
     assert small.digest() == large.digest()
     recorder.stop()

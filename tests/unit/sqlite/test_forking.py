@@ -16,7 +16,7 @@ import pytest
 
 from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.sqlite import forking
-from django_raftsqlite.sqlite.connections import open_reader, open_writer
+from django_raftsqlite.sqlite.determinism.connections import open_reader, open_writer
 from tests.support.forks import Child, in_child
 from tests.support.seeds import choose_seed
 
@@ -123,7 +123,7 @@ def test_a_child_can_write_where_its_parent_was_writing_when_it_died(tmp_path: P
     code = f"""
 import os, signal, time
 from pathlib import Path
-from django_raftsqlite.sqlite.connections import open_writer
+from django_raftsqlite.sqlite.determinism.connections import open_writer
 signal.alarm(30)
 path = Path({str(path)!r})
 writer = open_writer(path, (), applies=True)
@@ -262,7 +262,7 @@ def test_a_fork_that_python_was_not_told_of_is_refused_if_the_parent_used_a_data
 import ctypes, os, pathlib
 from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.sqlite import forking
-from django_raftsqlite.sqlite.connections import open_reader
+from django_raftsqlite.sqlite.determinism.connections import open_reader
 if {used}:
     open_reader(pathlib.Path({str(path)!r}), ())
 child = ctypes.PyDLL(None).fork()

@@ -11,12 +11,12 @@ from typing import Any
 import apsw
 import pytest
 
-from django_raftsqlite.sqlite.connections import TimeLimit
+from django_raftsqlite.sqlite.determinism.connections import TimeLimit
 from django_raftsqlite.sqlite.entry import NEWEST, Item, RequestId
 from django_raftsqlite.sqlite.errors import NodeFault, NotBatchable
-from django_raftsqlite.sqlite.locks import LockAction, LockRequest, SentLockRequest
-from django_raftsqlite.sqlite.machine import StateMachine
-from django_raftsqlite.sqlite.transactions import TransactionLost
+from django_raftsqlite.sqlite.replay.locks import LockAction, LockRequest, SentLockRequest
+from django_raftsqlite.sqlite.replay.machine import StateMachine
+from django_raftsqlite.sqlite.replay.transactions import TransactionLost
 from tests.lockstep.applying import tables
 
 from .replay import CLOCK, ORIGIN, Replica, close_origin, encoded, expire, open_origin, transaction, use_protocol
@@ -132,7 +132,7 @@ def test_a_brief_group_that_is_interrupted_at_any_step_leaves_no_trace(
         limit._over |= left == 0
         return left == 0
 
-    monkeypatch.setattr("django_raftsqlite.sqlite.wal.CHECKPOINT_PAGES", 10**6)
+    monkeypatch.setattr("django_raftsqlite.sqlite.file.wal.CHECKPOINT_PAGES", 10**6)
     monkeypatch.setattr(TimeLimit, "STEPS", 1)
     monkeypatch.setattr(TimeLimit, "_is_over", is_over)
     for steps in count():  # round 0 is not interrupted: it fills the caches, so all others take the same steps

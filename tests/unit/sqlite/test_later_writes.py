@@ -6,7 +6,7 @@ import pytest
 
 from django_raftsqlite.sqlite.entry import Base, Entry, Item, ItemKind, RequestId, decode_transaction, encode_entry
 from django_raftsqlite.sqlite.later_writes import LaterWrites
-from django_raftsqlite.sqlite.parts import Part, encode_part, encode_pieces
+from django_raftsqlite.sqlite.replay.parts import Part, encode_part, encode_pieces
 from django_raftsqlite.sqlite.tables import State
 
 from .replay import CLOCK, ORIGIN, open_origin, transaction

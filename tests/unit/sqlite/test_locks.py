@@ -9,8 +9,6 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.sqlite import locks
-from django_raftsqlite.sqlite.copying import Layout
 from django_raftsqlite.sqlite.entry import (
     Entry,
     Fence,
@@ -22,10 +20,12 @@ from django_raftsqlite.sqlite.entry import (
     Transaction,
     encode_entry,
 )
-from django_raftsqlite.sqlite.locks import MAX_STEP_MS, NEW_LINEAGE, LockAction, LockRequest, SentLockRequest
-from django_raftsqlite.sqlite.parts import Part, encode_part, encode_pieces
-from django_raftsqlite.sqlite.restoring import prepare, send_file
-from django_raftsqlite.sqlite.wellformed import check_item
+from django_raftsqlite.sqlite.file.copying import Layout
+from django_raftsqlite.sqlite.replay import locks
+from django_raftsqlite.sqlite.replay.locks import MAX_STEP_MS, NEW_LINEAGE, LockAction, LockRequest, SentLockRequest
+from django_raftsqlite.sqlite.replay.parts import Part, encode_part, encode_pieces
+from django_raftsqlite.sqlite.replay.restoring import prepare, send_file
+from django_raftsqlite.sqlite.replay.wellformed import check_item
 from tests.support.entries import encode_transaction
 from tests.support.seeds import choose_seed
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import apsw
 import pytest
 
-from django_raftsqlite.sqlite.connections import open_writer
+from django_raftsqlite.sqlite.determinism.connections import open_writer
 from django_raftsqlite.sqlite.entry import (
     TRIED_SINCE,
     Base,
@@ -27,8 +27,8 @@ from django_raftsqlite.sqlite.entry import (
     result_digest,
 )
 from django_raftsqlite.sqlite.errors import ForeignWrite, MalformedEntry, NodeFault
-from django_raftsqlite.sqlite.machine import StateMachine
-from django_raftsqlite.sqlite.scratch import Scratch
+from django_raftsqlite.sqlite.replay.machine import StateMachine
+from django_raftsqlite.sqlite.replay.scratch import Scratch
 from django_raftsqlite.sqlite.tables import load_definitions
 from tests.support.dumps import dump
 

@@ -10,7 +10,6 @@ from pathlib import Path
 import apsw
 import pytest
 
-from django_raftsqlite.sqlite.copying import copy_database
 from django_raftsqlite.sqlite.entry import (
     Item,
     ItemKind,
@@ -21,7 +20,8 @@ from django_raftsqlite.sqlite.entry import (
     decode_transaction,
 )
 from django_raftsqlite.sqlite.errors import MalformedEntry, NodeFault
-from django_raftsqlite.sqlite.parts import (
+from django_raftsqlite.sqlite.file.copying import copy_database
+from django_raftsqlite.sqlite.replay.parts import (
     Encoded,
     Part,
     Parted,

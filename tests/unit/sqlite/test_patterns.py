@@ -13,7 +13,7 @@ from django.db.backends.sqlite3._functions import _sqlite_regexp, register
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from django_raftsqlite.sqlite import functions, patterns
+from django_raftsqlite.sqlite.determinism import functions, patterns
 from django_raftsqlite.sqlite.entry import Status
 from django_raftsqlite.sqlite.errors import NodeFault
 from tests.support.forks import in_child

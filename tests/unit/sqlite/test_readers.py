@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterator
 import apsw
 import pytest
 
-from django_raftsqlite.sqlite.classify import classify
-from django_raftsqlite.sqlite.connections import open_reader
-from django_raftsqlite.sqlite.readers import ReaderPool
+from django_raftsqlite.sqlite.determinism.connections import open_reader
+from django_raftsqlite.sqlite.file.readers import ReaderPool
+from django_raftsqlite.sqlite.sql.classify import classify
 from django_raftsqlite.sqlite.tables import read_base
 
 from .replay import REGISTRARS, Replica

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 
 from django_raftsqlite.sqlite.entry import NEWEST, Item, Outcome, Statement, Status, result_digest, with_seen
 from django_raftsqlite.sqlite.errors import StatementError
-from django_raftsqlite.sqlite.scratch import Scratch
+from django_raftsqlite.sqlite.replay.scratch import Scratch
 from django_raftsqlite.sqlite.text import traits
 from tests.support.dumps import dump
 

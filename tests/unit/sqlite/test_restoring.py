@@ -14,11 +14,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from django_raftsqlite.sqlite.copying import Layout
 from django_raftsqlite.sqlite.entry import Base, Item, ItemKind, Outcome, RequestId, Status
 from django_raftsqlite.sqlite.errors import MalformedEntry, NodeFault
-from django_raftsqlite.sqlite.parts import PART_BYTES, Part, encode_part
-from django_raftsqlite.sqlite.restoring import SentFile, UnfitFile, decode_restore, prepare, send_file
+from django_raftsqlite.sqlite.file.copying import Layout
+from django_raftsqlite.sqlite.replay.parts import PART_BYTES, Part, encode_part
+from django_raftsqlite.sqlite.replay.restoring import SentFile, UnfitFile, decode_restore, prepare, send_file
 from django_raftsqlite.sqlite.tables import Archive, load_left
 
 from .replay import ORIGIN, REGISTRARS, Replica
@@ -275,7 +275,7 @@ def test_a_restore_that_a_fault_interrupts_is_applied_when_it_is_gone(
         raise OSError(28, "No space left on device")
 
     with monkeypatch.context() as patch:
-        patch.setattr("django_raftsqlite.sqlite.replacing.need_space", full)
+        patch.setattr("django_raftsqlite.sqlite.replay.replacing.need_space", full)
         with pytest.raises(NodeFault, match="No space"):
             replica.apply(item(sent, sequence), solo=True)
     assert replica.machine.applied_index == index
@@ -298,9 +298,9 @@ def test_a_fault_in_the_midst_of_taking_it_over_leaves_the_former_content(
         raise OSError(5, "Input/output error")
 
     with monkeypatch.context() as patch:
-        patch.setattr("django_raftsqlite.sqlite.replacing.SYNC_BYTES", 1)
-        patch.setattr("django_raftsqlite.sqlite.replacing.BYTES_AT_ONCE", 4 * 4096)
-        patch.setattr("django_raftsqlite.sqlite.replacing.pace", breaks)
+        patch.setattr("django_raftsqlite.sqlite.replay.replacing.SYNC_BYTES", 1)
+        patch.setattr("django_raftsqlite.sqlite.replay.replacing.BYTES_AT_ONCE", 4 * 4096)
+        patch.setattr("django_raftsqlite.sqlite.replay.replacing.pace", breaks)
         with pytest.raises(NodeFault, match="Input/output"):
             replica.apply(item(sent, sequence), solo=True)
     assert calls
@@ -331,9 +331,9 @@ def test_a_crash_in_the_midst_of_taking_it_over_leaves_what_can_be_applied_again
         crashed.append(folder / "db")
 
     with monkeypatch.context() as patch:
-        patch.setattr("django_raftsqlite.sqlite.replacing.SYNC_BYTES", 1)
-        patch.setattr("django_raftsqlite.sqlite.replacing.BYTES_AT_ONCE", 40 * 4096)
-        patch.setattr("django_raftsqlite.sqlite.replacing.pace", crash)
+        patch.setattr("django_raftsqlite.sqlite.replay.replacing.SYNC_BYTES", 1)
+        patch.setattr("django_raftsqlite.sqlite.replay.replacing.BYTES_AT_ONCE", 40 * 4096)
+        patch.setattr("django_raftsqlite.sqlite.replay.replacing.pace", crash)
         assert replica.apply(item(sent, sequence), solo=True)[0].status is Status.DONE
     assert len(crashed) > 3
     for path in crashed:

@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import apsw
 import pytest
 
-from django_raftsqlite.sqlite import room
+from django_raftsqlite.sqlite import free_space
 from django_raftsqlite.sqlite.errors import NodeFault, convert_error
 
 from .replay import Replica
@@ -73,39 +73,39 @@ def test_the_folder_is_the_one_that_sqlite_chooses(
         ("TMPDIR", ""),
     ):
         monkeypatch.setenv(name, folder)
-        assert room.temporary_folder() == folder_of_sqlite(database)
+        assert free_space.temporary_folder() == folder_of_sqlite(database)
 
 
 def test_the_systems_folder_is_used_where_it_has_room(database: Path, system: Path, free: Free) -> None:
     """Also where the database has more: reads that need much must not fill the disk of the database."""
     free(64, 10_000)
-    assert not room.use_best_temporary_folder(database)
-    assert room.temporary_folder() == system
+    assert not free_space.use_best_temporary_folder(database)
+    assert free_space.temporary_folder() == system
 
 
 def test_else_the_databases_folder_is_if_it_has_more(database: Path, system: Path, free: Free) -> None:
     free(63, 64)
-    assert room.use_best_temporary_folder(database)
-    assert room.temporary_folder() == folder_of_sqlite(database) == database.parent
-    assert not room.use_best_temporary_folder(database), "once is enough"
+    assert free_space.use_best_temporary_folder(database)
+    assert free_space.temporary_folder() == folder_of_sqlite(database) == database.parent
+    assert not free_space.use_best_temporary_folder(database), "once is enough"
 
 
 def test_a_large_database_needs_as_much_as_it_has(database: Path, system: Path, free: Free) -> None:
     with database.open("wb") as file:
         file.truncate(1000 * MIB)
     free(999, 998)
-    assert not room.use_best_temporary_folder(database)
-    assert f"999 MiB are free in {system}" in str(room.temporary_space_warning(database))
+    assert not free_space.use_best_temporary_folder(database)
+    assert f"999 MiB are free in {system}" in str(free_space.temporary_space_warning(database))
     free(999, 1001)
-    assert room.temporary_space_warning(database) is None
-    assert room.use_best_temporary_folder(database)
+    assert free_space.temporary_space_warning(database) is None
+    assert free_space.use_best_temporary_folder(database)
 
 
 def test_without_any_folder_of_the_system_the_databases_is_used(
     database: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(room, "temporary_folder", lambda: None)
-    assert room.use_best_temporary_folder(database)
+    monkeypatch.setattr(free_space, "temporary_folder", lambda: None)
+    assert free_space.use_best_temporary_folder(database)
     assert folder_of_sqlite(database) == database.parent
 
 
@@ -124,7 +124,7 @@ def test_an_entry_that_found_no_room_is_tried_again_where_there_is_some(
         with pytest.raises(NodeFault, match="disk is full") as caught:
             replica.run("INSERT INTO t VALUES (1)")
         assert caught.value.retry == retry
-    assert room.temporary_folder() == replica.path.parent
+    assert free_space.temporary_folder() == replica.path.parent
 
 
 @pytest.mark.parametrize("code", [apsw.SQLITE_FULL, apsw.SQLITE_IOERR_GETTEMPPATH])

@@ -12,9 +12,9 @@ from django_raftsqlite.sqlite.entry import (
     encode_entry,
     with_seen,
 )
-from django_raftsqlite.sqlite.parts import Parted, encode_parted
-from django_raftsqlite.sqlite.restoring import Restore, encode_restore
-from django_raftsqlite.sqlite.summary import RequestSummary, requests_in
+from django_raftsqlite.sqlite.replay.parts import Parted, encode_parted
+from django_raftsqlite.sqlite.replay.restoring import Restore, encode_restore
+from django_raftsqlite.sqlite.replay.summary import RequestSummary, requests_in
 
 from .replay import ORIGIN, open_origin, transaction
 

@@ -7,9 +7,9 @@ from collections.abc import Callable
 import apsw
 import pytest
 
-from django_raftsqlite.sqlite.digest import MAX_MEMORY_BYTES, Recorder
 from django_raftsqlite.sqlite.entry import NEWEST, Status
-from django_raftsqlite.sqlite.scratch import Scratch
+from django_raftsqlite.sqlite.replay.digest import MAX_MEMORY_BYTES, Recorder
+from django_raftsqlite.sqlite.replay.scratch import Scratch
 
 from .replay import Replica, encoded, statement, use_protocol
 

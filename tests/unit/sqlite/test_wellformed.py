@@ -21,8 +21,8 @@ from django_raftsqlite.sqlite.entry import (
     Transaction,
     with_seen,
 )
-from django_raftsqlite.sqlite.parts import Part, Parted, encode_part, encode_parted
-from django_raftsqlite.sqlite.wellformed import check_item
+from django_raftsqlite.sqlite.replay.parts import Part, Parted, encode_part, encode_parted
+from django_raftsqlite.sqlite.replay.wellformed import check_item
 from tests.fuzz.fuzzing import damaged
 from tests.support.entries import encode_transaction
 from tests.support.seeds import choose_seed

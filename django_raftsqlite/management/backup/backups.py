@@ -1,0 +1,186 @@
+"""What the verbs ``backup``, ``backups``, ``restore`` and ``load`` share."""
+
+from __future__ import annotations
+
+import sys
+from argparse import ArgumentParser, ArgumentTypeError
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from datetime import datetime
+from pathlib import Path
+from typing import NamedTuple
+
+import apsw
+from django.core.management.base import CommandError
+from django.db import DatabaseError
+from django.utils.timezone import get_default_timezone
+
+from ...backups.archived_log import prune_archive
+from ...backups.keeping import NoBackup, find_backups, prune
+from ...backups.manifest import Manifest
+from ...backups.ownership import Owner, OwnerDescription, owner_of
+from ...backups.places import Folder, Place, PlaceError, storage_place
+from ...backups.progress import Progress
+from ...backups.restoring import TIMEOUT_SECONDS, Ready, RestoreFailed, is_empty
+from ...backups.taking import BackupFailed
+from ...backups.times import parse_moment
+from ...cache.restores import empty_caches
+from ...exceptions import Error
+from ...storage.history import group_storages
+from ..arguments import add_timeout
+from ..context import Context
+
+
+def add_storage(parser: ArgumentParser) -> None:
+    """Add ``--storage``."""
+    parser.add_argument("--storage", metavar="ALIAS", help="one of STORAGES, such as S3 through django-storages")
+
+
+def add_replacing(parser: ArgumentParser) -> None:
+    """Add the arguments that :func:`replace_contents` reads."""
+    parser.add_argument("--yes", action="store_true", help="do not ask")
+    add_timeout(parser, TIMEOUT_SECONDS, "how long any one step may take")
+
+
+def at_least_one(text: str) -> int:
+    """Parse the number of backups to keep, for argparse."""
+    if not text.isdecimal() or int(text) < 1:
+        raise ArgumentTypeError(f"{text!r} is not a number of 1 or more")
+    return int(text)
+
+
+def moment(text: str) -> datetime:
+    """Parse a point in time, for argparse."""
+    try:
+        return parse_moment(text, get_default_timezone())
+    except ValueError as error:
+        raise ArgumentTypeError(str(error)) from error
+
+
+@contextmanager
+def backup_errors() -> Iterator[None]:
+    """Turn a failed or interrupted backup or restore into a CommandError."""
+    try:
+        yield
+    except (BackupFailed, RestoreFailed, NoBackup, PlaceError, Error) as error:
+        raise CommandError(str(error)) from error
+    except KeyboardInterrupt:
+        raise CommandError("interrupted; raft backups and raft status show what was done", returncode=130) from None
+
+
+def progress_for(context: Context) -> Progress:
+    """Return a display of progress, which is silent if ``--verbosity`` is 0."""
+    return Progress(context.write if context.options.get("verbosity", 1) else None)
+
+
+def owner_for(context: Context) -> Owner:
+    """Return what tells this database's backups from those of others."""
+    try:
+        return owner_of(context.config, context.alias)
+    except apsw.Error as error:
+        raise CommandError(f"{context.config.name} cannot be read: {error}") from error
+
+
+def destination(context: Context, *, reading: bool = False) -> tuple[Place, str | None]:
+    """Return the place that DEST or ``--storage`` names, and the file's name if one was given.
+
+    Without either, the place is the archive's storage.
+    """
+    dest, storage = context.options["dest"], context.options["storage"]
+    if storage is not None:
+        if dest is not None:
+            raise CommandError("give a DEST or --storage, not both")
+        return storage_place(storage, context.alias), None
+    if dest is None:
+        if context.config.archive is not None:
+            return context.config.archive.open(), None
+        raise CommandError(
+            'give a destination: a DEST, or --storage with one of STORAGES. OPTIONS["archive"] is not set for '
+            f"{context.alias}"
+        )
+    path = Path(dest).absolute()
+    if path.is_dir():
+        return Folder(path, context.config.mode), None
+    if reading or not path.parent.is_dir() or dest.endswith("/"):
+        raise CommandError(f"there is no directory {path if reading or dest.endswith('/') else path.parent}")
+    return Folder(path.parent, context.config.mode), path.name
+
+
+def remove_old(context: Context, place: Place, keep: int, *, schedule: str | None = None) -> None:
+    """Remove all but the newest ``keep`` backups of that schedule, and the archived log that no backup needs."""
+    found, owner = find_backups(place), owner_for(context)
+    removed = prune(place, found, owner, keep, schedule=schedule)
+    for name in removed:
+        context.inform(f"removed {name}")
+    left = [each.manifest for each in found if each.manifest is not None and each.name not in removed]
+    _tell_of_others(context, place, left, owner)
+    archive = context.config.archive
+    if archive is not None and str(archive.open()) == str(place) and (segments := prune_archive(left, place, owner)):
+        context.inform(f"removed {segments} segments of the log from before the oldest backup")
+
+
+def _tell_of_others(context: Context, place: Place, left: Sequence[Manifest], owner: Owner) -> None:
+    """Say which backups --keep leaves alone, if that may surprise."""
+    unknown = [each for each in left if owner.whose(each) is OwnerDescription.UNKNOWN and each.alias == context.alias]
+    if unknown:
+        context.inform(
+            f"{len(unknown)} more backups were kept, because their database is unknown. Adopt those of this "
+            "database, so that --keep counts them: raft backups --adopt NAME"
+        )
+    if any(owner.whose(each) is OwnerDescription.COPY for each in left):
+        context.inform(
+            f"a copy of this database keeps its backups in {place}, too, so older backups were kept. Give the copy "
+            "another location, and adopt the backups that it leaves here"
+        )
+
+
+class Replacement(NamedTuple):
+    """The content that is ``ready`` for a cluster, and ``what`` it is. ``begin`` is called before it is sent."""
+
+    cluster: Context
+    ready: Ready
+    what: str
+    begin: Callable[[], object] = lambda: None
+
+
+def replace_contents(replacements: Sequence[Replacement]) -> None:
+    """Replace the content of each cluster. Ask before the first is changed, if anything would be lost in any."""
+    precious = [each for each in replacements if not _is_safe(each.cluster)]
+    if precious:
+        _ask(precious)
+    for number, each in enumerate(replacements):
+        cluster = each.cluster
+        if number and each not in precious and not _is_safe(cluster):  # it was written to meanwhile
+            _ask([each])
+        each.begin()
+        each.ready.restore(cluster.options["timeout"])
+        cluster.inform(f"{cluster.alias} holds the content of {each.what}, on all members.")
+        if cluster.alias in group_storages():
+            continue
+        try:
+            for name in empty_caches(cluster.alias):
+                cluster.inform(f'The cache "{name}" was emptied, except for sessions and locks.')
+        except DatabaseError as error:
+            cluster.inform(f"The cache was not emptied ({error}). When its cluster answers, call cache.clear().")
+
+
+def _is_safe(cluster: Context) -> bool:
+    return cluster.options["yes"] or is_empty(cluster.config, cluster.options["timeout"])
+
+
+def _ask(replacements: Sequence[Replacement]) -> None:
+    names = [each.cluster.config.name.name for each in replacements]
+    if not sys.stdin.isatty():
+        raise CommandError(
+            f"all content of {' and '.join(names)} would be replaced: add --yes, or run this in a terminal"
+        )
+    lines = [
+        f"Everything in {each.cluster.alias} ({name}), on all members, will be replaced by {each.what}.\n"
+        for each, name in zip(replacements, names, strict=True)
+    ]
+    try:
+        answer = input(f"{''.join(lines)}Type the database's file name, {names[-1]}, to continue: ")
+    except (KeyboardInterrupt, EOFError):
+        raise CommandError("nothing was changed") from None
+    if answer.strip() != names[-1]:
+        raise CommandError("nothing was changed")

@@ -1,0 +1,121 @@
+"""Running a drill on a cluster: by hand, or once a week after the nightly backup."""
+
+from __future__ import annotations
+
+import io
+import shutil
+from datetime import UTC, datetime, timedelta
+
+from django.core.management.base import CommandError
+from django.db import Error
+
+from ...backups.drill import Drill, Passed, note_drill
+from ...backups.keeping import find_backups
+from ...backups.places import Place
+from ...common import wording
+from ...locks import lock
+from ..context import Context
+from .backups import backup_errors, owner_for, progress_for
+from .nightly import LOCK_WAIT_SECONDS, archived_aliases
+from .sources import archive_beside, source
+
+MAX_AGE = timedelta(days=2)
+LOCK = "weekly drill"
+PAUSES = {"passed": timedelta(days=6, hours=12), "failed": timedelta(hours=12)}
+"""How long no drill is due after one with that outcome: until the seventh night, or the next one."""
+FLOOR = 2**30
+"""Bytes that a scheduled drill leaves free on the node's disk, or a tenth of a small disk."""
+_STAMP = "%Y%m%dT%H%M%SZ"
+
+
+def drill(context: Context, max_age: timedelta) -> None:
+    """Run the drill, and note its outcome for the status and the metrics. Raises CommandError."""
+    context.check_database()
+    try:
+        passed = _drill(context, max_age)
+    except CommandError as error:
+        if error.returncode == 1:  # an interrupted drill has no outcome
+            _note(context, passed=False)
+        raise CommandError(f"the drill failed: {error}", returncode=error.returncode) from error
+    except Exception:
+        _note(context, passed=False)
+        raise
+    _note(context, passed=True)
+    what = passed.backup.file
+    if passed.reached is not None:
+        what += f" and the archive up to log index {passed.reached.index}"
+    context.inform(f"The drill passed: {what} took {wording.seconds(passed.seconds)} to fetch, restore and check.")
+
+
+@backup_errors()
+def has_nothing_to_restore(context: Context) -> bool:
+    """Return whether this machine's node of a cluster is empty, and the cluster has no backup."""
+    return context.config.name.exists() and owner_for(context).empty and not find_backups(source(context)[0])
+
+
+def run_due_drills(context: Context) -> None:
+    """Run the drill on each archived cluster for which it is due. A failure is reported, and waits for next night."""
+    for alias in archived_aliases():
+        try:
+            _drill_if_due(context.of(alias))
+        except (CommandError, Error) as error:
+            context.command.stderr.write(f"{alias}: {error}")
+
+
+@backup_errors()
+def _drill_if_due(context: Context) -> None:
+    """The machines take turns under a lock, and a mark in the storage tells the later ones that a drill has run."""
+    owner, place = owner_for(context), source(context)[0]
+    folder = f"drills/{owner.database}"
+    if owner.empty or not _is_due(place, folder):
+        return
+    with lock(LOCK, wait=LOCK_WAIT_SECONDS, using=context.alias):
+        if not _is_due(place, folder) or not _has_room(context):
+            return
+        # A drill that ends its process counts as failed, so that the other machines do not repeat it at once.
+        _mark(place, folder, "failed")
+        drill(context, MAX_AGE)
+        _mark(place, folder, "passed")
+
+
+def _is_due(place: Place, folder: str) -> bool:
+    now, marks = datetime.now(UTC), place.names(folder)
+    return not any(
+        mark.endswith(outcome) and f"{now - pause:{_STAMP}}" < mark < f"{now + pause:{_STAMP}}"
+        for mark in marks
+        for outcome, pause in PAUSES.items()
+    )
+
+
+def _mark(place: Place, folder: str, outcome: str) -> None:
+    for old in place.names(folder):
+        place.delete(f"{folder}/{old}")
+    place.write(f"{folder}/{datetime.now(UTC):{_STAMP}}-{outcome}", io.BytesIO(b"\n"), lambda _: None)
+
+
+def _has_room(context: Context) -> bool:
+    disk = shutil.disk_usage(context.config.folder)
+    needed = 2 * context.config.name.stat().st_size + min(FLOOR, disk.total // 10)
+    if disk.free < needed:
+        _note(context, passed=None)
+        context.inform(
+            f"the weekly drill of {context.alias} was skipped on this machine: it needs {wording.size(needed)} of "
+            f"free space, and the disk has {wording.size(disk.free)}"
+        )
+    return disk.free >= needed
+
+
+@backup_errors()
+def _drill(context: Context, max_age: timedelta) -> Passed:
+    place, name = source(context)
+    if name is not None:
+        raise CommandError(f"a drill takes a directory of backups or --storage, and {name} is not a directory")
+    drill = Drill(context.config, owner_for(context), place, archive_beside(context, place), progress_for(context))
+    return drill.run(max_age)
+
+
+def _note(context: Context, *, passed: bool | None) -> None:
+    try:
+        note_drill(context.config, passed=passed)
+    except OSError as error:
+        context.command.stderr.write(f"the result of this drill was not recorded for the metrics: {error}")

@@ -1,0 +1,142 @@
+"""The nightly backup: every machine attempts it, and the first one that finds it due takes it."""
+
+from __future__ import annotations
+
+import re
+from argparse import ArgumentTypeError
+from datetime import UTC, datetime, time, timedelta
+
+from django.core.management.base import CommandError
+from django.db import Error
+from django.utils import timezone
+
+from ...backups.keeping import find_backups
+from ...backups.manifest import Manifest
+from ...backups.ownership import Owner, OwnerDescription
+from ...backups.places import Place
+from ...backups.restoring import is_empty
+from ...backups.taking import take_backup
+from ...configuration.following import with_followers
+from ...locks import lock
+from ...statistics import analyze
+from ...status import aliases, node_of
+from ..context import Context, configuration_of
+from . import uploads
+from .backups import backup_errors, owner_for, remove_old
+
+SCHEDULE = "nightly"
+KEEP = 14
+LOCK = "nightly backup"
+LOCK_WAIT_SECONDS = 6 * 3600.0
+"""Seconds to wait for another machine's backup. If that machine is lost meanwhile, a waiting one takes the backup."""
+NOT_YET = 75
+"""The exit status while a database has no tables: EX_TEMPFAIL of sysexits.h."""
+
+
+def time_of_day(text: str) -> time:
+    """Parse HH:MM, for argparse."""
+    found = re.fullmatch(r"([01]?[0-9]|2[0-3]):([0-5][0-9])", text)
+    if found is None:
+        raise ArgumentTypeError(f"{text!r} is not a time of day such as 03:00")
+    return time(int(found[1]), int(found[2]))
+
+
+def period(at: time, now: datetime) -> tuple[datetime, datetime]:
+    """Return the last and the next moment at which the clocks of TIME_ZONE show ``at``, in UTC."""
+    zone = timezone.get_default_timezone()
+    today = now.astimezone(zone).date()
+    moments = [datetime.combine(today + timedelta(days), at, zone).astimezone(UTC) for days in range(-2, 3)]
+    return max(each for each in moments if each <= now), min(each for each in moments if each > now)
+
+
+def archived_aliases() -> list[str]:
+    """Return the aliases that have an archive, each before those that follow it."""
+    ordered = sorted(aliases(), key=lambda alias: -len(with_followers(alias)))
+    return [alias for alias in ordered if configuration_of(alias).node.archive is not None]
+
+
+def take_due_backups(context: Context, at: time, keep: int) -> bool:
+    """Back up each group that has had no nightly backup since ``at``. Return False if a group has no tables yet.
+
+    A group's backup is never older than that of the group it follows, so it has the files that the other's rows name.
+    Raises CommandError after all groups were attempted.
+    """
+    begin, end = period(at, datetime.now(UTC))
+    since = dict.fromkeys(aliases(), begin)
+    complete, problems = True, []
+    for alias in archived_aliases():
+        try:
+            manifest = _take_if_due(Context(context.command, alias, context.options), since[alias], end, keep)
+        except (CommandError, Error) as error:
+            problems.append(f"{alias} has no nightly backup: {error}")
+            continue
+        if manifest is None:
+            complete = False
+        else:
+            since |= dict.fromkeys(with_followers(alias), manifest.moment)
+    if problems:
+        raise CommandError("\n".join(problems))
+    return complete
+
+
+@backup_errors()
+def _take_if_due(context: Context, since: datetime, until: datetime, keep: int) -> Manifest | None:
+    """Return the period's backup, whichever machine took it, or None if the database is empty."""
+    alias, config = context.alias, context.config
+    assert config.archive is not None
+    place = config.archive.open()
+    with lock(LOCK, wait=LOCK_WAIT_SECONDS, using=alias) as held:
+        # This fails on a node that is suspect, stuck, or cut off from the leader.
+        node_of(alias).read_barrier(timeout=config.timeout)
+        owner = owner_for(context)
+        manifests = [each.manifest for each in find_backups(place) if each.manifest is not None]
+        own = [each for each in manifests if owner.whose(each) is OwnerDescription.OWN]
+        done = [each for each in own if each.schedule == SCHEDULE and _is_between(each, since, until)]
+        if done:
+            return done[-1]
+        if not own and not owner.restored:
+            _check_for_lost_database(owner, manifests, place)
+        if owner.empty and not has_content(context, place):
+            return None
+        manifest = take_backup(alias, config, place, compress=True, schedule=SCHEDULE)
+        context.inform(f"took the nightly backup {manifest.file} in {place}")
+        held.check()
+        remove_old(context, place, keep, schedule=SCHEDULE)
+    _update_statistics(context)
+    return manifest
+
+
+def _is_between(manifest: Manifest, since: datetime, until: datetime) -> bool:
+    """Return whether a backup was taken in that period. Older releases round its time down to the second."""
+    return since <= manifest.moment < until or manifest.moment == since.replace(microsecond=0)
+
+
+def has_content(context: Context, place: Place) -> bool:
+    """Return whether a cluster whose file was empty has something to back up, once it has caught up.
+
+    The files of a site that is in use get their tables now, unless the cluster may have to be restored instead.
+    """
+    if not is_empty(context.config, context.config.timeout):
+        return True
+    site = uploads.site_of(context.alias)
+    in_use = site in aliases() and not owner_for(context.of(site)).empty
+    return in_use and not find_backups(place) and uploads.create_tables(context.alias)
+
+
+def _update_statistics(context: Context) -> None:
+    """The machine that took the backup does this, so it happens once a night. A failure waits for the next night."""
+    try:
+        if tables := analyze(context.alias):
+            context.inform(f"updated the query planner's statistics of {', '.join(tables)}")
+    except Error as error:
+        context.command.stderr.write(f"the query planner's statistics of {context.alias} were not updated: {error}")
+
+
+def _check_for_lost_database(owner: Owner, manifests: list[Manifest], place: Place) -> None:
+    """Refuse the first backup of what may be a lost database's replacement, since a restore would prefer it."""
+    if any(each.alias == owner.alias for each in manifests):
+        raise CommandError(
+            f"the backups in {place} are those of another database, which this one may have to replace. Restore them "
+            "(manage.py raft restore), or confirm that this database is new by taking its first backup yourself "
+            f"(manage.py raft backup --database {owner.alias})"
+        )

@@ -1,0 +1,164 @@
+"""Restoring the running clusters of a site: which cluster gets which state, and in which order."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import ExitStack
+from datetime import datetime
+from functools import partial
+from typing import NamedTuple
+
+from django.core.management.base import CommandError
+from django.db import DatabaseError
+
+from ...backups.manifest import Manifest
+from ...backups.moments import NEWEST, Target, written
+from ...backups.ownership import record_source
+from ...backups.restoring import catch_up, from_fetched
+from ...exceptions import NotSupportedError
+from ...storage.history import group_storages
+from ..context import Context
+from . import uploads
+from .backups import Replacement, progress_for, replace_contents
+from .scope import covered, is_site_wide, names_place, tell_left_out
+from .states import ID_LENGTH, State, States
+
+
+class Step(NamedTuple):
+    """A cluster, and the moment that it is restored to. Without a ``target``, it gets its newest backup."""
+
+    states: States
+    target: Target | None
+
+
+def restore(context: Context, target: Target | None) -> None:
+    """Restore the clusters that the arguments cover. None is changed before all states are fetched and checked."""
+    clusters = covered(context)
+    for cluster in clusters:
+        cluster.inform(f"catching up with the leader of {cluster.alias}")
+        catch_up(cluster.config, context.options["timeout"])
+    found = [States.of(cluster) for cluster in clusters]
+    check_origins(context, found)
+    steps = [Step(found[0], target)] if names_place(context) else _plan(context, found, target)
+    with ExitStack() as stack:
+        replacements, reached = [], {}
+        # The site's own database comes last: the site serves from then on, and an upload would make the
+        # cluster of its files count as in use.
+        for states, moment in reversed(steps):
+            cluster = states.cluster
+            fetching = from_fetched(cluster.config, states.fetcher(moment), progress_for(cluster))
+            ready, state = stack.enter_context(fetching)
+            states.tell_of_later(state)
+            replacements.append(Replacement(cluster, ready, state.what, partial(_record, states, state.base)))
+            reached[cluster.alias] = state
+        replace_contents(replacements)
+    done = {each.cluster.alias for each in found}
+    for step in steps:
+        done |= _mend_uploads(context, step, reached[step.states.cluster.alias])
+    if any(step.states.owner.empty and step.states.cluster.config.archive is not None for step in steps):
+        context.inform(
+            "New writes can be restored only after this site's first backup. raft serve takes it within an hour, "
+            "and manage.py raft backup takes it now."
+        )
+    tell_left_out(context, "restore", done)
+
+
+def check_origins(context: Context, found: Sequence[States]) -> None:
+    """Raise CommandError if a value of ``--from`` names no database."""
+    for origin in context.options.get("origins") or ():
+        if not any(each.origin.startswith(origin) for states in found for each in states.alike):
+            listed = "".join(states.listing() for states in found) or " none"
+            raise CommandError(f"--from {origin}: no backup is of that database. These have backups:{listed}")
+
+
+def _plan(context: Context, found: Sequence[States], target: Target | None) -> list[Step]:
+    """Return the steps for arguments that name no place, and say which clusters stay as they are."""
+    files = group_storages().keys() if is_site_wide(context) else ()
+    lost = [each for each in found if each.owner.empty and each.alike]
+    if lost or target is None:
+        _check_clear([each for each in found if each.alike])
+    rebuilds = bool(lost) or any(each.picked or _is_rebuilt(each) for each in found)
+    steps = []
+    for states in found:
+        alias = states.cluster.alias
+        wanted = states in lost or (bool(states.picked) and not (lost and _is_rebuilt(states)))
+        applies = target is not None and alias not in files and (target.index is None or alias == context.alias)
+        if states.owner.empty and not states.alike and alias != context.alias:
+            context.inform(f"{alias} is empty, and has no backup in {states.place}.")
+        elif applies:
+            steps.append(Step(states, target))
+        elif wanted or (states.owner.empty and alias not in files):
+            steps.append(Step(states, NEWEST))
+        elif target is None and rebuilds:
+            again = f" To replace it: --from {states.newest().origin[:ID_LENGTH]}" if states.backups else ""
+            context.inform(f"{alias} is not empty, and was left as it is.{again}")
+        elif alias not in files:
+            if target is None:
+                steps.append(Step(states, None))
+            else:
+                context.inform(f"{alias} was left as it is, since --to-index counts the entries of {context.alias}.")
+    if not steps and not rebuilds:
+        raise CommandError(f'nothing was changed: OPTIONS["archive"] is not set for {context.alias}')
+    return steps
+
+
+def _is_rebuilt(states: States) -> bool:
+    """Return whether a cluster has its content from another database's backups, and has taken none since."""
+    owner = states.owner
+    return not owner.empty and not states.is_backed_up and any(map(owner.is_source, states.backups))
+
+
+def _check_clear(found: Sequence[States]) -> None:
+    """Raise CommandError unless it is clear for each cluster which database's backups are meant."""
+    unclear = [each for each in found if not each.backups]
+    if unclear:
+        reasons = "".join(
+            f"\n{each.cluster.alias} "
+            + ("is empty, and several databases have" if each.owner.empty else "is not empty, and only others have")
+            + f" backups in {each.place}:{each.listing()}"
+            for each in unclear
+        )
+        raise CommandError(f"nothing was changed. Run the command again, with one --from for each of these:{reasons}")
+
+
+def _record(states: States, base: Manifest) -> None:
+    """Keep the backups of a replaced database restorable. A database that has a history of its own keeps that."""
+    cluster = states.cluster
+    replaces = bool(states.picked) or states.owner.empty or states.owner.database is None
+    if replaces and not states.is_own(base):
+        try:
+            record_source(cluster.config, states.owner, base, cluster.options["timeout"])
+        except NotSupportedError:  # a member runs the first release
+            cluster.inform(f"To restore from these backups again, add --from {base.origin[:ID_LENGTH]}.")
+
+
+def _mend_uploads(context: Context, step: Step, state: State) -> set[str]:
+    """Let the restored rows find their files, and return the aliases of the files that need nothing more."""
+    done = set()
+    for storage in uploads.storages_of(step.states.cluster.alias):
+        files = context.of(storage.database)
+        if not is_site_wide(context) and not _has_same_uploads(step.states, state):
+            continue
+        if context.options["database"] is not None:
+            context.inform(_names_hint(files.alias, state.moment))
+        elif step.target == NEWEST:
+            try:
+                uploads.check_names(context, storage)
+            except DatabaseError as error:
+                context.command.stderr.write(f"the rows were not compared with the files in {files.alias}: {error}")
+        else:
+            uploads.restore_names(context, storage, state.moment)
+        done.add(files.alias)
+    return done
+
+
+def _has_same_uploads(states: States, state: State) -> bool:
+    """Return whether the site's present files are those that the rows of a state refer to."""
+    return not states.owner.empty and state.base in states.owner.restorable(states.manifests)
+
+
+def _names_hint(files: str, moment: datetime) -> str:
+    return (
+        f"The files in {files} were left out, so a row may name a deleted file, or another one. To give the names "
+        f"back: manage.py raft files restore --to {written(moment)}"
+    )

@@ -1,0 +1,48 @@
+"""Where the verbs ``restore``, ``rows`` and ``drill`` find the backups and the archive."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+
+from django.core.management.base import CommandError
+
+from ...backups.manifest import SUFFIX
+from ...backups.places import Folder, Place, storage_place
+from ...node.log.archive_segments import ROOT
+from ...sqlite.file.recognition import explain_non_database
+from ..context import Context
+
+
+def source(context: Context) -> tuple[Place, str | None]:
+    """Return the place that SOURCE or ``--storage`` names, and the file's name (None for the newest).
+
+    Without either, the place is the archive's storage.
+    """
+    named, storage = context.options.get("source"), context.options.get("storage")
+    if storage is not None:
+        return storage_place(storage, context.alias), named
+    if named is None:
+        if context.config.archive is not None:
+            return context.config.archive.open(), None
+        raise CommandError(
+            f'name what to restore: a SOURCE, or --storage with one of STORAGES. OPTIONS["archive"] is not set for '
+            f"{context.alias}"
+        )
+    path = Path(named).absolute()
+    if path.is_dir():
+        within = path / "raftsqlite" / context.alias  # as in a copy of a whole storage
+        return Folder(within if within.is_dir() and not any(path.glob(f"*.sqlite3*{SUFFIX}")) else path), None
+    if path.is_file() and not path.with_name(path.name + SUFFIX).exists() and explain_non_database(path) is None:
+        raise CommandError(
+            f"{path} is a SQLite database without a manifest, so `raft backup` did not write it. To replace the "
+            f"cluster's content with it: manage.py raft load {shlex.quote(named)}"
+        )
+    return Folder(path.parent), path.name
+
+
+def archive_beside(context: Context, place: Place) -> Place | None:
+    """Return the backups' own place if it has an archive, and otherwise the archive of the settings, if any."""
+    if ROOT in place.folders():
+        return place
+    return None if context.config.archive is None else context.config.archive.open()

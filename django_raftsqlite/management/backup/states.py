@@ -1,0 +1,232 @@
+"""The past states of one cluster: which backups count, and how a state is fetched from them and the archive."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from functools import cached_property
+from pathlib import Path
+
+from django.core.management.base import CommandError
+
+from ...backups.archived_log import End, NoMoment, upload_seconds
+from ...backups.keeping import Found, choose, find_backups
+from ...backups.manifest import Manifest
+from ...backups.moments import NEWEST, Kept, Target, replay, time_of, written
+from ...backups.ownership import Owner, OwnerDescription
+from ...backups.places import Place
+from ...backups.restoring import TIMEOUT_SECONDS, fetch_backup
+from ...common.wording import seconds
+from ...node.registry import attach_node, open_node
+from ...node.status_types import NodeStatus
+from ..context import Context
+from .backups import owner_for, progress_for
+from .sources import archive_beside, source
+
+ID_LENGTH = 8
+"""How many digits of a backup's origin are shown for ``--from``."""
+
+
+@dataclass(frozen=True, slots=True)
+class State:
+    """A state that was fetched: that after the log entry ``index``, from the backup ``base``.
+
+    ``moment`` is the time that the state stands for, and ``what`` describes it.
+    """
+
+    base: Manifest
+    index: int
+    moment: datetime
+    what: str
+
+
+@dataclass(frozen=True)
+class States:
+    """What a ``cluster`` can be restored from. ``name`` is the backup that the arguments name in the ``place``."""
+
+    cluster: Context
+    place: Place
+    name: str | None
+    found: Sequence[Found]
+    owner: Owner
+    for_file: bool
+
+    @classmethod
+    def of(cls, cluster: Context, *, for_file: bool = False) -> States:
+        """List the backups. For a file, a developer's own database must not hide those of production."""
+        place, name = source(cluster)
+        states = cls(cluster, place, name, find_backups(place), owner_for(cluster), for_file)
+        if for_file and not states.owner.restorable(states.manifests):
+            return replace(states, owner=Owner(cluster.alias))
+        return states
+
+    @cached_property
+    def manifests(self) -> list[Manifest]:
+        """All backups in the place, oldest first."""
+        return [each.manifest for each in self.found if each.manifest is not None]
+
+    @cached_property
+    def picked(self) -> list[Manifest]:
+        """The backups of the database that ``--from`` names, if it names one for this cluster."""
+        wanted = tuple(self.cluster.options.get("origins") or ())
+        picked = [each for each in self.alike if each.origin.startswith(wanted)]
+        if len({each.origin for each in picked}) > 1:
+            raise CommandError(f"--from names several databases for {self.cluster.alias}:{self.listing()}")
+        return picked
+
+    @property
+    def alike(self) -> list[Manifest]:
+        """The backups of all databases that have this cluster's alias."""
+        return [each for each in self.manifests if each.alias == self.cluster.alias]
+
+    @cached_property
+    def backups(self) -> list[Manifest]:
+        """The backups that count, oldest first. A backup that is named may be of any database."""
+        if self.name is not None:
+            return [choose(self.found, self.place, self.owner, self.name)]
+        return self.picked or self.owner.restorable(self.manifests)
+
+    @property
+    def is_backed_up(self) -> bool:
+        """Whether the place has a backup that the cluster took itself."""
+        return any(self.is_own(each) for each in self.manifests)
+
+    def is_own(self, manifest: Manifest) -> bool:
+        """Return whether the cluster took this backup itself."""
+        here = manifest.database is None and manifest.archive is not None and manifest.archive == self.owner.archive
+        return here or self.owner.whose(manifest) is OwnerDescription.OWN
+
+    def newest(self) -> Manifest:
+        """Return the newest backup that counts. Raises CommandError or NoBackup if there is none."""
+        if not self.backups and self.alike:
+            raise CommandError(
+                f"it is not clear which backups in {self.place} belong to {self.cluster.alias}: name the one that "
+                f"you want, or choose a database by adding its --from:{self.listing()}"
+            )
+        return self.backups[-1] if self.backups else choose(self.found, self.place, self.owner, None)
+
+    def listing(self, manifests: Sequence[Manifest] | None = None) -> str:
+        """Return a line for each database among the backups."""
+        origins: dict[str, list[Manifest]] = {}
+        for each in self.alike if manifests is None else manifests:
+            origins.setdefault(each.origin, []).append(each)
+        return "".join(
+            f"\n  --from {origin[:ID_LENGTH]}  {len(taken)} backups since {taken[0].time}; the newest is "
+            f"{taken[-1].file}, taken on {taken[-1].node}"
+            for origin, taken in origins.items()
+        )
+
+    def fetcher(self, target: Target | None) -> Callable[[Path], State]:
+        """Return a function that writes the state of ``target`` to a file, or the newest backup for None.
+
+        Raises CommandError, NoBackup or PlaceError. The function raises what :func:`~...backups.moments.replay` does.
+        """
+        if target is not None and target.time is not None and target.time > datetime.now(UTC):
+            raise CommandError(f"{target} is in the future")
+        newest = self.newest()
+        if target is None:
+            self._tell_of_newer(newest)
+        if target is None or (target == NEWEST and newest.archive is None):
+            return lambda path: self._fetch_backup(newest, path)
+        if listed := [each for each in self.backups if each.moment == target.time]:
+            return lambda path: self._fetch_backup(listed[-1], path)
+        kept = self._kept()
+        if kept is None:
+            if target == NEWEST:
+                return lambda path: self._fetch_backup(newest, path)
+            raise CommandError(
+                f'point-in-time recovery needs an archive, but {self.place} has no directory "log", and '
+                'OPTIONS["archive"] is not set'
+            )
+        current = self._wait_for_archive(kept, target)
+        return lambda path: self._replay(kept, target, path, current=current)
+
+    def tell_of_later(self, state: State) -> None:
+        """Say what the archive holds beyond a state. Raises PlaceError."""
+        kept = self._kept()
+        if kept is None or state.base.archive is None:
+            return
+        end = kept.log_of(state.base.archive).end()
+        if end.last > state.index:
+            way = f"--to {written(time_of(end.clock))} restores them" if end.clock else "the last ones are unreadable"
+            self.cluster.inform(
+                f"The archive of {self.cluster.alias} has {end.last - state.index} later log entries, which this "
+                f"state lacks: {way}."
+            )
+
+    def _kept(self) -> Kept | None:
+        archive, owner = archive_beside(self.cluster, self.place), self.owner
+        if archive is None:
+            return None
+        named = self.name is not None or bool(self.picked)
+        live = any(map(self.is_own, self.backups)) or not (named or owner.empty)
+        current = owner.archive if live and self.cluster.config.archive is not None else None
+        return Kept(self.place, self.backups, archive, owner.left, current, owner.without_aborts)
+
+    def _wait_for_archive(self, kept: Kept, target: Target) -> bool:
+        """Wait for the entries of the moment that a running node has and the archive lacks. Raises CommandError.
+
+        Return whether a running node has confirmed that the archive lacks none.
+        """
+        config = self.cluster.config
+        if kept.current is None or (status := self._status()) is None:
+            return False
+        log, wanted = kept.log_of(kept.current), status["commit_index"]
+
+        def enough(end: End) -> bool:
+            return end.last >= wanted or target.is_within(end)
+
+        if enough(log.end()):
+            return True
+        timeout = min(upload_seconds(config.archive), self.cluster.options.get("timeout", TIMEOUT_SECONDS))
+        self.cluster.inform(f"waiting for up to {seconds(timeout)} until the newest writes are archived")
+        if enough(end := log.wait(enough, timeout)):
+            return True
+        problem = status["archive"] and status["archive"]["problem"]
+        raise CommandError(
+            f"nothing was changed: the archive of {self.cluster.alias} in {kept.archive} ends at log index "
+            f"{end.last}, but the cluster has entries up to {wanted}, which may belong to {target} "
+            f"({problem or 'see raft status'}). Try again, or accept the archive's last state: --to-index {end.last}"
+        )
+
+    def _status(self) -> NodeStatus | None:
+        """Return the node's status. No node is started for a file, so this may be None. Raises the node's errors."""
+        if not self.for_file:
+            return open_node(self.cluster.config).status()
+        if (node := attach_node(self.cluster.config)) is None:
+            return None
+        with closing(node):
+            return node.status()
+
+    def _fetch_backup(self, manifest: Manifest, path: Path) -> State:
+        fetch_backup(self.place, manifest, progress_for(self.cluster), path)
+        what = f"{manifest.file}, taken {manifest.time} at log index {manifest.index}"
+        return State(manifest, manifest.index, manifest.moment, what)
+
+    def _replay(self, kept: Kept, target: Target, path: Path, *, current: bool) -> State:
+        warn = self._warn if self.for_file else None
+        try:
+            reached = replay(self.cluster.config, kept, target, path, progress_for(self.cluster), warn=warn)
+        except NoMoment as error:
+            hidden = [each for each in self.alike if each.origin not in {own.origin for own in self.backups}]
+            if hidden:
+                raise NoMoment(f"{error}\nOther databases have backups there, too:{self.listing(hidden)}") from error
+            raise
+        time = reached.time or reached.base.moment
+        what = f"the state after log index {reached.index}, of {written(time)}"
+        if not reached.complete and not current:
+            what += " (the archive ends there)" if target == NEWEST else " (the archive lacks any later writes)"
+        return State(reached.base, reached.index, target.time or time, what)
+
+    def _warn(self, problem: str) -> None:
+        self.cluster.command.stderr.write(f"Warning: {problem}. The file is written anyway: check its content.")
+
+    def _tell_of_newer(self, chosen: Manifest) -> None:
+        for each in self.manifests if self.name is None else ():
+            if each.moment > chosen.moment:
+                self.cluster.inform(
+                    f"{each.file} is newer than {chosen.file}, but is not known to belong to {self.cluster.alias}: "
+                    "name it to restore it"
+                )

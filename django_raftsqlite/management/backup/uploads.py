@@ -1,0 +1,79 @@
+"""What the backup commands do about uploaded files."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+
+from django.core.management.base import CommandError
+from django.db import DEFAULT_DB_ALIAS, DatabaseError
+
+from ...backups.moments import written
+from ...common.wording import seconds
+from ...configuration.following import followed_by
+from ...storage import GroupStorage
+from ...storage.history import History, group_storages, names_in_rows
+from ...storage.store import TABLES
+from ..context import Context
+
+SHOWN = 10
+"""How many names of files a message lists."""
+
+
+def site_of(files: str) -> str:
+    """Return the alias whose rows name the files in the database ``files``."""
+    return followed_by(files) or DEFAULT_DB_ALIAS
+
+
+def storages_of(alias: str) -> list[GroupStorage]:
+    """Return the storages whose files the rows of a database name, one for each database of files."""
+    return [storage for files, storage in group_storages().items() if site_of(files) == alias]
+
+
+def create_tables(alias: str) -> bool:
+    """Create the tables of a database for files, and return False for any other database.
+
+    A backup needs tables, and without an earlier backup the archive could not restore the first upload.
+    """
+    storage = group_storages().get(alias)
+    if storage is not None:
+        storage.store.database.write(TABLES.statements)
+    return storage is not None
+
+
+def restore_names(context: Context, storage: GroupStorage, moment: datetime) -> None:
+    """Give the names back to their files of ``moment``, and say what was done. Raises CommandError."""
+    files = storage.database
+    try:
+        outcome = History(storage.store, moment.timestamp()).restore(names_in_rows(files, site_of(files)))
+    except DatabaseError as error:
+        raise CommandError(
+            f"not all files in {files} have their names of that moment back ({error}). To continue: "
+            f"manage.py raft files restore --to {written(moment)}"
+        ) from error
+    back = f"these files are back: {_some(outcome.revived)}" if outcome.revived else "no file had to be brought back"
+    context.inform(f"{files} keeps its later uploads; {back}")
+    if outcome.displaced:
+        context.inform(
+            f"{files}: these names belonged to later files, which are kept as deleted for "
+            f"{seconds(storage.keep_deleted)}: {_some(outcome.displaced)}"
+        )
+    _tell_of_missing(context, files, outcome.missing, "the sweep may have removed them (keep_deleted)")
+
+
+def check_names(context: Context, storage: GroupStorage) -> None:
+    """Name the files that rows refer to and the storage lacks. Raises the exceptions of django.db."""
+    files, store = storage.database, storage.store
+    store.database.catch_up()
+    missing = {name for name in names_in_rows(files, site_of(files)) if store.find(name, ask_leader=False) is None}
+    _tell_of_missing(context, files, sorted(missing), "their upload may not have been archived")
+
+
+def _tell_of_missing(context: Context, files: str, names: Sequence[str], cause: str) -> None:
+    if names:
+        context.command.stderr.write(f"{files} lacks files that rows name; {cause}: {_some(names)}")
+
+
+def _some(names: Sequence[str]) -> str:
+    more = f" and {len(names) - SHOWN} more" if len(names) > SHOWN else ""
+    return ", ".join(map(repr, names[:SHOWN])) + more

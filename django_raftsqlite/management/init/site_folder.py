@@ -1,0 +1,147 @@
+"""The folder that ``raft init`` writes: all of it or nothing, and never over a key or an edited file."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, suppress
+from dataclasses import asdict
+from pathlib import Path
+
+from django.core.management.base import CommandError
+
+from ...common import files
+from ...common.wording import listed
+from .certificates import AUTHORITY_DAYS, MEMBER_DAYS, file_stem, init_authority, issue_certificate
+from .site_plan import BODY_LIMIT, Plan, checked_host
+
+RECORD = "site.json"
+"""The plan, and a digest of each file as it was written."""
+NAME = re.compile(r"[a-z][a-z0-9_-]{0,30}")
+"""A name that suits a user, a unit and a folder."""
+
+
+class SiteFolder:
+    """The output folder. ``plan`` is that of the last run, or None. Raises CommandError."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.plan: Plan | None = None
+        self._digests: dict[str, str] = {}
+        self._undo = ExitStack()
+        try:
+            record = json.loads(files.text_of((path / RECORD).read_bytes()))
+            self.plan = Plan(
+                record["name"],
+                record["archive"],
+                tuple(map(checked_host, record["hosts"])),
+                record.get("label", ""),  # 0.2.0 wrote neither this key nor the following ones
+                tuple(record.get("domains", ())),
+                int(record.get("body_limit", BODY_LIMIT)),
+                tuple(record.get("beside", ())),
+            )
+            self._digests = dict(record["digests"])
+        except FileNotFoundError:
+            return
+        except OSError as error:
+            raise CommandError(
+                f"{path} cannot be used: {error.strerror}. Name another directory with --dir."
+            ) from error
+        except (ValueError, KeyError, TypeError, AttributeError) as error:
+            raise CommandError(f"{path / RECORD} is not as raft init wrote it: {error!r}") from error
+
+    def write(self, plan: Plan, texts: Mapping[str, str]) -> list[str]:
+        """Write the texts, and the certificates that are missing. Return a note on each file that was left alone."""
+        try:
+            with self._undo:
+                self._make_folder(self.path)
+                self._write_certificates(plan)
+                notes = [note for name, text in texts.items() if (note := self._update(name, text))]
+                notes += self._notes_on_own_files(plan)
+                self._put(self.path / RECORD, json.dumps({**asdict(plan), "digests": self._digests}, indent=2) + "\n")
+                self._undo.pop_all()
+        except OSError as error:
+            where = error.filename or self.path
+            raise CommandError(f"{where} cannot be written: {error.strerror}. Nothing was changed.") from error
+        return notes
+
+    def _notes_on_own_files(self, plan: Plan) -> Iterator[str]:
+        """Name the files that count for one machine only, which 0.2.0 wrote for every machine."""
+        hosts = dict.fromkeys((*(self.plan.hosts if self.plan else ()), *plan.hosts))
+        for shared in ("environment", f"{plan.name}.service"):
+            names = [f"{file_stem(host)}/{shared}" for host in hosts]
+            own = [name for name in names if (self.path / name).exists()]
+            edited = [name for name in own if _digest((self.path / name).read_bytes()) != self._digests.get(name)]
+            if own:
+                advice = f"{listed(edited)} had edits, which a new machine lacks" if edited else "None was edited"
+                yield (
+                    f"In {self.path}, {shared} is overridden by {listed(own)}. {advice}. Move what all machines "
+                    f"need to {self.path / shared}, and delete the rest."
+                )
+
+    def _write_certificates(self, plan: Plan) -> None:
+        authority, key = self.path / "authority.pem", self.path / "authority.key"
+        if not authority.exists():
+            if self.plan is not None:
+                raise CommandError(f"{authority} is missing, and the machines would not trust a new one: put it back")
+            init_authority(self.path, plan.name, AUTHORITY_DAYS)
+            self._remove_on_failure(authority, key)
+        for host in plan.hosts:
+            folder = self.path / file_stem(host)
+            self._make_folder(folder)
+            pair = folder / f"{folder.name}.pem", folder / f"{folder.name}.key"
+            if not any(path.exists() for path in pair):
+                if not key.exists():
+                    raise CommandError(f"{key} is needed to sign the certificate of {host}: put it back for now")
+                issue_certificate(self.path, [host], MEMBER_DAYS, folder)
+                self._remove_on_failure(*pair)
+            elif not all(path.exists() for path in pair):
+                raise CommandError(f"{folder} has only one of {pair[0].name} and {pair[1].name}: remove that, too")
+            if not (folder / authority.name).exists():
+                self._put(folder / authority.name, authority.read_text("ascii"))
+
+    def _update(self, name: str, text: str) -> str | None:
+        path, digest = self.path / name, _digest(text.encode())
+        self._make_folder(path.parent)
+        written, self._digests[name] = self._digests.get(name), digest
+        present = _digest(path.read_bytes()) if path.exists() else None
+        if present in (None, written) and present != digest:
+            self._put(path, text)
+        elif digest not in (present, written):
+            self._put(path.with_name(f"{path.name}.new"), text)
+            return f"{path} was edited, so it is unchanged. Merge {path.name}.new into it."
+        return None
+
+    def _put(self, path: Path, text: str) -> None:
+        mode = 0o600 if path.name.startswith("environment") else 0o755 if path.suffix == ".sh" else 0o644
+        if path.exists():
+            self._undo.callback(_put_back, path, path.read_bytes())
+        else:
+            self._remove_on_failure(path)
+        draft = path.with_name(f".{path.name}.{os.getpid()}")
+        self._remove_on_failure(draft)
+        with os.fdopen(files.create(draft, mode), "w", encoding="utf-8") as file:
+            file.write(text)
+        draft.replace(path)
+
+    def _make_folder(self, path: Path) -> None:
+        if not path.is_dir():
+            path.mkdir(mode=0o700)
+            self._undo.callback(path.rmdir)
+
+    def _remove_on_failure(self, *paths: Path) -> None:
+        for path in paths:
+            self._undo.callback(path.unlink, missing_ok=True)
+
+
+def _put_back(path: Path, data: bytes) -> None:
+    with suppress(OSError):  # the first error is the one to report
+        if path.read_bytes() != data:
+            path.write_bytes(data)
+
+
+def _digest(data: bytes) -> str:
+    return hashlib.sha256(data).hexdigest()

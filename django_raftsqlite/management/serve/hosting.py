@@ -1,0 +1,167 @@
+"""Hosts the nodes of a machine's groups in one process, for ``raft node`` and ``raft serve``."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from types import TracebackType
+
+from django.core.exceptions import ImproperlyConfigured
+from django.core.management.base import CommandError
+from django.db import connections
+
+from ...checks.following import wrong_offset
+from ...common.clock import monotonic
+from ...common.disks import waits_for_room
+from ...configuration import configure
+from ...configuration.following import followed_by
+from ...exceptions import OperationalError
+from ...node.api import NodeConfig
+from ...node.registry import close_node, find_node, open_node
+from ...status import aliases as all_aliases
+from ..context import configuration_of
+
+POLL_SECONDS = 1.0
+"""Seconds between two calls of :meth:`Hosting.check`."""
+
+REMOVED = 3
+"""Exit status of a node that was removed from its group: restarting it will not help."""
+
+FIRST_PAUSE, LONGEST_PAUSE = 1.0, 60.0
+"""Seconds before a follower's node is opened again. The pause doubles with each failure."""
+
+
+class _Hosted:
+    """One group's node. ``state`` is what was last reported of it, and ``due`` is when it may be looked at again."""
+
+    def __init__(self, alias: str, config: NodeConfig, *, essential: bool) -> None:
+        self.alias = alias
+        self.config = dataclasses.replace(config, host=True, reluctant=False)
+        self.essential = essential
+        self.node = open_node(self.config)
+        self.state = ""
+        self.due = 0.0
+        self.pause = FIRST_PAUSE
+
+
+def _close_early_nodes(wanted: Iterable[NodeConfig]) -> None:
+    """Close the nodes that queries have opened while Django started, unless they are as :class:`Hosting` needs them.
+
+    A process keeps the first configuration of a node, which may forbid hosting. And a node that is not ``wanted``
+    here is left to its own ``raft node``.
+    """
+    kept = [find_node(config) for config in wanted]
+    for alias in all_aliases():
+        try:
+            node = find_node(configure(alias, connections.settings[alias]).node)
+        except ImproperlyConfigured:
+            continue
+        if node is None:
+            continue
+        is_wrong = (not node.config.host or node.config.reluctant) if node in kept else node.hosting
+        if is_wrong:
+            connections.close_all()
+            close_node(node.config.name)
+
+
+class Hosting:
+    """The nodes of ``aliases``, hosted here even if ``OPTIONS["host"]`` keeps other processes from hosting.
+
+    Call :meth:`check` every :data:`POLL_SECONDS` seconds, and :meth:`close` it. ``report`` gets a line whenever the state of
+    a node changes. Nothing waits for a leader, since all members start this way. Belongs to one thread. Raises
+    CommandError or ImproperlyConfigured for wrong settings.
+    """
+
+    def __init__(self, aliases: Sequence[str], report: Callable[[str], object]) -> None:
+        configs = {alias: configuration_of(alias).node for alias in aliases}
+        for alias, config in configs.items():
+            if (problem := wrong_offset(alias, config)) is not None:
+                raise CommandError(str(problem))
+        _close_early_nodes(configs.values())
+        self._report = report
+        self._started = False
+        self._hosted = [
+            _Hosted(alias, config, essential=followed_by(alias) not in aliases) for alias, config in configs.items()
+        ]
+
+    def __enter__(self) -> Hosting:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self.close()
+
+    @property
+    def summary(self) -> str:
+        """One line about all nodes, as of the last :meth:`check`."""
+        return "; ".join(each.state for each in self._hosted)
+
+    @property
+    def addresses(self) -> list[str]:
+        """The addresses of the nodes."""
+        return [each.config.address for each in self._hosted]
+
+    def check(self) -> None:
+        """Open the nodes, take over those whose host has ended, and reopen a follower's node that has failed.
+
+        Raises CommandError if the node of a first group fails, with the exit status :data:`REMOVED` if it was
+        removed, and if any node cannot be opened at the first call. A node that only lacks disk space is left to
+        reopen itself.
+        """
+        for each in self._hosted:
+            if monotonic() >= each.due:
+                self._check(each)
+        self._started = True
+
+    def close(self) -> None:
+        """Hand over leadership and stop hosting: the followers together, then the first groups. Idempotent."""
+        for essential in (False, True):
+            with ThreadPoolExecutor(thread_name_prefix="raftsqlite-closing") as pool:
+                closing = [pool.submit(each.node.close) for each in self._hosted if each.essential is essential]
+            for each in closing:
+                each.result()
+
+    def _check(self, each: _Hosted) -> None:
+        if each.node.closed:
+            each.node = open_node(each.config)
+        address = each.config.address
+        try:
+            status = each.node.status()
+        except OperationalError as error:
+            if each.essential or not self._started:
+                raise CommandError(str(error)) from error
+            self._reopen_later(each, str(error))
+            return
+        if not each.node.hosting:
+            # A guest of the process that hosts; when that one ends, the next status() takes over.
+            self._tell(each, f"process {status['host']['pid']} hosts {address}: waiting to take over")
+        elif status["role"] != "failed":
+            self._tell(each, f"hosting {address} ({each.config.name})")
+            if monotonic() > each.due + LONGEST_PAUSE:
+                each.pause = FIRST_PAUSE
+        elif waits_for_room(status["reason"]):
+            self._tell(each, f"the node of {each.alias!r} is waiting for room: {status['reason']}")
+        elif each.essential:
+            self._tell(each, f"hosting {address} ({each.config.name})")
+            code = REMOVED if status.get("removed") else 1
+            raise CommandError(f"the node stopped itself: {status['reason']}", returncode=code)
+        elif status.get("removed"):
+            # It stays open, so that `raft status` can show the reason.
+            self._tell(each, f"the node of {each.alias!r} stopped itself: {status['reason']}")
+        else:
+            self._reopen_later(each, str(status["reason"]))
+
+    def _reopen_later(self, each: _Hosted, reason: str) -> None:
+        each.node.close()
+        # Whoever in this process uses the alias meanwhile must find a node that may host.
+        each.node = open_node(each.config)
+        self._tell(each, f"the node of {each.alias!r} failed, and will be reopened in {each.pause:g} s: {reason}")
+        each.due = monotonic() + each.pause
+        each.pause = min(2 * each.pause, LONGEST_PAUSE)
+
+    def _tell(self, each: _Hosted, state: str) -> None:
+        if state != each.state:
+            each.state = state
+            self._report(state)

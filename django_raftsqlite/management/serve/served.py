@@ -1,0 +1,245 @@
+"""The children of ``raft serve``: the web server, the workers, the check before a reload, and the nightly backup."""
+
+from __future__ import annotations
+
+import math
+import signal
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from ...common.clock import monotonic
+from ..processes.child import Child, Service, ServiceChild, describe_exit
+from ..processes.children import Children
+from ..processes.process_group import stop_listening
+
+GRACE_SECONDS = 60.0
+"""Seconds in which a child has to end, by default."""
+NODE_STOP_SECONDS = 30.0
+"""Seconds that the nodes may need to stop after that."""
+CHECK_TIMEOUT_SECONDS = 120.0
+"""Seconds in which the new code has to load."""
+RESTART = 4
+"""The check's exit status if the new code cannot share the running nodes."""
+WEB = "web"
+"""The name of the web server among the children."""
+STAY_UP_SECONDS = 2.0
+MAX_LOAD_SECONDS = 20.0
+"""Seconds. A reload succeeds when each new child has run for the first of these, plus the time that it may need to
+load the code, which is at most the second."""
+OVERLAP_SECONDS = 1.0
+"""Seconds after which the new web server starts even if the old one has not ended."""
+RELOAD_POLL_SECONDS = 0.1
+DYING = 3
+RECOVERED_SECONDS = 60.0
+"""A child keeps dying if it has died the first of these many times, without running for the second many seconds."""
+FIRST_ATTEMPT_SECONDS = 10.0
+MAX_RETRY_SECONDS = 3600.0
+"""Seconds. The pause after a failed backup doubles from the first of these to the second."""
+
+
+@dataclass(frozen=True, slots=True)
+class Backup:
+    """The program that takes the backup if it is due. ``next_due()`` is the Unix time at which the next one is."""
+
+    program: Service
+    next_due: Callable[[], float]
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """How the reload ended that ``began`` at this Unix time. ``problem`` is None if it succeeded.
+
+    ``lines`` are the last ones of the child that failed. ``replaced`` means that the old children were stopped.
+    """
+
+    began: float
+    problem: str | None = None
+    lines: Sequence[str] = ()
+    replaced: bool = False
+
+
+@dataclass(slots=True)
+class _Reload:
+    """A reload in progress. ``stopped`` is when the old children were asked to stop, by the monotonic clock."""
+
+    began: float
+    stopped: float | None = None
+    stay_up: float = STAY_UP_SECONDS
+    old_web_seen: float = -math.inf
+    port_tried: bool = False
+
+
+class Services:
+    """Keeps ``lasting`` running, and replaces those children after a reload if ``check`` succeeds.
+
+    A child that was asked to stop is killed after ``grace`` seconds. ``reloaded`` is called when a reload has ended.
+    The main thread owns everything, and its signal handlers may call :meth:`reload`, :meth:`reopen_logs` and
+    :meth:`wake`.
+    """
+
+    def __init__(
+        self,
+        lasting: Sequence[Service],
+        *,
+        check: Service,
+        backup: Backup | None,
+        grace: float,
+        announce: Callable[[str], None],
+        reloaded: Callable[[Outcome], None],
+    ) -> None:
+        self._lasting, self._check, self._backup, self._grace = lasting, check, backup, grace
+        self._announce, self._reloaded = announce, reloaded
+        self._children = Children(lambda _name, _line: None, announce)
+        self._deadlines: dict[Child, float] = {}
+        self._deaths: dict[str, tuple[int, str]] = {}
+        self._reload_asked = self._reopen_asked = False
+        self._reload: _Reload | None = None
+        self._backup_due = self._backup_after = time.time() + FIRST_ATTEMPT_SECONDS
+        self._backup_pause = FIRST_ATTEMPT_SECONDS
+
+    @property
+    def failing(self) -> dict[str, str]:
+        """How each child that keeps dying ended the last time, by the child's name."""
+        dying = {name: how for name, (count, how) in self._deaths.items() if count >= DYING}
+        return dying | self._children.unstartable
+
+    def start(self) -> None:
+        """Start the lasting children."""
+        for service in self._lasting:
+            self._children.start_afresh(service)
+
+    def reload(self) -> None:
+        """Ask for a reload. During a reload, another one follows it."""
+        self._reload_asked = True
+        self.wake()
+
+    def reopen_logs(self) -> None:
+        """Ask gunicorn to reopen its log files. No other child gets SIGUSR1, which would end it."""
+        self._reopen_asked = True
+        self.wake()
+
+    def wake(self) -> None:
+        """Make :meth:`step` return."""
+        self._children.wake()
+
+    def step(self, timeout: float) -> None:
+        """Wait for up to ``timeout`` seconds, and do what is due."""
+        for child, status in self._children.wait(
+            timeout if self._reload is None else min(timeout, RELOAD_POLL_SECONDS)
+        ):
+            assert isinstance(child, ServiceChild)
+            self._deadlines.pop(child, None)
+            if child.program is self._check:
+                self._on_checked(child, status)
+            elif self._backup is not None and child.program is self._backup.program:
+                self._on_backup_ended(status)
+            elif not child.stopping:
+                self._on_death(child, status)
+            elif child.program.name not in self._children.running:
+                self._children.start_afresh(child.program)
+        for child, deadline in list(self._deadlines.items()):
+            if monotonic() > deadline:
+                self._announce(f"{child.program.name} (pid {child.pid}) did not end in time, and is killed")
+                child.kill()
+                self._deadlines[child] = float("inf")
+        self._deaths = {
+            name: deaths for name, deaths in self._deaths.items() if self._uptime(name) < RECOVERED_SECONDS
+        }
+        if self._reopen_asked:
+            self._reopen_asked = False
+            if isinstance(web := self._children.running.get(WEB), ServiceChild):
+                web.signal_gunicorn(signal.SIGUSR1)
+        if self._reload is not None and self._reload.stopped is not None:
+            self._hand_over_port(self._reload, monotonic() - self._reload.stopped)
+            self._watch_new_children(self._reload)
+        if self._reload_asked and self._reload is None:
+            self._begin_reload()
+        if self._backup is not None and time.time() >= self._backup_due:
+            self._begin_backup(self._backup)
+
+    def close(self, hurry: Callable[[], bool]) -> None:
+        """Stop all children, and return when they have ended."""
+        self._children.close(self._grace, hurry)
+
+    def _uptime(self, name: str) -> float:
+        child = self._children.running.get(name)
+        return 0.0 if child is None else monotonic() - child.started
+
+    def _on_death(self, child: ServiceChild, status: int) -> None:
+        name, reload = child.program.name, self._reload
+        self._children.restart_later(child, status)
+        if reload is not None and reload.stopped is not None:
+            if name == WEB and child.started <= reload.old_web_seen:
+                return  # the old server may have been in its way, as with a pid file, so the next attempt counts
+            self._end_reload(f"{name} {describe_exit(status)} with the new code", child.last_lines)
+        how = ": ".join([describe_exit(status), *child.last_lines[-1:]])
+        self._deaths[name] = self._deaths.get(name, (0, ""))[0] + 1, how
+
+    def _begin_reload(self) -> None:
+        self._reload_asked, self._reload = False, _Reload(time.time())
+        try:
+            self._children.start(self._check)
+        except OSError as error:
+            self._end_reload(f"the new code cannot be started ({error})")
+        else:
+            self._deadlines[self._children.running[self._check.name]] = monotonic() + CHECK_TIMEOUT_SECONDS
+
+    def _on_checked(self, check: ServiceChild, status: int) -> None:
+        assert self._reload is not None
+        if status == RESTART:
+            self._end_reload("the new code needs new nodes: restart the service", check.last_lines)
+        elif status != 0:
+            self._end_reload(f"the new code does not load (its check {describe_exit(status)})", check.last_lines)
+        else:
+            self._reload.stopped = monotonic()
+            # A child that is still loading the code has proved nothing, and the check has shown how long that takes.
+            self._reload.stay_up = STAY_UP_SECONDS + min(2 * (monotonic() - check.started), MAX_LOAD_SECONDS)
+            self._deaths.clear()
+            for service in self._lasting:
+                child = self._children.running.get(service.name)
+                if child is None:
+                    self._children.start_afresh(service)
+                else:
+                    child.interrupt()
+                    self._deadlines.setdefault(child, monotonic() + self._grace)
+
+    def _hand_over_port(self, reload: _Reload, elapsed: float) -> None:
+        """Start the new web server although the old one is still finishing its requests."""
+        web = self._children.running.get(WEB)
+        if web is not None and web.stopping and elapsed >= OVERLAP_SECONDS and not reload.port_tried:
+            reload.port_tried = True
+            if stop_listening(web.pid):
+                self._children.retire(web)
+                self._children.start_afresh(web.program)
+        if self._children.leaving:
+            reload.old_web_seen = monotonic()
+
+    def _watch_new_children(self, reload: _Reload) -> None:
+        if self._deadlines:
+            return
+        if self._children.unstartable:
+            self._end_reload("; ".join(f"{name} {why}" for name, why in self._children.unstartable.items()))
+        elif all(self._uptime(service.name) >= reload.stay_up for service in self._lasting):
+            self._end_reload(None)
+
+    def _end_reload(self, problem: str | None, lines: Sequence[str] = ()) -> None:
+        assert self._reload is not None
+        reload, self._reload = self._reload, None
+        self._reloaded(Outcome(reload.began, problem, lines, replaced=reload.stopped is not None))
+
+    def _begin_backup(self, backup: Backup) -> None:
+        self._backup_due = float("inf")
+        self._backup_after = backup.next_due()  # as of now: this attempt may last beyond that moment
+        try:
+            self._children.start(backup.program)
+        except OSError as error:
+            self._announce(f"{backup.program.name} cannot be started ({error})")
+            self._on_backup_ended(1)
+
+    def _on_backup_ended(self, status: int) -> None:
+        if status == 0:
+            self._backup_due, self._backup_pause = self._backup_after, FIRST_ATTEMPT_SECONDS
+        else:
+            self._backup_due = min(time.time() + self._backup_pause, self._backup_after)
+            self._backup_pause = min(2 * self._backup_pause, MAX_RETRY_SECONDS)

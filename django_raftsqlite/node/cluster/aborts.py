@@ -1,0 +1,412 @@
+"""How the members agree to abort a request that none of them can apply (docs/adr/0013)."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+from enum import Enum
+from typing import TYPE_CHECKING, NamedTuple
+
+from ...common.clock import monotonic
+from ...raft.config import RaftView
+from ...raft.driver import RaftDriver
+from ...raft.storage.motions import SINCE, Motion, Step
+from ...sqlite.entry import OLDEST, RequestId, decode_entry
+from ...sqlite.errors import MalformedEntry
+from ...sqlite.later_writes import LaterWrites
+from ...sqlite.replay.aborts import Abort, Cause, Work, decode_abort, encode_abort, verbs_in
+from ..messages import Message
+from ..status_types import AbortedStatus, UndecidedStatus
+
+if TYPE_CHECKING:
+    from ..api import NodeConfig
+    from ..apply.applier import Applier
+    from .leader_client import LeaderClient
+
+logger = logging.getLogger("django_raftsqlite.node")
+
+PROMISE_TIMEOUT_SECONDS = 10.0
+"""Seconds that a leader waits for the promise of a member that is not at work on the entry."""
+MAX_TICK_SECONDS = 1.0
+"""Seconds that one tick counts for the budget at most: a process that was suspended has not worked meanwhile."""
+COUNTED_BYTES = 256 * 1024
+"""Bytes of the log whose writes are counted in one tick."""
+NO_REQUEST, HELD = -1, -2
+"""Positions in a :class:`Standing`: no request is to blame, or the member has only held the entry back."""
+KEY = "abort"
+"""The key of a member's report under which its :class:`Standing` is."""
+
+
+class Standing(NamedTuple):
+    """What a member reports about the entry that it cannot get past.
+
+    If other members are stuck at a later entry, the member reports on that one, and blames no request in it. They
+    have applied its own entry, so only the later one can be aborted.
+
+    - ``member`` is the id of its log.
+    - ``position``, ``cause`` and ``reason`` describe the request that it blames; see :data:`NO_REQUEST`.
+    - ``sure`` means that it has certainly never applied the entry.
+    - ``promised`` is the index of the proposal for which it holds the entry back, or 0.
+    - ``operator`` names a person who waits on this member for the request to be aborted.
+    """
+
+    member: bytes
+    entry: int
+    position: int
+    cause: str
+    reason: str
+    sure: bool
+    promised: int
+    operator: str
+
+
+class Awaited(Enum):
+    """Why the cluster is waiting for a member before it aborts a request, in the words of the status."""
+
+    AT_WORK = "still trying"
+    ABSENT = "down, suspect, removed, or on a new disk"
+    DOUBTFUL = "its file may have lost recent writes"
+    EARLIER = "stuck at an earlier entry; if it runs an older release, upgrade it"
+
+
+def standing_in(report: Message) -> Standing | None:
+    """Return the standing in a member's report. Raises ValueError if it is malformed."""
+    told = report.get(KEY)
+    if told is None:
+        return None
+    if [type(each) for each in told] != [bytes, int, int, str, str, bool, int, str]:
+        raise ValueError(f"{KEY} has other types")
+    standing = Standing(*told)
+    Cause(standing.cause)
+    return standing
+
+
+class Aborts:
+    """Reports what keeps this member from applying, holds entries back, and makes the motions while it leads.
+
+    The leader keeps no state that safety depends on: it looks at its log and at the members' latest reports.
+    ``complete`` says whether the file holds everything that it ever held. Loop thread, except for ``latest``, which
+    the apply thread sets, and :meth:`concerns`.
+    """
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        driver: RaftDriver,
+        leader_client: LeaderClient,
+        applier: Applier,
+        *,
+        complete: Callable[[], bool],
+        report: Callable[[], Message],
+    ) -> None:
+        self._address = config.address
+        self._budget = config.timeout + config.apply_timeout
+        self._driver = driver
+        self._leader_client = leader_client
+        self._applier = applier
+        self._complete = complete
+        self._report = report
+        self._work: tuple[int, Work] | None = None
+        self._worked = 0.0
+        self._ticked = monotonic()
+        self._vacuum = 0, False
+        self._waits = 0, 0.0
+        self._order: tuple[int, int, str] | None = None
+        self._later: LaterWrites | None = None
+        self.standing: Standing | None = None
+        self.latest: AbortedStatus | None = None
+
+    # Every member
+
+    def follow_log(self) -> None:
+        """Tell the applier what the motions in the log say. Call it before an entry is handed to the applier."""
+        verdicts = self._driver.verdicts()
+        if verdicts is not None and verdicts != self._applier.verdicts:
+            self._applier.follow(verdicts)
+
+    def tick(self, view: RaftView) -> None:
+        """Let time pass."""
+        self.follow_log()
+        self._applier.interrupt_if_overruled()
+        self._count_time()
+        before, self.standing = self.standing, self._update_standing(view)
+        if self.standing != before:
+            self._leader_client.report_soon()
+        if view.role == "leader" and view.established:
+            self._lead(view)
+        self._count_later_writes(view)
+
+    def order(self, order: tuple[int, int, str] | None) -> None:
+        """Ask for the abort of a request (entry and position) in an operator's name, or stop asking (None)."""
+        self._order = order
+
+    def concerns(self, request: RequestId) -> bool:
+        """Return whether the group may be about to abort this request, judging by this member. Any thread."""
+        stuck, timed = self._applier.stuck, self._work
+        if stuck is not None:
+            return self._applier.promised > 0 or (stuck.work is not None and stuck.work.request == request)
+        return timed is not None and timed[1].request == request and self._worked > self._budget - MAX_TICK_SECONDS
+
+    def _count_time(self) -> None:
+        now, work = monotonic(), self._applier.working()
+        passed, self._ticked = min(now - self._ticked, MAX_TICK_SECONDS), now
+        if work is None or self._work is None or work[1] is not self._work[1]:
+            self._work, self._worked = work, 0.0
+        elif work[1].budgeted:
+            before, self._worked = self._worked, self._worked + passed
+            if before <= self._budget < self._worked:
+                logger.warning(
+                    "node %s keeps applying log entry %d: %s",
+                    self._address,
+                    work[0],
+                    self._overdue(),
+                    extra={"raft_event": "write_overdue", "raft_node": self._address, "raft_index": work[0]},
+                )
+
+    def _overdue(self) -> str:
+        return (
+            f"{self._applier.statement()} takes longer than the {self._budget:g} s that "
+            'OPTIONS["timeout"] and OPTIONS["apply_timeout"] allow together'
+        )
+
+    def _update_standing(self, view: RaftView) -> Standing | None:
+        applier, stuck = self._applier, self._applier.stuck
+        if applier.guard.halted:
+            return None
+        if self._work is not None and self._worked > self._budget:
+            entry, position, cause, reason = self._work[0], self._work[1].position, Cause.TOO_SLOW, self._overdue()
+        elif stuck is None:
+            return None
+        else:
+            entry, cause = stuck.index, stuck.cause
+            position = HELD if stuck.held else NO_REQUEST if stuck.work is None else stuck.work.position
+            reason = f"{stuck.statement}: {stuck.reason}" if stuck.statement else stuck.reason
+        member, sure = self._driver.member_id, self._never_applied(entry)
+        if (later := self._latest_disputed(view)) > entry:
+            sure = sure or self._never_applied(later)
+            return Standing(member, later, NO_REQUEST, cause.value, reason, sure, applier.promised_ahead(later), "")
+        order = self._order
+        operator = order[2] if order is not None and order[:2] == (entry, position) else ""
+        return Standing(member, entry, position, cause.value, reason, sure, applier.promised, operator)
+
+    def _latest_disputed(self, view: RaftView) -> int:
+        """Return the latest entry that has an open proposal, or in which another member blames a request; else 0.
+
+        A standing that blames nothing counts only if it is the leader's, which speaks for members out of reach.
+        Otherwise two members that are behind would confirm each other's entry for ever.
+        """
+        standings = _standings(_sound(self._leader_client.reports()))
+        blamed = [each.entry for member, each in standings.items() if each.position >= 0 or member == view.leader]
+        proposed = [entry for entry, verdict in self._applier.verdicts.items() if verdict.proposal]
+        return max([0, *blamed, *proposed])
+
+    def _never_applied(self, entry: int) -> bool:
+        """Return whether this member is certain that no former state of its file contained the entry."""
+        found, replaced = self._driver.found_index, self._driver.replaced_index
+        if entry <= replaced or entry == self._applier.vacuumed:
+            return False
+        return entry > found or (self._complete() and not self._vacuums(entry))
+
+    def _vacuums(self, entry: int) -> bool:
+        if self._vacuum[0] != entry:
+            try:
+                entries = [
+                    decode_entry(payload) for _, _, payload in self._driver.entries(entry, entry, 0) if payload
+                ]
+                found = any("VACUUM" in verbs_in(each.items[0]) for each in entries if each.solo and each.items)
+            except MalformedEntry:
+                found = False
+            self._vacuum = entry, found
+        return self._vacuum[1]
+
+    # The leader
+
+    def _lead(self, view: RaftView) -> None:
+        newest = {motion.subject: motion for motion in self._driver.motions}
+        proposals = [motion for motion in newest.values() if motion.step is Step.PROPOSED]
+        if (
+            not proposals
+            and self.standing is None
+            and all(t.get(KEY) is None for t in self._leader_client.reports().values())
+        ):
+            return
+        reports = self._reports()
+        for proposal in proposals:
+            step = self._closing(proposal, view, reports)
+            if step is not None:
+                self._driver.move(step, proposal.subject, proposal.payload)
+        if not proposals and all(motion.index <= view.commit_index for motion in newest.values()):
+            abort = self._due(view, reports)
+            if abort is not None:
+                self._driver.move(Step.PROPOSED, abort.entry, encode_abort(abort))
+
+    def _reports(self) -> dict[str, Message]:
+        """Return the latest reports of the sound members in reach, including this one."""
+        return _sound({**self._leader_client.reports(), self._address: self._report()})
+
+    def _due(self, view: RaftView, reports: Mapping[str, Message]) -> Abort | None:
+        """Return the abort that an operator asks for, or that is due because no member can get past one entry.
+
+        They may blame different requests, or none. Then the latest request is aborted: whoever blames that one has
+        got past the others.
+        """
+        standings = _standings(reports)
+        for asking in sorted(standings.values(), key=lambda each: -each.position):
+            entry, position = asking.entry, asking.position
+            if (
+                position < 0
+                or _members_that_applied(entry, reports)
+                or _older(reports)
+                or self.is_aborted(entry, position)
+            ):
+                continue
+            if not self._awaited(entry, reports):
+                return Abort(entry, position, Cause(asking.cause), asking.reason)
+            if asking.operator and view.members.quorum(reports.keys()):
+                return Abort(entry, position, Cause(asking.cause), asking.reason, asking.operator)
+        return None
+
+    def _closing(self, proposal: Motion, view: RaftView, reports: Mapping[str, Message]) -> Step | None:
+        """Return how an open proposal ends, or None while promises may still come."""
+        entry, abort = proposal.subject, decode_abort(proposal.payload)
+        if abort is None or _members_that_applied(entry, reports):
+            return Step.WITHDRAWN
+        awaited = self._awaited(entry, reports, proposal.index)
+        now = monotonic()
+        if abort.operator:
+            promised = {member for member, each in _standings(reports).items() if each.promised == proposal.index}
+            silent = reports.keys() - promised
+            decision = Step.CARRIED if view.members.quorum(promised) else Step.WITHDRAWN
+            if not silent:
+                return decision
+            # A member that cannot promise counts like one that is down, once it has had the time to promise.
+            late = decision if all(awaited.get(member) is Awaited.EARLIER for member in silent) else Step.WITHDRAWN
+        elif not awaited:
+            return Step.CARRIED
+        elif {Awaited.ABSENT, Awaited.DOUBTFUL}.isdisjoint(awaited.values()):
+            silent, late = set(awaited), Step.WITHDRAWN
+        else:
+            return Step.WITHDRAWN
+        at_work = all((reports[member].get("applying") or {}).get("index") == entry for member in silent)
+        if self._waits[0] != proposal.index or at_work:
+            self._waits = proposal.index, now
+        return late if now - self._waits[1] > PROMISE_TIMEOUT_SECONDS else None
+
+    def _awaited(self, entry: int, reports: Mapping[str, Message], proposal: int = 0) -> dict[str, Awaited]:
+        """Return whom the cluster is waiting for before it aborts a request of an entry, and why, by address.
+
+        Everybody who has been a member since the entry must be sure never to have applied it. To make a proposal,
+        they must also have failed; to carry the one at the index ``proposal``, they must have promised.
+        """
+        standings = _standings(reports)
+        by_id = {standing.member: standing for standing in standings.values()}
+        awaited: dict[str, Awaited] = {}
+        for member in self._driver.members_since(entry):
+            address = member.address
+            standing = by_id.get(member.id) if member.id else standings.get(address)
+            if standing is None:
+                if address in standings or address not in reports:
+                    awaited[address] = Awaited.ABSENT  # even if a new disk answers at that address
+                    continue
+                reason = Awaited.AT_WORK
+            elif standing.entry != entry:
+                reason = Awaited.EARLIER if standing.entry < entry else Awaited.AT_WORK
+            elif not standing.sure:
+                reason = Awaited.DOUBTFUL
+            elif standing.promised == proposal if proposal else self._has_failed(standing):
+                continue
+            else:
+                reason = Awaited.AT_WORK
+            awaited.setdefault(address, reason)
+        return awaited
+
+    def _has_failed(self, standing: Standing) -> bool:
+        return standing.position != HELD and not self.is_aborted(standing.entry, standing.position)
+
+    def is_aborted(self, entry: int, position: int) -> bool:
+        """Return whether the log has a committed decision to abort this request."""
+        verdict = (self._driver.verdicts() or {}).get(entry)
+        aborts = [] if verdict is None else [decode_abort(motion.payload) for motion in verdict.carried]
+        return any(abort is not None and abort.position == position for abort in aborts)
+
+    # For people
+
+    def _count_later_writes(self, view: RaftView) -> None:
+        """Count some more of the writes behind a request that an operator has to decide about."""
+        if self.standing is None:
+            self._later = None
+        elif (undecided := self.undecided(view)) is not None and undecided["abortable"]:
+            entry, position, later = undecided["index"], undecided["position"], self._later
+            if later is None or (later.entry, later.position) != (entry, position):
+                state = self._applier.committed_state
+                if state.applied_index >= entry:  # it was applied just now
+                    return
+                later = self._later = LaterWrites(entry, position, state)
+            for each in self._driver.entries(later.index + 1, view.commit_index, COUNTED_BYTES):
+                later.add(*each)
+
+    def undecided(self, view: RaftView) -> UndecidedStatus | None:
+        """Describe the request that no voter in reach has applied, and that the group cannot abort by itself."""
+        standing = self.standing
+        if standing is None or standing.position < 0:
+            return None
+        entry, reports = standing.entry, self._reports()
+        past = _members_that_applied(entry, reports)
+        if past & view.members.voters:
+            return None
+        if past:
+            advice = (
+                f"only {_listed(past)} has applied it, and a learner cannot send a copy. Fix the cause, or stop all "
+                "members and run `manage.py raft recover` there"
+            )
+        elif older := _older(reports):
+            advice = f"it can be aborted once django-raftsqlite is upgraded on {_listed(older)}"
+        else:
+            awaited = sorted(self._awaited(entry, reports).items())
+            whom = [f"{member} ({why.value})" for member, why in awaited if why is not Awaited.AT_WORK]
+            if not whom:
+                return None
+            advice = (
+                f"the cluster does not abort it before it knows that {' and '.join(whom)} never applied it. Fix the "
+                "cause, start the members that are down, or run `manage.py raft abort`"
+            )
+        text = f"log entry {entry} cannot be applied ({standing.reason}): {advice}"
+        position, later = standing.position, self._later
+        status: UndecidedStatus = {
+            "index": entry,
+            "position": position,
+            "abortable": not (past or older),
+            "text": text,
+        }
+        if later is not None and (later.entry, later.position) == (entry, position) and _all_counted(later, view):
+            status["later_writes"] = {"dependent": later.dependent, "text": str(later)}
+        return status
+
+
+def _all_counted(later: LaterWrites, view: RaftView) -> bool:
+    """Return whether the count covers all committed entries. Those of earlier leaders precede the present term."""
+    return view.leader is not None and later.term == view.term and later.index >= view.commit_index
+
+
+def _sound(reports: Mapping[str, Message]) -> dict[str, Message]:
+    return {
+        member: report for member, report in reports.items() if not (report.get("suspect") or report.get("failed"))
+    }
+
+
+def _standings(reports: Mapping[str, Message]) -> dict[str, Standing]:
+    return {member: standing for member, told in reports.items() if (standing := standing_in(told)) is not None}
+
+
+def _members_that_applied(entry: int, reports: Mapping[str, Message]) -> set[str]:
+    """Return the members that have applied an entry."""
+    return {member for member, told in reports.items() if (told.get("applied") or 0) >= entry}
+
+
+def _older(reports: Mapping[str, Message]) -> set[str]:
+    """Return the members that would take a motion for an empty entry."""
+    return {member for member, told in reports.items() if (told.get("speaks") or OLDEST) < SINCE}
+
+
+def _listed(members: set[str]) -> str:
+    return " and ".join(sorted(members))

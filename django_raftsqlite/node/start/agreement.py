@@ -1,0 +1,227 @@
+"""Whether two members may work together, by what each of them says in the handshake that it runs on."""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Any
+
+from ...common import files
+from ...raft.net.handshake import Difference, Hello
+from ...raft.net.history import FACT as HISTORY
+from ...sqlite.determinism.capabilities import LOCAL_TIME
+from ...sqlite.replay.machine import StateMachine
+from ..api import NodeConfig
+from .facts import EXTENSIONS, READ_EXTENSIONS
+
+logger = logging.getLogger("django_raftsqlite.node")
+
+NAME = "uses.json"
+
+_REFUSED = frozenset({"architecture", "functions", "sqlite"})
+_OF_BUILDS = {
+    "sqlite build": "install the same wheel of apsw on both: SQLite is built differently",
+    "sqlite limits": "install the same wheel of apsw on both: SQLite's limits differ",
+    "sqlite settings": 'use the same OPTIONS["functions"] and wheel of apsw on both: SQLite\'s settings differ',
+}
+_CLUSTER_NAME = "group"
+_SHOWN = 3
+"""How many options or functions are named: an answer to the other side has room for 300 characters."""
+
+
+class Agreement:
+    """What this node's group uses of the C library, and which members compute it differently.
+
+    A use counts permanently, since there will be others like it. It is noted in a file, so that a restart in the
+    middle of an upgrade does not forget it. Loop thread, except :meth:`uses` and :meth:`unlike`.
+    """
+
+    def __init__(self, config: NodeConfig, machine: StateMachine) -> None:
+        self._machine = machine
+        self._path = config.folder / NAME
+        self._mode = config.mode
+        self._noted = _read(self._path)
+        self._unlike: dict[str, frozenset[str]] = {}
+
+    def uses(self) -> frozenset[str]:
+        """Any thread."""
+        return self._noted | self._machine.c_functions | self._machine.c_functions_of_writes
+
+    def tick(self) -> None:
+        """Note what is new."""
+        writes = self._machine.c_functions_of_writes
+        if writes <= self._noted:
+            return
+        self._noted |= writes
+        try:
+            files.put(self._path, json.dumps(sorted(self._noted)) + "\n", durable=False, mode=self._mode)
+        except OSError as error:
+            logger.warning("%s could not be written: %s", self._path, error)
+
+    def compare(self, here: Hello, there: Hello) -> Iterable[Difference]:
+        """See :func:`differences`."""
+        ours, theirs = _computes(here), _computes(there)
+        self._unlike[there.source] = frozenset(name for name in ours.keys() & theirs if ours[name] != theirs[name])
+        return differences(here, there)
+
+    def unlike(self, connected: Iterable[str]) -> dict[str, str]:
+        """Return what connected members compute differently than this node, each with an address. Any thread."""
+        return {name: address for address in sorted(connected) for name in sorted(self._unlike.get(address, ()))}
+
+
+def _read(path: Path) -> frozenset[str]:
+    try:
+        noted: Any = json.loads(path.read_text(encoding="utf-8"))
+        return frozenset(map(str, noted))
+    except (OSError, ValueError, TypeError):
+        return frozenset()
+
+
+def _computes(side: Hello) -> dict[str, str]:
+    """A digest for each thing that a member has its C library compute."""
+    found = dict(_pairs(side.facts.get("mathematics", "")))
+    return found | ({LOCAL_TIME: side.facts["local time"]} if "local time" in side.facts else {})
+
+
+def differences(here: Hello, there: Hello) -> Iterator[Difference]:
+    """Return all differences between two members, the fatal ones first. Each text says what to do, then why.
+
+    Another SQLite may plan or compute differently, or refuse what the others accept, in any statement: that is fatal.
+    What SQLite leaves to the C library (sines, the local time) is fatal only if the schema or a write has used it:
+    another write will, and produce different rows. Few applications ever do. To refuse in any case would turn each
+    new base image, with another last digit of `sin()`, into an outage. So such a difference is a warning, and while
+    such members are connected, the first write that uses the function fails at its author (:meth:`Agreement.unlike`):
+    no statement can split a group. Both sides reach the same verdict, since each sends what it has seen used.
+
+    Only facts that both sides send are compared, since older and newer versions send others. Extensions are the
+    exception: a member that names none has none.
+    """
+    found = [
+        *_of_cluster_names(here, there),
+        *_of_builds(here, there),
+        *_of_extensions(here, there),
+        *_of_mathematics(here, there),
+        *_of_local_time(here, there),
+        *_of_others(here, there),
+    ]
+    # Another version of SQLite explains why its build differs, too.
+    yield from sorted(found, key=lambda each: (not each.fatal, not each.text.startswith("sqlite differs")))
+
+
+def _of_others(here: Hello, there: Hello) -> Iterator[Difference]:
+    spoken_for = {
+        *_OF_BUILDS,
+        "mathematics",
+        "local time",
+        "uses",
+        HISTORY,
+        _CLUSTER_NAME,
+        EXTENSIONS,
+        READ_EXTENSIONS,
+    }
+    if "local time" in here.facts and "local time" in there.facts:
+        spoken_for.add("tz")  # two names may be of one time zone
+    for name in sorted((here.facts.keys() & there.facts.keys()) - spoken_for):
+        if here.facts[name] != there.facts[name]:
+            fatal = name in _REFUSED
+            why = "; both nodes must run the same, or their rows could differ" if fatal else ""
+            text = f"{name} differs: {_on(there, there.facts[name])}, {_on(here, here.facts[name])}{why}"
+            advice = 'set the same OPTIONS["functions"] on both: ' if name == "functions" else ""
+            yield Difference(advice + text, fatal=fatal)
+
+
+def cluster_name_fact(name: str) -> dict[str, str]:
+    """Return the fact that tells a group's name; none for a group without one."""
+    return {_CLUSTER_NAME: name} if name else {}
+
+
+def _of_cluster_names(here: Hello, there: Hello) -> Iterator[Difference]:
+    """Names that people gave, to keep a copy of the settings out of the group that they were copied from.
+
+    A member may lack the name, since it is added to the settings node by node. A node that is new may not.
+    """
+    ours, theirs = here.facts.get(_CLUSTER_NAME), there.facts.get(_CLUSTER_NAME)
+    nameless = there if ours else here
+    if ours != theirs and ((ours and theirs) or nameless.fresh):
+        names = " and ".join(f"{_on(side, side.facts.get(_CLUSTER_NAME, ''))}" for side in (there, here))
+        yield Difference(f'they belong to different clusters: OPTIONS["group"] is {names}', fatal=True)
+
+
+def _of_builds(here: Hello, there: Hello) -> Iterator[Difference]:
+    for name, what in _OF_BUILDS.items():
+        if name not in here.facts or name not in there.facts:
+            continue
+        ours, theirs = here.facts[name].split(), there.facts[name].split()
+        only_there, only_here = _only(theirs, ours), _only(ours, theirs)
+        if only_there or only_here:
+            yield Difference(f"{what}, {_on(there, only_there)}, {_on(here, only_here)}", fatal=True)
+
+
+def _of_extensions(here: Hello, there: Hello) -> Iterator[Difference]:
+    """Compare the extensions. Their order counts, since a later one may replace the function of an earlier one."""
+    for name in (EXTENSIONS, READ_EXTENSIONS):
+        ours, theirs = here.facts.get(name, "").split(), there.facts.get(name, "").split()
+        if ours != theirs:
+            only_here, only_there = (
+                " ".join([word for word in words if word not in others] if set(words) != set(others) else words)
+                for words, others in ((ours, theirs), (theirs, ours))
+            )
+            yield Difference(
+                f'load the same version with the same setup in OPTIONS["functions"] on both: {name} differ, '
+                f"{_on(there, only_there)}, {_on(here, only_here)}",
+                fatal=name == EXTENSIONS,
+            )
+
+
+def _only(words: list[str], others: list[str]) -> str:
+    """Those words that the others lack; of `NAME=value` those that have another value there."""
+    names = {word.partition("=")[0] for word in others}
+    found = [word for word in words if word not in others and ("=" not in word or word.partition("=")[0] in names)]
+    more = [f"and {len(found) - _SHOWN} more"] if len(found) > _SHOWN else []
+    return " ".join([*found[:_SHOWN], *more])
+
+
+def _of_mathematics(here: Hello, there: Hello) -> Iterator[Difference]:
+    ours, theirs = (dict(_pairs(side.facts.get("mathematics", ""))) for side in (here, there))
+    differing = {name for name in ours.keys() & theirs.keys() if ours[name] != theirs[name]}
+    if not differing:
+        return
+    used = differing & _used(here, there)
+    names = ", ".join(f"{name}()" for name in sorted(used or differing)[:_SHOWN])
+    more = " and others" if len(used or differing) > _SHOWN else ""
+    what = f"{names}{more}, with different last digits on {there.source:.80} than on {here.source:.80}"
+    same = "the same base image, on processors of one kind"
+    if used:
+        yield Difference(f"run both on {same}: the cluster uses {what}", fatal=True)
+    else:
+        yield Difference(f"run both on {same}, before a write uses {what}")
+
+
+def _of_local_time(here: Hello, there: Hello) -> Iterator[Difference]:
+    ours, theirs = here.facts.get("local time"), there.facts.get("local time")
+    if ours is None or theirs is None or ours == theirs:
+        return
+    zones = [side.facts.get("tz", "unknown") for side in (there, here)]
+    what = f"'localtime', which is {_on(there, zones[0])}, {_on(here, zones[1])}"
+    same = "install the same time zone data" if zones[0] == zones[1] else "set the same TIME_ZONE, or TZ,"
+    if LOCAL_TIME in _used(here, there):
+        yield Difference(f"{same} on both: the cluster uses {what}", fatal=True)
+    else:
+        yield Difference(f"{same} on both, before a write uses {what}")
+
+
+def _used(here: Hello, there: Hello) -> set[str]:
+    return {*here.facts.get("uses", "").split(), *there.facts.get("uses", "").split()}
+
+
+def _pairs(text: str) -> Iterator[tuple[str, str]]:
+    for word in text.split():
+        name, _, digest = word.partition(":")
+        yield name, digest
+
+
+def _on(side: Hello, value: str) -> str:
+    """A value and whose it is, fit for one line of a log."""
+    return f"{value or 'none of that'!r:.100} on {side.source:.80}"

@@ -1,0 +1,94 @@
+"""What replay may depend on besides the log, as the handshake reports it; :mod:`.agreement` compares it."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import platform
+import sys
+import time
+import zoneinfo
+from collections.abc import Sequence
+from contextlib import suppress
+from importlib.metadata import PackageNotFoundError, version
+from pathlib import Path
+
+import apsw
+
+from ...raft.net.handshake import LONGEST_FACT
+from ...sqlite.determinism import capabilities
+from ...sqlite.determinism.functions import Registrar
+
+_OUR_REGISTRAR = "django_raftsqlite.configuration.sql.register_django_functions"
+"""The name by which members know this package's registrar. It is part of the protocol, and not an import path."""
+
+EXTENSIONS, READ_EXTENSIONS = "extensions", "extensions for reads"
+"""The facts about the extensions that writes may use, and about the others. A node without any omits the fact."""
+
+
+def handshake_facts(registrars: Sequence[Registrar]) -> dict[str, str]:
+    """``{"sqlite": "3.50", "python": "3.11", "architecture": ..., ...}``.
+
+    Another SQLite or architecture may plan, compute or print differently; SQLite's patch releases repair faults
+    only, but each can be built and limited otherwise. Another C library or processor has other last digits. Another
+    Python, Django (whose functions SQL may call), time zone or time zone data can change what user functions and
+    ``'localtime'`` give.
+    """
+    return {
+        "sqlite": ".".join(apsw.sqlite_lib_version().split(".")[:2]),
+        "sqlite source": apsw.sqlite3_sourceid(),
+        "sqlite build": _fitting(capabilities.build()),
+        "sqlite limits": _fitting(capabilities.limits(registrars)),
+        "sqlite settings": _fitting(capabilities.settings(registrars)),
+        "mathematics": capabilities.mathematics(),
+        "architecture": platform.machine(),
+        "python": f"{sys.version_info.major}.{sys.version_info.minor}",
+        "django": _package("django") or "none",
+        "tz": os.environ.get("TZ") or "/".join(time.tzname),
+        "local time": capabilities.local_time(),
+        "tzdata": _time_zone_data(),
+        "functions": _functions(registrars),
+        **_extensions(registrars),
+    }
+
+
+def _extensions(registrars: Sequence[Registrar]) -> dict[str, str]:
+    loaded = capabilities.extensions_of(registrars)
+    found = {
+        fact: " ".join(each.description for each in loaded if each.writes == writes)
+        for fact, writes in ((EXTENSIONS, True), (READ_EXTENSIONS, False))
+    }
+    return {fact: _fitting(words) for fact, words in found.items() if words}
+
+
+def _functions(registrars: Sequence[Registrar]) -> str:
+    """Return a digest of the registrars' names."""
+    paths = (f"{each.__module__}.{getattr(each, '__qualname__', each)}" for each in registrars)
+    names = sorted(_OUR_REGISTRAR if path.startswith("django_raftsqlite.") else path for path in paths)
+    return hashlib.sha256("\n".join(names).encode()).hexdigest()[:16]
+
+
+def _fitting(words: str) -> str:
+    """As many of the words as a hello can carry, and a digest of those that it cannot."""
+    if len(words) <= LONGEST_FACT:
+        return words
+    told = words[: LONGEST_FACT - 32].rpartition(" ")[0]
+    return f"{told} OTHERS={hashlib.sha256(words[len(told) :].encode()).hexdigest()[:16]}"
+
+
+def _package(name: str) -> str | None:
+    """The version of an installed package."""
+    try:
+        return version(name)
+    except PackageNotFoundError:
+        return None
+
+
+def _time_zone_data() -> str:
+    """Which release of the time zone data :mod:`zoneinfo` reads, as far as that says so: ``"2025b"``."""
+    for folder in map(Path, zoneinfo.TZPATH):
+        with suppress(OSError), (folder / "tzdata.zi").open(encoding="ascii", errors="replace") as file:
+            words = file.readline(100).split()
+            if words[:2] == ["#", "version"] and len(words) > 2:
+                return words[2]
+    return _package("tzdata") or "unknown"

@@ -1,0 +1,91 @@
+"""Who owns a node's files, and whether this process may use them."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import shlex
+from pathlib import Path
+from stat import S_IMODE
+
+import apsw
+
+from ...exceptions import OperationalError
+
+DENIED = (PermissionError, apsw.PermissionsError, apsw.CantOpenError, apsw.ReadOnlyError)
+"""What the system and SQLite say where a file may not be opened, or nothing may be made beside it."""
+USE = os.R_OK | os.W_OK
+ENTER = os.X_OK
+
+
+def denied(error: BaseException | None) -> bool:
+    """Whether it, or what caused it, may come from a file that this process may not use."""
+    while error is not None:
+        if isinstance(error, DENIED):
+            return True
+        error = error.__cause__ or error.__context__
+    return False
+
+
+def refusal(closed: tuple[str, str]) -> OperationalError:
+    """Return what :func:`find_closed` found, as an error."""
+    return OperationalError(f"Permission denied: {' '.join(closed)}")
+
+
+def find_inaccessible_folder(name: Path) -> tuple[str, str] | None:
+    """The first folder on the way to a file that this process may not enter, and whose it is; and what to do."""
+    for above in reversed(name.parents):
+        if not os.access(above, os.F_OK):
+            return None
+        if not os.access(above, ENTER):
+            advice = (
+                "Keep the file in another directory, or make this one accessible: chmod a+x "
+                f"{shlex.quote(str(above))}"
+            )
+            return _describe(above, "enter"), advice
+    return None
+
+
+def find_closed(name: Path) -> tuple[str, str] | None:
+    """The first of the files of ``name``'s node that this process may not use, and whose it is; and what to do."""
+    way = find_inaccessible_folder(name)
+    if way is not None:
+        return way
+    parent, folder = name.parent, name.with_name(f"{name.name}.raft")
+    beside = [name, name.with_name(f"{name.name}-wal"), name.with_name(f"{name.name}-shm"), folder]
+    beside = [path for path in beside if path.exists()]
+    files = list(beside)
+    if os.access(folder, USE | ENTER):
+        files += sorted(folder.iterdir())
+    # SQLite makes files beside the database.
+    closed = [path for path in (parent, *files) if not os.access(path, USE | (ENTER if path.is_dir() else 0))]
+    closed = [path for path in closed if path.exists()]  # the others were taken away meanwhile
+    if not closed:
+        return None
+    if os.statvfs(closed[0]).f_flag & os.ST_RDONLY:
+        return f"{closed[0]} is on a file system that is mounted read-only.", "Mount it read-write."
+    owner, user = _name(closed[0].stat().st_uid), _name(os.geteuid())
+    login = user.removeprefix("uid ")
+    commands = [shlex.join(("chown", login, str(parent)))] if parent in closed else []
+    if closed != [parent]:
+        commands.append(shlex.join(("chown", "-R", login, *map(str, beside))))
+    return _describe(closed[0], "read and write"), (
+        f"Run every process of the node as one user: this one as {owner}, or all as {user}, after "
+        f'{" && ".join(commands)}. Several users need a common group and OPTIONS["mode"] = "0660".'
+    )
+
+
+def _describe(path: Path, what: str) -> str:
+    found = path.stat()
+    return (
+        f"{path} belongs to {_name(found.st_uid)} (mode {S_IMODE(found.st_mode):04o}), and {_name(os.geteuid())}, "
+        f"who runs this process, may not {what} it."
+    )
+
+
+def _name(uid: int) -> str:
+    """Return the machine's name for a user; "uid 1000" if there is none."""
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return f"uid {uid}"

@@ -1,0 +1,310 @@
+"""Turns what is left of a group that cannot continue into a new group.
+
+Without the members that are lost for good, or without a request that no member can apply.
+"""
+
+from __future__ import annotations
+
+import secrets
+import shlex
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import apsw
+
+from ...common.unhooked import UnhookedConnection
+from ...exceptions import OperationalError
+from ...raft.engine.consensus import find_mismatch, payload_of
+from ...raft.member.bootstrap import decided, note_decision, reset_to_single_voter
+from ...raft.member.bootstrap import readdress as known_at
+from ...raft.members import ChangeRefused
+from ...raft.net.inquiry import who_answers
+from ...raft.storage.log import LogFault, RaftLog
+from ...raft.storage.motions import verdicts
+from ...sqlite.entry import Entry, Item, ItemKind, encode_entry
+from ...sqlite.errors import NodeFault
+from ...sqlite.later_writes import LaterWrites
+from ...sqlite.replay.aborts import aborts_in
+from ...sqlite.replay.summary import requests_in
+from ...sqlite.tables import State, load_state
+from ..api import NodeConfig
+from ..apply.attempts import last_attempt
+from ..integrity.note import FileNote
+from ..integrity.suspect import SuspectMarker
+from . import members_file
+from .lock import FolderLock
+from .startup import open_machine, raft_config
+
+READ_BYTES, READ_ENTRIES = 1024 * 1024, 1024
+"""How much of the log is read at a time."""
+FAILS = """\
+This request will count as FAILED: it has no effect, and its caller gets that error if it is still waiting. Another
+member may have executed it, and reported success to the caller."""
+CURE = """\
+fix the cause on this machine, such as a lack of disk space or memory, and recover without
+--fail-request. Or recover on the member that has applied the request."""
+
+
+class HasQuorum(OperationalError):
+    """The group needs no recovery, since more than half of its voters run."""
+
+
+@dataclass(frozen=True)
+class StuckRequest:
+    """The request that a node was applying when it was stopped, or could not: at ``position`` in its log entry."""
+
+    index: int
+    term: int
+    payload: bytes
+    position: int
+    text: str
+
+
+@dataclass(frozen=True)
+class Plan:
+    """A planned recovery: ``text`` describes it, :meth:`carry_out` does it.
+
+    ``fails`` is the request that will be recorded as failed, if there is one.
+    """
+
+    config: NodeConfig
+    others: tuple[str, ...]
+    text: str
+    fails: StuckRequest | None = None
+
+    def carry_out(self) -> None:
+        """Raises OperationalError; then the node is as it was, or is refused until this is done again."""
+        config = self.config
+        lock = _lock(config)
+        try:
+            log = _open_log(config)
+            try:
+                if self.fails is not None:
+                    _decide(config, log, self.fails)
+                state = _state(config.name)
+                item = Item(ItemKind.LINEAGE, secrets.token_bytes(16))
+                members = reset_to_single_voter(
+                    log,
+                    config.address,
+                    self.others,
+                    encode_entry(Entry(state.time, (item,))),
+                    behind=decided(log, state.applied_index),
+                )
+            except LogFault as fault:
+                raise OperationalError(str(fault)) from fault
+            finally:
+                log.close()
+            members_file.write(config.folder, members, config.mode)
+        finally:
+            lock.release()
+
+
+def plan_recovery(
+    config: NodeConfig, members: Sequence[str], *, fail_request: bool = False, lose_later_writes: bool = False
+) -> Plan:
+    """Look at a stopped node. Raises OperationalError where it cannot begin a new group.
+
+    ``fail_request``: the request at which it stands is to fail. If later writes were based on that request, this
+    also takes ``lose_later_writes``.
+    """
+    if config.address not in members:
+        raise OperationalError(
+            f"{config.address} is not among the members of the new cluster: recover on the node whose content you "
+            "want to keep"
+        )
+    if len(set(members)) != len(members):
+        raise OperationalError("a member is named twice")
+    lock = _lock(config)
+    try:
+        suspect = SuspectMarker(config.folder).suspect
+        if suspect is not None:
+            raise OperationalError(f"the content of this node is suspect ({suspect}): recover on another node")
+        state = _state(config.name)
+        log = _open_log(config)
+        try:
+            mismatch = find_mismatch(log, state.applied_index, state.applied_term)
+            if mismatch is not None:
+                raise OperationalError(
+                    f"{mismatch}. If this node was stopped while it received a copy of the database, start it once "
+                    "and stop it again; otherwise recover on another node"
+                )
+            known, last = log.members, log.last_index
+            standing = _standing(config.folder, log, state.applied_index)
+            done = decided(log, state.applied_index)
+            later = _later_writes(log, standing, state) if fail_request and standing and not done else None
+        finally:
+            log.close()
+        if not known.index:
+            raise OperationalError("this node was never admitted to a cluster, so there is nothing to keep")
+    finally:
+        lock.release()
+    running = who_answers(raft_config(config, config.protocols[0], unlogged=0), known.voters - {config.address})
+    if known.quorum(running.keys()):
+        raise HasQuorum(
+            f"{_listed(running)} are running, and form a majority of the voters: this node belongs to their cluster, "
+            "so start it again. To discard their data instead, stop them first"
+        )
+    others = tuple(member for member in members if member != config.address)
+    waiting = max(last - state.applied_index, 0)
+    text = f"""\
+{config.address} is about to leave its cluster of {", ".join(member.address for member in known)}
+and to start a new one of {", ".join(members)}, with its own data.
+
+What may be LOST: everything that was committed and has not reached this node. Do this only if more than half of
+the voters ({", ".join(sorted(known.voters))}) are lost for good, or if none of them can apply what is committed.
+Do it on the most up-to-date surviving node. This one has log entries up to {last}, of which
+{waiting} are not applied yet, and version {state.version} of the database. Entries that may or may not have been
+committed count as committed.
+
+{_about(running)}\
+The former members must not keep running: stop them, delete their database files and directories, and start them
+with OPTIONS["join"] = ["{config.address}"]. Those that are named here become voters automatically.
+"""
+    if fail_request and done:
+        return Plan(config, others, f"{text}\nThe outcome of log entry {done} has already been decided.\n")
+    if standing is None:
+        if fail_request:
+            raise OperationalError(
+                "this node is not stopped at a request: start it, wait until `raft status` shows it as stuck or "
+                "applying, and stop it again"
+            )
+        return Plan(config, others, text)
+    text += f"\nThis node is stopped at a request in log entry {standing.index}:\n\n    {standing.text}\n\n"
+    if later is None:
+        return Plan(config, others, f"{text}It will be tried again, unless you add --fail-request.\n")
+    return Plan(config, others, text + _failing(config, standing, later, agreed=lose_later_writes), standing)
+
+
+def _failing(config: NodeConfig, request: StuckRequest, later: LaterWrites, *, agreed: bool) -> str:
+    """Describe what failing a request does. Raises OperationalError if it loses more than the operator agreed to."""
+    if later.dependent and not agreed:
+        raise OperationalError(
+            f"this node is stopped at a request in log entry {request.index}:\n\n    {request.text}\n\n"
+            + refusal(config, str(later), CURE)
+        )
+    return f"{FAILS}\n\n{later}".rstrip() + "\n"
+
+
+def refusal(config: NodeConfig, effects: str, cure: str) -> str:
+    """Return why a command does not fail a request that later writes were based on, and what to do instead."""
+    files = f"{shlex.quote(str(config.name))}*"
+    return f"""\
+Nothing was done, because later writes were based on that request. If a member has applied it, they may have been
+acknowledged.
+
+{effects}
+
+To lose nothing: {cure}
+
+If that is impossible, first keep a copy of the database and the log, which holds these writes. This disk may be full,
+so copy them to another machine, while the node is stopped:
+
+    rsync -a {files} OTHER-MACHINE:raftsqlite-copy/
+
+Then repeat this command with --lose-later-writes."""
+
+
+def readdress(config: NodeConfig, addresses: Mapping[str, str]) -> str:
+    """Know the members of this stopped node's group by new addresses; says by which. Raises OperationalError."""
+    lock = _lock(config)
+    try:
+        running = who_answers(raft_config(config, config.protocols[0], unlogged=0), addresses.keys())
+        if running:
+            raise OperationalError(
+                f"still running: {_listed(running)}. Stop all members first, then run this on each of them"
+            )
+        log = _open_log(config)
+        try:
+            members = known_at(log, addresses, config.address)
+        except (ChangeRefused, LogFault) as fault:
+            raise OperationalError(str(fault)) from fault
+        finally:
+            log.close()
+        members_file.write(config.folder, members, config.mode)
+    finally:
+        lock.release()
+    return f"{config.address} knows the members {', '.join(member.address for member in members)}"
+
+
+def _listed(running: Mapping[str, int | None]) -> str:
+    return ", ".join(
+        address if index is None else f"{address} (log entries up to {index})"
+        for address, index in sorted(running.items())
+    )
+
+
+def _about(running: Mapping[str, int | None]) -> str:
+    return f"These still run: {_listed(running)}.\n" if running else ""
+
+
+def _standing(folder: Path, log: RaftLog, applied: int) -> StuckRequest | None:
+    """The request that was tried last, if it is in the first entry that is not applied."""
+    attempt = last_attempt(folder)
+    for index in range(max(applied + 1, log.first_index), log.last_index + 1):
+        command, _, term = log.entry(index)
+        payload = payload_of(command)
+        if payload:
+            if attempt is None or attempt.entry != index:
+                return None
+            found = (each.text for each in requests_in(payload) if each.position == attempt.position)
+            text = next(found, None)
+            return None if text is None else StuckRequest(index, term, payload, attempt.position, text)
+    return None
+
+
+def _later_writes(log: RaftLog, request: StuckRequest, state: State) -> LaterWrites:
+    """Count the writes behind a request. A recovery treats the whole log as committed."""
+    later = LaterWrites(request.index, request.position, state)
+    while later.index < log.last_index:
+        for command, index, term in log.batch(later.index + 1, READ_BYTES, READ_ENTRIES):
+            later.add(index, term, payload_of(command))
+    return later
+
+
+def _decide(config: NodeConfig, log: RaftLog, fails: StuckRequest) -> None:
+    """Apply the entry without the request. Raises OperationalError; then the file is as it was."""
+    note = FileNote(config)
+    try:
+        machine, suspect = open_machine(config, note, None, has_log=True)
+        try:
+            if suspect is not None:
+                raise OperationalError(f"the content of this node is suspect ({suspect}): recover on another node")
+            note_decision(log, fails.index)
+            verdict = verdicts(log.motions, log.last_index).get(fails.index)
+            aborts = aborts_in((each.index, each.payload) for each in (verdict.carried if verdict else ()))
+            machine.apply(fails.index, fails.term, fails.payload, failed=fails.position, aborts=aborts)
+            machine.sync()
+            whole = machine.file.merge_wal()
+        finally:
+            machine.close()
+    except (NodeFault, apsw.Error, OSError) as error:
+        raise OperationalError(f"log entry {fails.index} cannot be applied without it either: {error}") from error
+    note.keep(whole)
+
+
+def _lock(config: NodeConfig) -> FolderLock:
+    if not (config.folder / "log.sqlite3").exists():
+        raise OperationalError(f"there is no node in {config.folder}")
+    lock = FolderLock(config.folder, config.mode)
+    if not lock.acquire():
+        raise OperationalError(f"process {lock.holder or '?'} hosts the node {config.address}: stop it first")
+    return lock
+
+
+def _open_log(config: NodeConfig) -> RaftLog:
+    try:
+        return RaftLog(config.folder / "log.sqlite3", mode=config.mode, durable=config.durable)
+    except LogFault as fault:
+        raise OperationalError(str(fault)) from fault
+
+
+def _state(path: Path) -> State:
+    try:
+        connection = UnhookedConnection(str(path), flags=apsw.SQLITE_OPEN_READONLY)
+        try:
+            return load_state(connection)
+        finally:
+            connection.close()
+    except apsw.Error as error:
+        raise OperationalError(f"{path} cannot be read: {error}") from error

@@ -1,0 +1,147 @@
+"""What a node finds when it starts: its database file, and whether that is still as it was left."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from pathlib import Path
+
+import apsw
+
+from ...exceptions import OperationalError
+from ...raft.config import LINGER_SECONDS, RaftConfig
+from ...sqlite import forking, free_space
+from ...sqlite.replay.machine import StateMachine
+from ..api import NodeConfig
+from ..integrity.note import FileNote
+from . import adoption
+from .members_file import is_alone
+
+NOT_BY_COPY = (
+    "To restore a backup in a cluster, keep it elsewhere and run `manage.py raft load FILE`. Where the files of all "
+    'members were replaced, see "A node is suspect" in docs/runbook.md'
+)
+
+logger = logging.getLogger("django_raftsqlite.node")
+
+
+def open_machine(
+    config: NodeConfig, note: FileNote, suspect: str | None, *, has_log: bool = False
+) -> tuple[StateMachine, str | None]:
+    """The file's state machine, and why the file is not to be relied on, if so.
+
+    ``suspect`` is what is known of that already; else the ``note`` of the last process tells. Raises OperationalError
+    for tables that the group does not know of, and for a group that uses a newer protocol than this program speaks.
+    ``has_log`` says that the caller has the file's log open.
+    """
+    changed = suspect is None and not adoption.begins_from_log(config) and note.changed is not None
+    adopts = changed and adoption.is_alone(config)
+    if changed and not adopts:
+        suspect = f"{note.changed}. {NOT_BY_COPY}"
+    if changed:
+        adoption.prepare(config, note)
+    elif suspect is None and config.name.exists():
+        note.begin()
+    machine, suspect = _open(config, suspect)
+    if machine.protocol > config.protocols[1]:
+        machine.close()
+        raise OperationalError(
+            f"the cluster of {config.name} uses protocol {machine.protocol}, and this version of django-raftsqlite "
+            f"speaks {config.protocols[1]} at most: it can no longer be downgraded. Install the newer version again"
+        )
+    if machine.applied_index == 0 and machine.holds_tables() and not suspect and not adoption.is_alone(config):
+        machine.close()
+        raise OperationalError(
+            f"{config.name} holds tables that did not come through the log of this cluster, so the other nodes would "
+            "not have them. Move the file aside, start the cluster without it, and then run: manage.py raft load "
+            "FILE"
+        )
+    if suspect is None and not has_log and adoption.adopt_copy(config, machine):
+        note.compared()
+    elif adopts:
+        adoption.adopt(config, note, machine)
+    elif note.touched is not None and adoption.is_alone(config):
+        adoption.accept(config, note, machine)
+    if machine.applied_index == 0 and not config.closed and not machine.holds_tables():
+        note.set_new(True)
+    _warn_of_room(config)
+    return machine, suspect
+
+
+def _warn_of_room(config: NodeConfig) -> None:
+    with suppress(OSError):  # what matters of that will be told by the first entry
+        problem = free_space.temporary_space_warning(config.name)
+        if problem is not None:
+            logger.warning(
+                "node %s: %s. Free some space there, or name another directory in the environment variable "
+                "SQLITE_TMPDIR",
+                config.address,
+                problem,
+            )
+
+
+def _open(config: NodeConfig, suspect: str | None) -> tuple[StateMachine, str | None]:
+    def make() -> StateMachine:
+        return StateMachine(
+            config.name,
+            config.registrars,
+            mode=config.mode,
+            durable=config.durable,
+            page_size=config.page_size,
+            supported=config.protocols[1],
+        )
+
+    try:
+        return make(), suspect
+    except (apsw.CorruptError, apsw.NotADBError) as error:
+        if is_alone(config):
+            raise
+        aside = _set_aside(config.name)
+        return make(), f"SQLite could not use its database file, which has been moved to {aside}: {error}"
+
+
+def _set_aside(database: Path) -> Path:
+    """Move a file that SQLite cannot use, and its -wal, out of the way, but not away; the name it has now.
+
+    When no connection of this process is on it.
+    """
+    aside = database.with_name(f"{database.name}-damaged")
+    database.with_name(f"{database.name}-shm").unlink(missing_ok=True)
+    for suffix in ("-wal", ""):
+        with suppress(FileNotFoundError):
+            database.with_name(database.name + suffix).replace(aside.with_name(aside.name + suffix))
+    return aside
+
+
+def raft_config(config: NodeConfig, protocol: int, *, unlogged: int) -> RaftConfig:
+    """Return the configuration of the layer below; ``protocol`` is what its group uses.
+
+    ``unlogged``: the index up to which the file contains changes that are not in the log.
+    """
+    tls = config.tls
+    log = config.folder / "log.sqlite3"
+    forking.remember(log)
+    return RaftConfig(
+        address=config.address,
+        peers=config.peers,
+        log=log,
+        secret=config.secret,
+        certificate=None if tls is None else tls.certificate,
+        key=None if tls is None else tls.key,
+        authority=() if tls is None else tls.authority,
+        election_timeout=config.election_timeout,
+        fixed_timeout=config.fixed_election_timeout,
+        durable=config.durable,
+        mode=config.mode,
+        reluctant=config.reluctant or config.priority == 0,
+        unlogged=unlogged,
+        join=config.join,
+        learner=config.learner,
+        readmit=config.readmit,
+        linger=0.0 if config.holds_cache else LINGER_SECONDS,
+        seeks=config.discovery is not None,
+        second_secret=config.second_secret,
+        # Nobody can dial a closed node, and a database that is being taken over is not a lost disk.
+        founding_delay=0.0 if config.closed or unlogged else config.founding_delay,
+        protocols=(max(config.protocols[0], protocol), config.protocols[1]),
+    )

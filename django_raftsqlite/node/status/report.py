@@ -1,0 +1,304 @@
+"""What a node reports about itself: in its status, and to the other members."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from typing import Any
+
+from ...common.clock import monotonic
+from ...raft.config import RaftView
+from ...raft.driver import RaftDriver
+from ...raft.members import Member, Role
+from ..api import NodeConfig
+from ..apply.applier import Applier, Applying
+from ..cluster.aborts import Aborts
+from ..cluster.leader_client import LeaderClient
+from ..cluster.lease import LeaseQueue
+from ..cluster.preference import Preference, critical_zones, is_short_lived, priority_of
+from ..cluster.transactions import FIELDS, Transactions, reporting_members
+from ..disk_space import DiskSpace
+from ..integrity.divergence import Divergence
+from ..integrity.note import FileNote
+from ..integrity.suspect import FileHealth
+from ..integrity.verification import Verification
+from ..log.archive import Archiver
+from ..log.retention import Upkeep
+from ..messages import Host, Message
+from ..protocol import Protocol
+from ..start.agreement import Agreement
+from ..status_types import ApplyingStatus, MemberStatus, NodeStatus, TransactionStatus, VerificationStatus
+from ..telemetry.catching_up import CatchingUp
+from ..telemetry.measures import Measures
+from .busy import Busy
+
+QUEUE_SHOWN = 20
+RECENT_SECONDS = 2.0
+COPY_AFTER_SECONDS = 300.0
+"""Seconds after which a node that is stuck asks for a copy of a member that has applied what it cannot."""
+
+
+class Report:
+    """Collects what the parts of a node know, without changing anything. It is used by the loop thread."""
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        driver: RaftDriver,
+        leader_client: LeaderClient,
+        applier: Applier,
+        *,
+        lease_queue: LeaseQueue,
+        transactions: Transactions,
+        upkeep: Upkeep,
+        archiver: Archiver | None,
+        file_health: FileHealth,
+        divergence: Divergence,
+        verification: Verification,
+        busy: Busy,
+        disk_space: DiskSpace,
+        measures: Measures,
+        catching_up: CatchingUp,
+        protocol: Protocol,
+        note: FileNote,
+        agreement: Agreement,
+        aborts: Aborts,
+        preference: Preference,
+        host: Host,
+    ) -> None:
+        self._config = config
+        self._driver = driver
+        self._leader_client = leader_client
+        self._applier = applier
+        self._lease_queue = lease_queue
+        self._transactions = transactions
+        self._upkeep = upkeep
+        self._archiver = archiver
+        self._file_health = file_health
+        self._divergence = divergence
+        self._verification = verification
+        self._busy = busy
+        self._disk_space = disk_space
+        self._measures = measures
+        self._catching_up = catching_up
+        self._protocol = protocol
+        self._note = note
+        self._agreement = agreement
+        self._aborts = aborts
+        self._preference = preference
+        self._host = host
+
+    def status(self) -> NodeStatus:
+        """Return the node's status."""
+        view = self._driver.view
+        state = self._applier.state
+        transactions = self._transactions_by_member()
+        upkeep = self._upkeep.status(view)
+        measures = self._measures.status(self._leader_client.peers.values())
+        tls = self._driver.certificates
+        members = [self._member(member, view) for member in view.members]
+        # These parts return untyped dicts.
+        protocol: Any = self._protocol.status()
+        locks: Any = self._applier.locks().to_builtins()
+        archive: Any = None if self._archiver is None else self._archiver.status(view)
+        return {
+            "node": self._config.address,
+            "name": str(self._config.name),
+            "role": self._role(view),
+            "reason": self._host.failed or view.reason,
+            "removed": self._driver.removed is not None,
+            "suspect": self._file_health.suspect,
+            "stuck": self._stuck(),
+            "undecided": self._aborts.undecided(view),
+            "aborted": self._aborts.latest,
+            "differs": self._divergence.differs,
+            "unlike": self._agreement.unlike(view.connected),
+            "leader": view.leader,
+            "leader_reachable": view.leader == self._config.address or view.leader in view.connected,
+            "leader_silent": self._driver.leader_silent,
+            "term": view.term,
+            "election_timeout": round(view.election_timeout, 3),
+            "commit_index": view.commit_index,
+            "last_index": view.last_index,
+            "applied_index": self._applier.applied.index,
+            "version": state.base.version,
+            "lineage": state.base.lineage.hex(),
+            "digest": state.digest.hex(),
+            "protocol": protocol,
+            "applying": _applying_status(self._busy.here()),
+            "wal_bytes": self._applier.wal_bytes,
+            "oldest_snapshot": self._snapshot_age(),
+            "members": members,
+            "critical_zones": critical_zones([m["zone"] for m in members if m["address"] in view.members.voters]),
+            "priorities_paused": self._preference.paused,
+            "waiting_to_join": view.waiting,
+            "problem": view.problem,
+            "host": {"pid": os.getpid(), "reluctant": self._config.reluctant},
+            "lease": self.at_work(),
+            "waiting": len(self._leader_client.leader.sequencer) + len(self._lease_queue),
+            "queue": self._queue(),
+            "transactions": [
+                _transaction(address, row) for address in sorted(transactions) for row in transactions[address]
+            ],
+            "transactions_unknown": sorted(view.members.by_address.keys() - transactions.keys()),
+            "locks": locks,
+            "origins": state.counts["origins"],
+            "outcomes": state.counts["outcomes"],
+            "parted": state.counts["parted"],
+            "archive": archive,
+            "certificate": None if tls is None else {"expires": tls.expires, "problem": tls.problem},
+            "log": upkeep["log"],
+            "snapshots": upkeep["snapshots"],
+            "ready": measures["ready"],
+            "last_backup": measures["last_backup"],
+            "leader_since": measures["leader_since"],
+            "package": measures["package"],
+            "sqlite": measures["sqlite"],
+        }
+
+    def _stuck(self) -> str | None:
+        stuck = self._applier.stuck
+        return None if stuck is None else str(stuck)
+
+    def _snapshot_age(self) -> float | None:
+        """Return the age in seconds of the oldest state that this process still reads."""
+        oldest = self._host.oldest_snapshot()
+        return None if oldest is None else round(monotonic() - oldest.since, 3)
+
+    def at_work(self) -> str | None:
+        """Return the transaction that holds the write lease. Other members' reports are up to half a second old."""
+        holder = self._leader_client.leader.sequencer.holder
+        if self._lease_queue.holder is not None or holder is None or holder.source == self._config.address:
+            return self._lease_queue.who()
+        told: str | None = self._leader_client.peers.get(holder.source, {}).get("turn")
+        return told
+
+    def _queue(self) -> list[str]:
+        """Return who waits for the write lease: this node's own transactions, and on the leader also other nodes."""
+        others = [
+            claim.who
+            for claim in self._leader_client.leader.sequencer.waiting()
+            if claim.source != self._config.address
+        ]
+        return [*self._lease_queue.waiting(), *others][:QUEUE_SHOWN]
+
+    def _transactions_by_member(self) -> dict[str, list[tuple[Any, ...]]]:
+        """Return the transactions of each member that reports them."""
+        heard = self._leader_client.reports()
+        others = {peer: heard[peer]["transactions"] for peer in reporting_members(heard)}
+        return {self._config.address: self._transactions.to_report(), **others}
+
+    def _role(self, view: RaftView) -> str:
+        if self._host.failed:
+            return "failed"
+        me = view.members.get(self._config.address)
+        if view.waiting or (me is None and view.role == "follower"):
+            return "joining"
+        return view.role if me is None or me.role is Role.VOTER else me.role.value
+
+    def _member(self, member: Member, view: RaftView) -> MemberStatus:
+        """Return a member as this node knows it. The member's own report is up to half a second old."""
+        address = member.address
+        own = address == self._config.address
+        told = {**self.progress(), "heard": monotonic()} if own else self._leader_client.peers.get(address, {})
+        applied = told.get("applied")
+        space: Any = self._disk_space.of_member(address, told.get("space") or {})
+        role = "leader" if address == view.leader else "unknown" if view.leader is None else "follower"
+        if member.role is not Role.VOTER:
+            role = member.role.value
+        return {
+            "address": address,
+            "role": role,
+            "reachable": own or address in view.connected,
+            "round_trip": view.round_trips.get(address),
+            "applied": applied,
+            "lag": None if applied is None else max(_commit_index(told, view) - applied, 0),
+            "catching_up": self._catching_up.of(address),
+            "version": told.get("version"),
+            "digest": told.get("digest"),
+            "failed": told.get("failed"),
+            "suspect": told.get("suspect"),
+            "stuck": told.get("stuck"),
+            "verified": _verification(told.get("verified")),
+            "reluctant": told.get("reluctant"),
+            "promotion_waits": member.role is Role.NEWCOMER and is_short_lived(told),
+            "priority": priority_of(told) if told else None,
+            "zone": told.get("zone") or None,
+            "applying": told.get("applying"),
+            "heard": round(monotonic() - told["heard"], 3) if told else None,
+            **self._measures.of_member(address, told),
+            "space": space,
+        }
+
+    def progress(self) -> Message:
+        """Return what this node reports to the others twice a second."""
+        state = self._applier.state
+        return {
+            "applied": self._applier.applied.index,
+            "version": state.base.version,
+            "digest": state.digest.hex(),
+            "failed": self._host.failed,
+            "suspect": self._file_health.suspect,
+            "stuck": self._stuck(),
+            "abort": self._aborts.standing,
+            "state": [state.at, state.digest],
+            "wants": self._wanted_copy(),
+            "verified": self._verification.latest,
+            "touched": self._note.touched,
+            **self._preference.progress(),
+            "speaks": self._config.protocols[1],
+            "turn": self._lease_queue.who(),
+            "transactions": self._transactions.to_report(),
+            "receiving": self._upkeep.receiving,
+            "lacking": sorted(self._driver.view.awaits_copies),
+            "archive": None if self._archiver is None else self._archiver.report(self._driver.view),
+            "applying": _applying_status(self._busy.here()),
+            "log_bytes": self._driver.log_bytes,
+            **self._measures.progress(),
+            "space": self._disk_space.report,
+        }
+
+    def _wanted_copy(self) -> int | None:
+        """Return the lowest log index that a copy of the database must have, or None if this node needs no copy."""
+        if self._file_health.wants_copy() and self._driver.halted:
+            return self._upkeep.useful_from
+        stuck = self._applier.stuck
+        if stuck is not None and monotonic() - stuck.since > COPY_AFTER_SECONDS:
+            return self._driver.installable_from
+        return None
+
+
+def _commit_index(told: Message, view: RaftView) -> int:
+    """Return the commit index at the time of a member's last report, or the current one if that report is old."""
+    lately = monotonic() - float(told["heard"]) < RECENT_SECONDS
+    return int(told["commit"]) if lately and "commit" in told else view.commit_index
+
+
+def _transaction(address: str, row: Sequence[Any]) -> TransactionStatus:
+    """Name the values that a member reports about a transaction. A newer release may append more."""
+    told = dict(zip(FIELDS, row, strict=False))
+    return {
+        "node": address,
+        "id": told["id"],
+        "process": told["process"],
+        "thread": told["thread"],
+        "seconds": told["seconds"],
+        "state": told["state"],
+        "statement": told["statement"],
+    }
+
+
+def _verification(verified: Any) -> VerificationStatus | None:
+    """Return the verification that a member reported, with its id and digest in hexadecimal."""
+    if verified is None:
+        return None
+    status: VerificationStatus = verified.copy()
+    status["id"] = verified["id"].hex()
+    status["digest"] = None if verified["digest"] is None else verified["digest"].hex()
+    return status
+
+
+def _applying_status(applying: Applying | None) -> ApplyingStatus | None:
+    if applying is None:
+        return None
+    return {"index": applying.index, "seconds": applying.seconds, "statement": applying.statement}

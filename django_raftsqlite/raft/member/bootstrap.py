@@ -1,0 +1,152 @@
+"""How a member's log begins, and what the log and the settings must agree on before it is opened."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+
+from ..config import RaftConfig
+from ..engine.consensus import REGULAR
+from ..members import ChangeRefused, Member, Members, Role, check_address
+from ..storage.log import CONFIGURATION, RaftLog
+from .admission import ADDRESS, CLUSTER, RENAMED, UNLOGGED, cluster_id, forget_admission
+
+_DECIDED = "decided"
+"""Key of the log's note that people decided how one of its entries ends: its index."""
+
+
+def check_members(config: RaftConfig, log: RaftLog) -> None:
+    """Compare the settings with the log's members, which take precedence. Raises ValueError if they contradict."""
+    stored = log.members
+    address = (log.get_meta(ADDRESS) or config.address.encode()).decode()
+    if stored.voters and len(stored.all) == 1 and config.address not in stored:
+        # Nobody else knows it by its address.
+        stored = Members(stored.index, tuple(replace(member, address=config.address) for member in stored))
+        log.found(stored)
+        log.set_meta(RENAMED, b"1")
+    elif address != config.address:
+        raise ValueError(
+            f"The log {config.log} belongs to the member {address}, not to {config.address}. Restore the old "
+            "address, or remove that member from the cluster, move the directory aside, and join with the new "
+            "address. If all members have new addresses, run `manage.py raft readdress`."
+        )
+    log.set_meta(ADDRESS, config.address.encode())
+    log.sync()
+    begins = log.last_index <= 1 and stored.founding and bool(stored.index)
+    if begins and not config.seeks and stored.voters != set(config.peers):
+        before, now = (", ".join(sorted(addresses)) for addresses in (stored.voters, config.peers))
+        raise ValueError(
+            f"The log {config.log} was created for a new cluster of {before}, which it has not heard from since, but "
+            f"the settings say {now}. Restore the old peers setting, or move the directory aside to start over."
+        )
+    if log.get_meta(CLUSTER) is None and config.peers:
+        alone = config.peers == (config.address,)
+        log.set_meta(CLUSTER, secrets.token_bytes(16) if alone else cluster_id(config.peers))
+        log.sync()
+    note_unlogged(log, config.unlogged)
+
+
+def note_unlogged(log: RaftLog, index: int) -> None:
+    """The database has something that the log lacks up to ``index``: whoever joins needs a copy."""
+    # The first entry of a log stands for what was before, and its second one is the first that somebody gets.
+    wanted = max(index - 1, 1) if index else 0
+    if wanted > int(log.get_meta(UNLOGGED) or 0):
+        log.set_meta(UNLOGGED, b"%d" % wanted)
+        log.sync()
+
+
+def leads_to_all(log: RaftLog) -> bool:
+    """Whether the database can be made again from the log alone."""
+    return log.first_index == 1 and not log.get_meta(UNLOGGED)
+
+
+def note_decision(log: RaftLog, index: int) -> None:
+    """The state after entry ``index`` is about to be another one than the log leads to.
+
+    Until :func:`reset_to_single_voter` has followed the node must not run, since the others of its group would apply that entry.
+    """
+    log.set_meta(_DECIDED, b"%d" % index)
+    log.sync()
+
+
+def decided(log: RaftLog, applied: int) -> int:
+    """The entry that was noted so, if the state machine has ``applied`` it; otherwise 0."""
+    index = int(log.get_meta(_DECIDED) or b"0")
+    return index if applied >= index else 0
+
+
+def check_decision(log: RaftLog, applied: int | None) -> None:
+    """Raises ValueError for a node that has yet to begin a new group, after its state was decided."""
+    if not log.get_meta(_DECIDED):
+        return
+    if index := decided(log, applied or 0):
+        raise ValueError(
+            f"`manage.py raft recover` was interrupted after it had decided how log entry {index} ends: run it again"
+        )
+    log.set_meta(_DECIDED, b"")
+
+
+def readdress(log: RaftLog, addresses: Mapping[str, str], address: str) -> Members:
+    """Know members by new addresses, of which this one's is ``address``; on the disk when this returns.
+
+    To be done on all members while none of them runs. They stay one group: its first leader writes the addresses
+    down. Raises ChangeRefused.
+    """
+    members = log.members
+    for old, new in addresses.items():
+        member = members.get(old)
+        if member is None:
+            raise ChangeRefused(f"{old} is not a member; the members are {', '.join(m.address for m in members)}")
+        if not member.id:
+            raise ChangeRefused(f"{old} has never been seen: run all members together once, at the old addresses")
+        check_address(new)
+    moved = members.at({members.by_address[old].id: new for old, new in addresses.items()})
+    if len(moved.by_address) < len(moved.all):
+        raise ChangeRefused("two members would have the same address")
+    own = moved.get(address)
+    if own is None or own.id != log.member_id:
+        raise ChangeRefused(f'OPTIONS["node"] of this member is {address}, which is not its new address')
+    log.readdress({member.id: member.address for member in moved})
+    # A vote names an address: in this term, one member could have two.
+    log.setCurrentTerm(log.getCurrentTerm() + 1, None)
+    log.set_meta(ADDRESS, address.encode())
+    log.set_meta(RENAMED, b"1")
+    log.sync()
+    return log.members
+
+
+def reset_to_single_voter(
+    log: RaftLog, address: str, others: Collection[str], payload: bytes, *, behind: int = 0
+) -> Members:
+    """Make the log that of a new group with this member as the only voter, and ``others`` as newcomers.
+
+    For a group that has lost its quorum for good; only while the node is stopped.
+
+    All its entries are kept, and count as committed once it leads: also those of which nobody can know whether they
+    were. Those up to ``behind`` go: the others get a copy of this node's state after it.
+    ``payload`` is the new group's first entry. The group has another id, so that members of the old one, if
+    they come back, are strangers. On the disk when this returns.
+    """
+    log.setRaftCommitIndex(behind)
+    while log.first_index < behind:
+        log.compact(behind)
+    log.set_meta(_DECIDED, b"")
+    members = Members(
+        log.last_index + 1,
+        tuple(
+            sorted(
+                [Member(address, Role.VOTER, log.member_id), *(Member(other, Role.NEWCOMER) for other in others)],
+                key=lambda member: member.address,
+            )
+        ),
+    )
+    term = max(log.getCurrentTerm(), log.term_at(log.last_index) or 0) + 1
+    log.setCurrentTerm(term, address)
+    log.add(CONFIGURATION + members.encode(), log.last_index + 1, term)
+    log.add(REGULAR + payload, log.last_index + 1, term)
+    log.set_meta(CLUSTER, secrets.token_bytes(16))
+    log.set_meta(ADDRESS, address.encode())  # nobody of the new group knows it by another one
+    forget_admission(log)
+    log.sync()
+    return members

@@ -1,0 +1,635 @@
+"""One member of a Raft group without threads, sockets or asyncio: the transport and the driver are around it.
+
+:class:`MemberCondition` is what the driver and the other parts of the node see of it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Set
+from math import inf
+from typing import Any
+
+from .. import clock
+from ..config import RaftConfig, RaftView
+from ..engine.consensus import Consensus
+from ..engine.filter import ADMISSION, ANSWERS, QUESTIONS, Filter, Message, ProtocolViolation, validated
+from ..engine.outbox import Outbox
+from ..engine.peers import Peers
+from ..members import Members
+from ..storage.log import MAX_ENTRY, RaftLog
+from ..storage.motions import Step
+from .admission import Admission
+from .elections import Elections, PreVote
+from .founding import Founding
+from .handover import Handover, Reluctance
+from .installation import Installation
+from .membership import Membership
+from .reads import Done, ReadIndex, ReadRounds
+from .roundtrips import Pings, RoundTrips
+
+REST = 4
+"""Heartbeats between two ticks of a member that has nothing to do."""
+_DEADLINE_MARGIN_SECONDS = 0.0001
+"""Seconds: a deadline has passed when it is later than that."""
+NOTE_INTERVAL_SECONDS = 1.0
+"""Seconds after which the commit index is stored in the log; a power failure may lose that much of it."""
+
+
+class Replica:
+    """A member as its driver sees it: messages and time go in, messages and committed entries come out.
+
+    ``send(peer, message)`` takes a dict of msgpack-able plain types and says whether the peer has a session that
+    took it; it must not call back. Messages of one session arrive in order and at most once, and none of an earlier
+    session arrives after a later one began (audit T1). ``on_commit(index, term, payload)`` gets every index once, in
+    order, from ``applied + 1`` on, but for those that an installed snapshot has; an empty payload is an entry of
+    Raft's own, which only moves the applied index. It must not raise and must not call back. ``room()`` False holds
+    back what is committed. ``receiving(peer)`` returns the seconds since bytes of an incomplete message arrived.
+
+    Parts of it are for others to use: ``admission``, ``founding`` and ``membership`` (who belongs to the group),
+    ``handover`` (who takes over from it as the leader), ``installation`` (snapshots) and ``standing`` (its state as
+    others see it). Sessions, the outbox, elections, reads and pings are private. Nothing that promises durability
+    leaves before the log is synced, by :meth:`flush` or :meth:`tick`.
+
+    ``eventful`` becomes true after a message, a tick or a change of the sessions, since each of these may change the
+    member's place in the group. A proposal or a read leaves it as it is. The driver resets it.
+
+    LogFault may come out of every method; then this member has stopped and nothing more is promised.
+
+    All methods belong to one thread.
+    """
+
+    def __init__(
+        self,
+        config: RaftConfig,
+        log: RaftLog,
+        *,
+        send: Callable[[str, dict[str, Any]], bool],
+        on_commit: Callable[[int, int, bytes], None],
+        applied: int | None,
+        room: Callable[[], bool] | None = None,
+        applied_term: int | None = None,
+        linger: float = 0.0,
+        receiving: Callable[[str], float] = lambda _peer: inf,
+    ) -> None:
+        self.config = config
+        self.log = log
+        self.admission = Admission(config, log)
+        self._heartbeat = config.heartbeat
+        self._receiving = receiving
+        self._seen = Members.none()
+        self._filter = Filter()
+        self._pre_vote = PreVote(self._may_lead)
+        self._reads = ReadIndex(self._quorum)
+        self._reluctance = Reluctance(config.election_timeout, reluctant=config.reluctant)
+        self._round_trips = RoundTrips()
+        self._leadership: int | None = None
+        self._work = self.eventful = True
+        self._last_tick: float | None = None
+        self._noted = float("-inf")
+        self._peers = Peers(config.address)
+        self._outbox = Outbox(log, self._peers, self._filter, self, send)
+        self._raft = Consensus(
+            config,
+            log,
+            outbox=self._outbox,
+            on_commit=on_commit,
+            applied=applied,
+            applied_term=applied_term,
+            room=lambda: not (self.installation.halted or self.installation.under_way) and (room is None or room()),
+            founders=self.admission.founders(),
+            linger=linger,
+        )
+        self.installation = Installation(self, self._raft, self._reluctance, halted=applied is None)
+        self.founding = Founding(config, log, self._peers, self.admission)
+        self._elections = Elections(
+            config,
+            self._raft,
+            self._peers,
+            self._outbox,
+            admission=self.admission,
+            founding=self.founding,
+            prevote=self._pre_vote,
+            reluctance=self._reluctance,
+        )
+        self._rounds = ReadRounds(self._reads, self._raft, self._peers, self._outbox, heartbeat=config.heartbeat)
+        self._pings = Pings(
+            config,
+            self._raft,
+            self._peers,
+            self._outbox,
+            round_trips=self._round_trips,
+            reluctance=self._reluctance,
+        )
+        self.handover = Handover(self._raft, self._peers, self._reluctance)
+        self.membership = Membership(
+            config,
+            log,
+            self._raft,
+            self._peers,
+            self._outbox,
+            admission=self.admission,
+            handover=self.handover,
+            installation=self.installation,
+            round_trips=self._round_trips,
+            replica=self,
+        )
+        self.standing = MemberCondition(
+            config,
+            self._raft,
+            self._peers,
+            admission=self.admission,
+            founding=self.founding,
+            elections=self._elections,
+            prevote=self._pre_vote,
+            round_trips=self._round_trips,
+        )
+        self.review()
+
+    # What the filter and the driver look at
+
+    @property
+    def term(self) -> int:
+        """The current term."""
+        return self._raft.term
+
+    @property
+    def is_leader(self) -> bool:
+        """This member believes to lead; :meth:`read_index` makes sure."""
+        return self._raft.is_leader
+
+    @property
+    def leader(self) -> str | None:
+        """The address of the leader of the current term, if known."""
+        return self._raft.leader
+
+    @property
+    def commit_index(self) -> int:
+        """Entries up to here are committed, as far as this member knows."""
+        return self._raft.commit_index
+
+    @property
+    def members(self) -> Members:
+        """The newest configuration, committed or not."""
+        return self.log.members
+
+    def _quorum(self, peers: Set[str]) -> bool:
+        """Whether these and this member are a majority of the voters."""
+        return self.log.members.quorum({*peers, self.config.address})
+
+    def _may_lead(self, peers: Set[str]) -> bool:
+        """Whether these would be enough to elect this member."""
+        if self.founding.under_way:
+            return self.log.members.voters <= {*peers, self.config.address}
+        return self._quorum(peers)
+
+    @property
+    def first_index(self) -> int:
+        """Where the log begins."""
+        return self.log.first_index
+
+    @property
+    def last_index(self) -> int:
+        """The index of the log's last entry."""
+        return self.log.last_index
+
+    @property
+    def seq(self) -> int:
+        """The number of the newest question to anybody."""
+        return self._outbox.seq
+
+    @property
+    def applied(self) -> int:
+        """Entries up to here were handed over."""
+        return self._raft.applied
+
+    def term_at(self, index: int) -> int | None:
+        """The term of a log entry, None when the log does not hold it."""
+        return self.log.term_at(index)
+
+    def match(self, peer: str) -> int:
+        """Leader only: the last index known to be on a peer's disk."""
+        return self._raft.match(peer)
+
+    @property
+    def leader_alive(self) -> bool:
+        """See :attr:`Elections.leader_alive`."""
+        return self._elections.leader_alive
+
+    @property
+    def has_quorum_contact(self) -> bool:
+        """This member leads, and heard of a quorum within the shortest election timeout that a member has, if their
+        settings are the same."""
+        return self.is_leader and self._elections.heard_quorum(self.config.election_timeout)
+
+    @property
+    def distance(self) -> float:
+        """The seconds that the network adds to a question which the leader confirms with a majority."""
+        if self.leader is None:
+            return 0.0
+        majority = self._round_trips.to_majority(self.members.voters - {self.config.address})
+        return (self._round_trips.to(self.leader) or 0.0) + (majority or 0.0)
+
+    @property
+    def view(self) -> RaftView:
+        """This member's place in the group."""
+        return self.standing.view
+
+    # Sessions
+
+    def connected(self, peer: str, member_id: bytes, *, same_group: bool = True) -> None:
+        """Begin a session with ``peer``, which ends an earlier one.
+
+        ``member_id`` is its log's id. Without ``same_group``, only messages about membership pass.
+        """
+        if peer in self._peers.sessions:
+            self.disconnected(peer)
+        self._peers.begin(peer, member_id, first_seq=self._outbox.seq + 1, same_group=same_group)
+        if same_group:
+            self.founding.met(peer)
+        self.review()
+        self._after()
+
+    def disconnected(self, peer: str) -> None:
+        """The session with ``peer`` is over; what it was to be sent is dropped."""
+        if not self._peers.end(peer):
+            return
+        self.membership.disconnected(peer)
+        self._outbox.disconnected(peer)
+        self.review()
+        self._round_trips.disconnected(peer)
+        self._elections.disconnected(peer)
+        self._after()
+
+    def note_peer_commit(self, peer: str, index: int, term: int) -> tuple[int, int] | None:
+        """See :meth:`Elections.note_peer_commit`."""
+        return self._elections.note_peer_commit(peer, index, term)
+
+    def refused(self, peer: str, why: str | None) -> None:
+        """Note why there is no session with ``peer``: one of the two refuses the other. None: that is over."""
+        if why is None:
+            self._peers.refusals.pop(peer, None)
+        else:
+            self._peers.refusals[peer] = why
+
+    def review(self) -> None:
+        """Check again which connected peers are the members that their addresses stand for."""
+        self._seen = members = self.log.members
+        gone, come = self._peers.review(members, waiting=self.admission.waiting)
+        for peer in gone:
+            self._raft.link_down(peer)
+        for peer in sorted(come):
+            self._raft.link_up(peer)
+        if self._reads.in_flight:
+            self._reads.confirm()
+
+    def belongs(self, peer: str) -> bool:
+        """Whether a peer with a session is a member, or the leader, whatever this log knows of the members."""
+        return peer in self._peers.recognised or (peer == self.leader and peer in self._peers.sessions)
+
+    # Messages
+
+    def receive(self, peer: str, message: dict[str, Any]) -> None:
+        """Take a message of the peer's present session. Raises ProtocolViolation for what no correct peer sends."""
+        message = validated(message)
+        kind: str = message["type"]
+        peers, outbox = self._peers, self._outbox
+        if kind in ADMISSION:
+            if peer in peers.sessions:
+                self.membership.receive(peer, kind, message)
+                self.review()
+                self._after()
+            return
+        if self.admission.waiting or peer in peers.strangers:
+            return
+        first_seq = peers.sessions.get(peer)
+        if first_seq is None or (kind in ANSWERS and message["re"] < first_seq):
+            return  # Of a session that is over (audit T1).
+        if kind in ANSWERS:
+            if message["re"] > outbox.seq:
+                raise ProtocolViolation(f"{kind}: answers a question that was never asked")
+            peers.answered[peer] = message["re"]
+        if peer not in peers.recognised and (kind in ANSWERS or kind == "higher_term"):
+            return  # Of no member, or of one with another disk: it counts for nothing.
+        if kind == "response_vote" and (peer not in self.members.voters or self._elections.lacks_entries):
+            return
+        outbox.answering = message.get("seq")
+        outbox.quiet = message.get("quiet", False)
+        try:
+            if kind == "ping":
+                self._elections.follower_alive(peer, clock.now())
+                outbox.send(peer, {"type": "pong"})
+            elif kind == "pong":
+                self._pings.answered(peer, message["re"])
+            else:
+                self._handle(peer, kind, message)
+        finally:
+            outbox.answering = None
+            outbox.quiet = False
+            self._after()
+
+    def _handle(self, peer: str, kind: str, message: Message) -> None:
+        if kind in QUESTIONS and kind != "pre_vote" and message["term"] < self.term:
+            # Without this a member with a higher term could never be led again, since its votes are ignored while
+            # there is a leader.
+            self._outbox.send(peer, {"type": "higher_term", "term": self.term})
+            return
+        match kind:
+            case "higher_term":
+                if message["term"] > self.term:
+                    self._raft.adopt_term(message["term"])
+            case "pre_vote" | "request_vote" if not self.founding.may_vote(message):
+                pass
+            case "pre_vote":
+                self._elections.answer(peer, message)
+            case "pre_vote_reply":
+                if self._elections.granted(peer, message["term"]):
+                    self._work = True
+            case "probe":
+                self._outbox.send(peer, {"type": "probe_reply", "term": message["term"]})
+            case "probe_reply":
+                if self.is_leader and message["term"] == self.term:
+                    self._reads.echo(peer, message["re"])
+            case _:
+                filtered = self._filter.incoming(peer, message, self)
+                if filtered is not None:
+                    self._deliver(peer, kind, filtered)
+
+    def _deliver(self, peer: str, kind: str, message: Message) -> None:
+        if kind == "append_entries":
+            self._elections.led(peer, message["term"], clock.now())
+        elif kind == "timeout_now" and message["term"] == self.term and peer == self.leader:
+            self._outbox.transfer_term = self.term + 1
+            self._work = True
+        self._raft.deliver(peer, message)
+        if kind == "next_node_idx":
+            self._elections.answered()
+            self._raft.replied(peer, message)
+            self._reads.echo(peer, message["re"])
+
+    # Time
+
+    @property
+    def next_tick_delay(self) -> float:
+        """In how many seconds :meth:`tick` is to be called.
+
+        When the next heartbeat or an election may be due; every half heartbeat while something waits for time alone.
+        """
+        now = clock.now()
+        ticked = now if self._last_tick is None else self._last_tick
+        due = ticked + self._heartbeat / 2
+        if not (self._can_apply() or self.admission.waiting or self.handover.under_way):
+            due = max(due, min(self._raft.next_step + _DEADLINE_MARGIN_SECONDS, ticked + REST * self._heartbeat))
+        return due - now
+
+    def tick(self, *, late: bool = False) -> None:
+        """Let time pass; to be called after each :attr:`next_tick_delay`. ``late``: the caller's loop stalled (audit R15)."""
+        now = clock.now()
+        if late or (self._last_tick is not None and now - self._last_tick > (REST + 1) * self._heartbeat):
+            self._elections.allow_for_stall(now)
+        self._last_tick = now
+        self._work = True
+        self._count_bytes(now)
+        self._pings.tick(now)
+        self._rounds.resend(now)
+        if now - self._noted > NOTE_INTERVAL_SECONDS:
+            self._noted = now
+            self.log.note_commit()
+        self.flush()
+        self.announce()
+        self.handover.tick(now)
+        if self._elections.forgot():
+            self.membership.sessions_stale = True
+        self.membership.tick(now)
+
+    def _count_bytes(self, now: float) -> None:
+        """Count incomplete messages as signs of life. The leader gets a ping, since no acknowledgement is due yet."""
+        for peer in self._peers.sessions:
+            silence = self._receiving(peer)
+            if silence < self._raft.least_timeout and self._elections.bytes_arrived(peer, now - silence):
+                self._pings.send(peer)
+
+    def require_protocol(self, protocol: int) -> None:
+        """The group uses this version of the protocol."""
+        self._pings.protocol = protocol
+        self.membership.closed_in = None
+
+    def expect_protocol(self) -> None:
+        """As the leader, admit nobody until :meth:`require_protocol`, or until the term ends."""
+        self.membership.closed_in = self.term
+
+    def flush(self) -> None:
+        """Make durable what was written, send what waited for it, and do what became possible; cheap if idle.
+
+        The caller passes on what was committed and then calls :meth:`announce`.
+        """
+        self._outbox.settle()
+        if self._work or self._raft.commit_may_advance() or self._can_apply():
+            self._work = False
+            self._elections.gate()
+            self._raft.doTick(0.0)
+            self._after()
+            self._outbox.settle()
+        self._rounds.begin()
+
+    @property
+    def awaits_acknowledgement(self) -> bool:
+        """This member leads, and an entry of its log is not committed yet."""
+        return self._leadership is not None and self.log.last_index > self._raft.commit_index
+
+    def announce(self) -> float:
+        """See :meth:`Consensus.announce`. A tick does it too."""
+        return self._raft.announce()
+
+    def awaited_by(self, peer: str) -> None:
+        """See :meth:`Consensus.awaited_by`."""
+        self._raft.awaited_by(peer)
+
+    def request_flush(self) -> None:
+        """Have the next :meth:`flush` look for work, such as entries that were held back."""
+        self._work = True
+
+    def _can_apply(self) -> bool:
+        return self._raft.applied < self._raft.commit_index and self._raft.apply_fault is None
+
+    def compact(self, index: int) -> None:
+        """See :meth:`RaftLog.compact`; no further than what was handed over.
+
+        The file may be ahead of that for a moment, until :meth:`Installation.done`.
+        """
+        self.log.compact(min(index, self._raft.applied))
+
+    # Leader's services
+
+    def propose(self, payload: bytes) -> tuple[int, int] | None:
+        """Append an entry and send it; its (index, term), or None when this member does not lead.
+
+        It is committed when ``on_commit`` gets this index with this term; another term there means it never will be.
+        Raises ValueError for an empty payload or one above MAX_ENTRY bytes.
+        """
+        if not 0 < len(payload) <= MAX_ENTRY:
+            raise ValueError(f"an entry has 1 to {MAX_ENTRY} bytes, not {len(payload)}")
+        return self._raft.append(payload)
+
+    def move(self, step: Step, subject: int, payload: bytes) -> None:
+        """See :meth:`Consensus.append_motion`."""
+        self._raft.append_motion(step, subject, payload)
+
+    def read_index(self, done: Done) -> None:
+        """Call ``done`` with an index such that a state that has applied it contains all that was committed before.
+
+        With None at once if this member does not lead, and later if it turns out that it does not (ReadIndex, Raft
+        thesis section 6.4). In a group of one as soon as the leader is established.
+        """
+        if not self.is_leader:
+            done(None)
+            return
+        self._rounds.add(done)
+
+    def close(self) -> None:
+        """End: waiting reads are told, what was written is synced. The log stays open, it is its owner's."""
+        self._reads.fail()
+        self._peers.clear()
+        self._outbox.clear()
+        if self.log.fault is None:
+            self.log.note_commit()
+            self.log.sync()
+
+    def _after(self) -> None:
+        """After anything that may have changed the member's place in the group."""
+        self.eventful = True
+        if self.log.members is not self._seen:
+            self.review()
+        leadership = self.term if self.is_leader else None
+        if leadership != self._leadership:
+            self._leadership = leadership
+            self._work = True
+            self._reads.fail()
+        if self._outbox.transfer_term is not None and self._outbox.transfer_term < self.term:
+            self._outbox.transfer_term = None
+        if self._pre_vote.term is not None and self._pre_vote.term <= self.term:
+            self._pre_vote.end()
+
+
+Place = tuple[str, int, str | None, frozenset[str], bool, Members, bool, str | None]
+"""Role, term, leader, connected peers, established, members, waiting to be admitted, problem."""
+
+
+class MemberCondition:
+    """Looks at a member's parts and changes nothing."""
+
+    def __init__(
+        self,
+        config: RaftConfig,
+        raft: Consensus,
+        peers: Peers,
+        *,
+        admission: Admission,
+        founding: Founding,
+        elections: Elections,
+        prevote: PreVote,
+        round_trips: RoundTrips,
+    ) -> None:
+        self._address = config.address
+        self._raft = raft
+        self._peers = peers
+        self._admission = admission
+        self._founding = founding
+        self._elections = elections
+        self._pre_vote = prevote
+        self._round_trips = round_trips
+
+    @property
+    def place(self) -> Place:
+        """The part of the view whose changes are reported. It is cheap, since it is compared after every event."""
+        raft = self._raft
+        log = raft.log
+        fault = log.fault
+        if fault:
+            role = "failed"
+        elif raft.is_leader:
+            role = "leader"
+        else:
+            role = "candidate" if raft.is_candidate or self._pre_vote.term is not None else "follower"
+        leader = raft.leader
+        connected = self._peers.recognised
+        if leader is not None and leader not in connected and leader in self._peers.sessions:
+            connected |= {leader}  # This log may not know it as a member yet.
+        return (
+            role,
+            raft.term,
+            None if fault else leader,
+            connected,
+            fault is None and raft.established,
+            log.members,
+            self._admission.waiting,
+            self._problem(),
+        )
+
+    def _problem(self) -> str | None:
+        """Return what keeps this node from being a member, or its group from its first leader."""
+        if self._admission.waiting:
+            unheard = None if self._peers.sessions else self._refusals(self._admission.contacts)
+            return self._admission.problem or self._admission.search or unheard
+        if callers := self._founding.callers():
+            return (
+                f"this node is empty, but {min(callers)} knows its address as a member's, so it does not start a new "
+                f'cluster. To rejoin, write OPTIONS["join"] = ["{min(callers)}"] instead of "peers" and delete the '
+                f"directory {self._raft.log.path.parent}. To start over, stop the old members first"
+            )
+        if missing := self._founding.missing():
+            lacking = ", ".join(sorted(missing))
+            why = self._refusals(missing)
+            text = f"the cluster starts when all its founders are up at the same time, and is waiting for {lacking}"
+            return f"{text} ({why})" if why else text
+        lacks = self._elections.missing_entries() if self._raft.leader is None else None
+        return self._admission.problem or self._lost_disks() or self._refusals(self._raft.log.members) or lacks
+
+    def _refusals(self, peers: Container[str]) -> str | None:
+        refused = {peer: why for peer, why in self._peers.refusals.items() if peer in peers}
+        return "; ".join(f"no session with {peer}: {why}" for peer, why in sorted(refused.items())) or None
+
+    def _lost_disks(self) -> str | None:
+        """Why there is no leader, if a majority would need voters that came back with another disk."""
+        if self._raft.leader is not None or len(self._peers.sessions) == len(self._peers.recognised):
+            return None
+        members = self._raft.log.members
+        strange = members.voters & (self._peers.sessions.keys() - self._peers.recognised)
+        away = members.voters - self._peers.sessions.keys() - {self._address}
+        if not strange or members.quorum(members.voters - strange - away):
+            return None
+        who = " and ".join(sorted(strange))
+        if members.quorum(members.voters - strange):
+            return self._refusals(away) or (
+                f"{who} came back with another disk and cannot vote yet. This node still has its data, and waits "
+                f"for {' or '.join(sorted(away))} (docs/runbook.md#no-quorum)"
+            )
+        return (
+            f"{who} came back without their data, and the voters that still have it are not a majority. If their "
+            "disks are lost for good, run `manage.py raft recover` on the most up-to-date node"
+        )
+
+    @property
+    def view(self) -> RaftView:
+        """The member's place in the group, with the positions of its log and its peers."""
+        raft = self._raft
+        log = raft.log
+        role, term, leader, connected, established, members, waiting, problem = self.place
+        others = [member.address for member in members if member.address != self._address]
+        return RaftView(
+            role=role,
+            term=term,
+            leader=leader,
+            commit_index=raft.commit_index,
+            last_index=log.last_index,
+            connected=connected,
+            match={peer: raft.match(peer) for peer in others} if raft.is_leader else {},
+            established=established,
+            reason=log.fault or raft.apply_fault,
+            first_index=log.first_index,
+            behind=frozenset(peer for peer in others if raft.behind(peer)),
+            members=members,
+            waiting=waiting,
+            problem=problem,
+            election_timeout=raft.least_timeout,
+            round_trips={peer: trip for peer in others if (trip := self._round_trips.to(peer)) is not None},
+        )

@@ -1,0 +1,158 @@
+"""A member's TLS contexts, which are replaced when their files change."""
+
+from __future__ import annotations
+
+import logging
+import os
+import ssl
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+from ...common import files
+from ...common.addresses import split_address
+from ..config import RaftConfig
+from .handshake import Certificate
+
+logger = logging.getLogger("django_raftsqlite.raft")
+
+CHECK_INTERVAL_SECONDS = 1.0
+RETRY_INTERVAL_SECONDS = 30.0
+"""Seconds after which refused files are tried again although they are the same: they may have become valid."""
+_NO_CHECK_TIME = 0x200000
+"""OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which the ssl module has no name."""
+_FLIGHTS = 4
+
+
+class Certificates:
+    """The contexts for new connections; None without TLS. Open connections keep the ones that they began with.
+
+    ``expires`` is the Unix time at which the certificate in use ends, if that is known. ``problem`` says why changed
+    files are not in use. The loop's thread owns it, and any thread may read those two. Raises OSError.
+    """
+
+    def __init__(self, config: RaftConfig) -> None:
+        self._config = config
+        self._paths = [path for path in (config.certificate, config.key, *config.authority) if path is not None]
+        self._in_use = self._seen = self._stamps()
+        self._check_at = self._retry_at = 0.0
+        self.server = tls_context(config, server=True)
+        self.client = tls_context(config, server=False)
+        self.problem: str | None = None
+        self.expires: float | None = None
+        with suppress(OSError, ValueError):  # the peers decide whether it is good, and log why not
+            self.expires = _expiry(_presented(config, self.server, _ignoring_dates(config)))
+
+    def refresh(self, now: float) -> None:
+        """Use changed files if they make a valid whole. ``now`` is monotonic time.
+
+        Certificate and key are replaced one after the other, so a mixture of old and new is to be expected.
+        """
+        if self.server is None or now < self._check_at:
+            return
+        self._check_at = now + CHECK_INTERVAL_SECONDS
+        stamps = self._stamps()
+        if stamps == self._in_use:
+            self._seen, self.problem = stamps, None
+        elif stamps != self._seen or now >= self._retry_at:
+            self._seen, self._retry_at = stamps, now + RETRY_INTERVAL_SECONDS
+            try:
+                self._load()
+            except (OSError, ValueError) as error:
+                if str(error) != self.problem:
+                    logger.warning("The changed TLS files are not used: %s", error)
+                self.problem = str(error)
+            else:
+                self._in_use, self.problem = stamps, None
+                logger.info("New connections use the changed TLS files")
+
+    def _load(self) -> None:
+        config = self._config
+        server, client = tls_context(config, server=True), tls_context(config, server=False)
+        presented = _presented(config, server, client)
+        host, _ = split_address(config.address)
+        if not Certificate.from_ssl(presented).covers(host):
+            raise ValueError(f"{config.certificate} does not name {host}")
+        self.server, self.client, self.expires = server, client, _expiry(presented)
+
+    def _stamps(self) -> list[tuple[int, ...] | None]:
+        return [_stamp(path) for path in self._paths]
+
+
+def _stamp(path: Path) -> tuple[int, ...] | None:
+    """Return what changes when the file is written, replaced, or given another owner or mode."""
+    try:
+        found = path.stat()
+    except OSError:
+        return None
+    return found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
+
+
+def _ignoring_dates(config: RaftConfig) -> ssl.SSLContext | None:
+    context = tls_context(config, server=False)
+    if context is not None:
+        context.verify_flags |= _NO_CHECK_TIME
+    return context
+
+
+def _presented(config: RaftConfig, server: ssl.SSLContext | None, client: ssl.SSLContext | None) -> Mapping[str, Any]:
+    """Connect this member to itself in memory, and return its certificate as a peer sees it.
+
+    Raises ValueError if the client's side refuses it.
+    """
+    if server is None or client is None:
+        raise ValueError("there is no certificate")
+    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    dialling = client.wrap_bio(back, there, server_hostname=split_address(config.address)[0])
+    accepting = server.wrap_bio(there, back, server_side=True)
+    try:
+        for _ in range(_FLIGHTS):
+            with suppress(ssl.SSLWantReadError):
+                dialling.do_handshake()
+                return dialling.getpeercert() or {}
+            with suppress(ssl.SSLWantReadError):
+                accepting.do_handshake()
+    except ssl.SSLError as error:
+        raise ValueError(f"members would refuse {config.certificate}: {error}") from error
+    raise ValueError(f"no TLS connection can be made with {config.certificate}")
+
+
+def _expiry(certificate: Mapping[str, Any]) -> float:
+    return float(ssl.cert_time_to_seconds(certificate["notAfter"]))
+
+
+def tls_context(config: RaftConfig, *, server: bool) -> ssl.SSLContext | None:
+    """For one side of the connections between members; None without TLS. Raises OSError that names the files."""
+    if config.certificate is None or config.key is None or not config.authority:
+        return None
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.verify_mode = ssl.CERT_REQUIRED
+    try:
+        # Only the group's authorities: the machine's trust store would let any web site's certificate in.
+        for authority in config.authority:
+            with _pem(authority) as path:
+                context.load_verify_locations(path)
+        with _pem(config.certificate) as certificate, _pem(config.key) as key:
+            # Without a password, OpenSSL would ask the terminal for that of an encrypted key, and block the node.
+            context.load_cert_chain(certificate, key, password="")
+    except OSError as error:
+        authorities = " and ".join(map(str, config.authority))
+        files = f"certificate {config.certificate}, key {config.key}, CA {authorities}"
+        raise OSError(error.errno, f"the TLS files cannot be used ({files}): {error}") from error
+    return context
+
+
+@contextmanager
+def _pem(path: Path) -> Iterator[Path]:
+    """A PEM file as OpenSSL reads it, which stumbles over an editor's byte-order mark; for as long as it is read."""
+    data = path.read_bytes()
+    if data[:1] < b"\x80" or not hasattr(os, "memfd_create"):
+        yield path
+        return
+    # OpenSSL takes a certificate and a key by a path only; no disk gets a copy of the key.
+    with os.fdopen(os.memfd_create("pem"), "wb") as plain:
+        plain.write(files.text_of(data).encode())
+        plain.flush()
+        yield Path(f"/proc/self/fd/{plain.fileno()}")

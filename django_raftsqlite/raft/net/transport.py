@@ -1,0 +1,451 @@
+"""The sessions of one member with its peers: who dials whom, who is connected, and what reaches them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import ipaddress
+import logging
+import random
+import socket
+import ssl
+from dataclasses import replace
+from math import inf
+from typing import Any, Protocol
+
+from ...common.addresses import split_address
+from ..clock import until_multiple
+from ..config import RaftConfig
+from .certificates import Certificates
+from .frames import FrameEncoder, FrameError
+from .handshake import Identity, dials
+from .session import Session, handshake_timeout, logger
+
+WRITE_LIMIT = 64 * 1024 * 1024
+"""Bytes that may wait for one peer before its session is ended."""
+
+MAX_STRANGERS = 32
+"""Connections that have not proven themselves, at any time."""
+
+_FIRST_DELAY, _LONGEST_DELAY = 0.05, 1.0
+_DIAL_BACK_SECONDS = 1.0
+"""Seconds without a session after which the other side dials too, since the peer may not know it any more.
+
+Together with ``_LONGEST_DELAY`` this must be less than the time that a founder with a new disk listens.
+"""
+_OVERDUE_SECONDS = 10.0
+"""Seconds after which a peer that should dial is no longer expected to. Until then, failing to reach it is normal."""
+_FIRST_SHARE = 0.2
+"""The share of the handshake timeout after which a dialler first gives up, since a new attempt cures lost packets."""
+_GRACE_SECONDS = 0.3
+_BACKLOG = 100
+
+
+class Receiver(Protocol):
+    """What a transport reports to: :class:`~..driver.RaftDriver`. Called on the loop's thread, never from ``send``.
+
+    Two sessions of a peer never interleave: nothing of an old one comes after the next was announced (audit T1).
+    """
+
+    def on_connected(self, peer: str, member_id: bytes, same_group: bool) -> None:
+        """A session began."""
+
+    def on_message(self, peer: str, message: dict[str, Any]) -> None:
+        """The session's next message, in the order sent."""
+
+    def on_disconnected(self, peer: str) -> None:
+        """The session ended."""
+
+    def on_refused(self, peer: str, why: str | None) -> None:
+        """Why there can be no session with a peer; None withdraws the reason."""
+
+    def on_not_member(self, peer: str, index: int) -> None:
+        """A peer refused a session, because the committed configuration at ``index`` lacks this node."""
+
+    def settle(self) -> None:
+        """Follows each batch of messages."""
+
+
+class Transport:
+    """At most one session per peer; of two members the one with the greater address dials.
+
+    The other member calls once when it starts. That call is refused, and ends the dialler's pause.
+
+    The peers may change: :meth:`follow`. A node that knows no member yet dials all that it was told of.
+
+    Messages are delivered at most once and are lost with the session.
+    """
+
+    def __init__(
+        self, config: RaftConfig, identity: Identity, receiver: Receiver, *, write_limit: int = WRITE_LIMIT
+    ) -> None:
+        """Raises OSError (ssl.SSLError is one) when a certificate, key or authority cannot be used."""
+        self._receiver = receiver
+        self.identity = identity
+        self.encoder = FrameEncoder()
+        self.corked = self._collected = False
+        self.certificates = Certificates(config)
+        self._config = config
+        self._write_limit = write_limit
+        self._open: dict[str, Session] = {}
+        self._all: dict[Session, None] = {}
+        self._idle = asyncio.Event()
+        self._servers: list[asyncio.Server] = []
+        self._dialers: dict[str, asyncio.Task[None]] = {}
+        self._called: dict[str, asyncio.Event] = {}
+        self._keeper: asyncio.TimerHandle | None = None
+        self._closing = False
+        self._listening = False
+        self._logged: set[tuple[str, str]] = set()
+        self._unfit: dict[str, tuple[str, float]] = {}  # members that were refused: why, and when they last tried
+        self._interval = max(0.1, config.election_timeout)
+        self._handshake_timeout = handshake_timeout(config.election_timeout)
+        self._dial_timeouts: dict[str, float] = {}  # of the members whose last handshake timed out
+        self._silence = max(1.0, 6 * config.election_timeout)
+
+    @property
+    def tls_server(self) -> ssl.SSLContext | None:
+        """The context for connections that this node accepts from now on."""
+        return self.certificates.server
+
+    @property
+    def tls_client(self) -> ssl.SSLContext | None:
+        """The context for connections that this node opens from now on."""
+        return self.certificates.client
+
+    @property
+    def connected(self) -> frozenset[str]:
+        """The peers with a session."""
+        return frozenset(self._open)
+
+    def require_protocol(self, protocol: int) -> None:
+        """Let nobody in, or stay, who does not speak this version of the protocol."""
+        self.identity = replace(self.identity, protocols=(protocol, self.identity.protocols[1]))
+        for session in list(self._all):
+            if session.peer is None:
+                session.close("the cluster speaks another protocol by now")  # it has said what it speaks before
+            elif session.newest < protocol:
+                session.close(f"it speaks protocol {session.newest} at most", level=logging.WARNING)
+
+    async def start(self) -> None:
+        """Listen and begin to dial. Raises OSError that names the address when the port cannot be had."""
+        loop = asyncio.get_running_loop()
+        for sock in await _listen(self._config.address):
+            self._servers.append(await loop.create_server(lambda: Session(self, self._handshake_timeout), sock=sock))
+        self._listening = True
+        self.follow(self.identity)
+        self._keep_later()
+
+    def follow(self, identity: Identity) -> None:
+        """Be this from now on, and have sessions with its ``others``. Sessions that are there stay."""
+        self.identity = identity
+        if not self._listening or self._closing:
+            return
+        for gone in self._dialers.keys() - identity.others:
+            self._dialers.pop(gone).cancel()
+            del self._called[gone]
+        for peer in sorted(identity.others - self._dialers.keys()):
+            self._called[peer] = asyncio.Event()
+            task = asyncio.get_running_loop().create_task(self._dial(peer), name=f"dial {peer}")
+            self._dialers[peer] = task
+
+    def renew(self) -> None:
+        """Begin all sessions and handshakes again, since they announced this node as one without a group."""
+        for session in list(self._all):
+            session.close("this node is a member now")
+
+    async def close(self) -> None:
+        """Stop listening and dialling, let the sessions send what is written, close every socket."""
+        self._closing = True
+        for server in self._servers:
+            server.close()
+        for task in self._dialers.values():
+            task.cancel()
+        if self._keeper is not None:
+            self._keeper.cancel()
+        for session in list(self._all):
+            if session.peer is None:
+                session.abort()
+            else:
+                session.finish("this node stops")
+        await asyncio.gather(*self._dialers.values(), return_exceptions=True)
+        if self._all:
+            self._idle.clear()
+            loop = asyncio.get_running_loop()
+            # A peer that does not read must not keep this node from stopping.
+            deadline_clock = loop.call_later(_GRACE_SECONDS, self._abort_all)
+            await self._idle.wait()
+            deadline_clock.cancel()
+
+    def send(self, peer: str, message: dict[str, Any]) -> bool:
+        """Send to a peer; False when it has no session, or had one and does not read.
+
+        True promises nothing: the session may end before the peer has read it.
+        """
+        session = self._open.get(peer)
+        if session is None:
+            return False
+        if session.backlog > self._write_limit:
+            # Later: the caller is in the midst of its work, and must not hear of a disconnection now.
+            asyncio.get_running_loop().call_soon(self._stalled, session)
+            return False
+        try:
+            session.send(message)
+        except FrameError as error:
+            logger.error("A message for %s was not sent: %s", peer, error)
+            return False
+        self._collected = True
+        return True
+
+    def receiving(self, peer: str) -> float:
+        """Return the seconds since bytes of a peer arrived that did not complete a message; infinite if none did."""
+        session = self._open.get(peer)
+        return inf if session is None else asyncio.get_running_loop().time() - session.heard_part
+
+    def cork(self) -> None:
+        """Until :meth:`uncork`, what is sent to a peer collects, to leave in one write.
+
+        Each write gives the interpreter lock away, and what comes in one piece is handled in one go.
+        """
+        self.corked = True
+
+    def flush(self) -> None:
+        """Let go what has collected."""
+        if self._collected:
+            self._collected = False
+            for session in self._open.values():
+                session.flush()
+
+    def uncork(self) -> None:
+        """Let go what has collected, and what is sent from now on at once."""
+        if self.corked:
+            self.corked = False
+            self.flush()
+
+    # What sessions call (session.Hub)
+
+    def admit(self, session: Session) -> str | None:
+        """Bound what strangers can take up: the one that has been silent for longest makes room for the next,
+        so that a flood of them keeps no member out."""
+        strangers = [other for other in self._all if other.peer is None]
+        self._all[session] = None
+        if len(strangers) >= MAX_STRANGERS:
+            strangers[0].close(f"{MAX_STRANGERS} others came before it authenticated")
+        return "this node stops" if self._closing else None
+
+    def opened(self, session: Session) -> None:
+        """Announce a peer's new session, after ending its old one (audit T1)."""
+        peer = session.peer
+        assert peer is not None
+        old = self._open.get(peer)
+        if old is not None:
+            old.close("a new session of the same member took its place")
+        self._open[peer] = session
+        self._unfit.pop(peer, None)
+        told = {"raft_event": "session_began", "raft_node": self._config.address, "raft_member": peer}
+        logger.info("A session with %s began", peer, extra=told)
+        for text in session.warnings:
+            if (peer, text) not in self._logged:
+                self._logged.add((peer, text))
+                logger.warning("%s: %s", peer, text)
+        self._receiver.on_connected(peer, session.member, session.same_cluster)
+
+    def unfit(self, peer: str, why: str) -> bool:
+        """Whether this member was not refused for that before, since it was last let in."""
+        before, _ = self._unfit.get(peer, ("", 0.0))
+        self._unfit[peer] = why, asyncio.get_running_loop().time()
+        self._receiver.on_refused(peer, why)
+        return before != why
+
+    def dial_soon(self, peer: str) -> None:
+        """End the pause before a peer is dialled again."""
+        if peer in self._called:
+            self._called[peer].set()
+
+    def ended(self, session: Session) -> None:
+        """Announce the end of a peer's session."""
+        peer = session.peer
+        if peer is not None and self._open.get(peer) is session:
+            del self._open[peer]
+            self._receiver.on_disconnected(peer)
+
+    def deliver(self, session: Session, message: dict[str, Any]) -> None:
+        """Hand one message up."""
+        assert session.peer is not None
+        self.cork()
+        self._receiver.on_message(session.peer, message)
+
+    def settle(self) -> None:
+        """A batch was handed up."""
+        self._receiver.settle()
+        self.uncork()
+
+    def released(self, session: Session) -> None:
+        """Forget a connection whose socket is closed."""
+        self._all.pop(session, None)
+        if not self._all:
+            self._idle.set()
+
+    # Inside
+
+    async def _dial(self, peer: str) -> None:
+        loop = asyncio.get_running_loop()
+        delay = _FIRST_DELAY
+        last: str | None = None
+        missing = loop.time()
+        if self.identity.cluster and not dials(self._config.address, peer):
+            await self._connect(peer, report=False)
+        while True:
+            if peer in self._open:
+                await asyncio.wait([self._open[peer].done])
+                missing = loop.time()
+                continue
+            if peer in self._unfit:
+                missing = max(missing, self._unfit[peer][1])  # it knows this node, and dials
+            mine = dials(self._config.address, peer) or not self.identity.cluster
+            began = loop.time()
+            if not (mine or (began - missing > _DIAL_BACK_SECONDS and peer not in self._unfit)):
+                await asyncio.sleep(_LONGEST_DELAY * random.uniform(0.5, 1.0))
+                continue
+            report = mine or began - missing > _OVERDUE_SECONDS
+            level, failure = await self._connect(peer, report=report)
+            if failure is None:
+                last = None
+                if loop.time() - began > 2 * _LONGEST_DELAY:
+                    delay = _FIRST_DELAY
+            elif report and failure != last:
+                # A peer that is down is tried every second; its operator reads about it once.
+                logger.log(level, "No session with %s: %s", peer, failure)
+                last = failure
+            await self._pause(peer, delay * random.uniform(0.5, 1.0))
+            delay = min(2 * delay, _LONGEST_DELAY)
+
+    async def _pause(self, peer: str, seconds: float) -> None:
+        """Wait before the next attempt. The peer's call leaves a short wait, since it is not authenticated."""
+        least, called = _FIRST_DELAY / 2, self._called[peer]
+        await asyncio.sleep(least)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds - least):
+                await called.wait()
+        called.clear()
+
+    async def _connect(self, peer: str, *, report: bool) -> tuple[int, str | None]:
+        """Dial once and wait for the session to end. Returns a log level, and why no session began (None: it did).
+
+        After a handshake that timed out, the next one gets twice the time, up to the handshake timeout.
+        """
+        timeout = self._dial_timeouts.pop(peer, _FIRST_SHARE * self._handshake_timeout)
+        session = Session(self, timeout, dial=peer)
+        try:
+            await self._open_connection(session, peer, timeout)
+        except (OSError, TimeoutError) as error:
+            if report:
+                self._receiver.on_refused(peer, None)
+            return logging.INFO, str(error) or "no answer"
+        await session.done
+        if session.timed_out:
+            self._dial_timeouts[peer] = min(2 * timeout, self._handshake_timeout)
+        if session.excluded_at:
+            self._receiver.on_not_member(peer, session.excluded_at)
+        # The peer may have dialled meanwhile. Nothing would withdraw a refusal that is reported during its session.
+        if session.refused and report and peer not in self._open:
+            self._receiver.on_refused(peer, session.failure)
+        return logging.WARNING, session.failure
+
+    async def _open_connection(self, session: Session, peer: str, timeout: float) -> None:
+        """Connect to the first IP address of a peer that answers in ``timeout``. Raises OSError or TimeoutError.
+
+        The name server has its own, longer timeout: a resolver waits five seconds before it asks the second server.
+        """
+        host, port = split_address(peer)
+        async with asyncio.timeout(self._handshake_timeout):
+            addresses = await _resolve(host, port)
+        for address in addresses:
+            try:
+                async with asyncio.timeout(timeout):
+                    await asyncio.get_running_loop().create_connection(lambda: session, address, port)
+                return
+            except OSError:  # TimeoutError is one
+                if address == addresses[-1] or session.used:
+                    raise
+
+    def _keep(self, due: float) -> None:
+        now = asyncio.get_running_loop().time()
+        late = now - due > self._interval
+        for session in list(self._open.values()):
+            if late:
+                # This process stood still: what the peer sent meanwhile was not read yet.
+                session.heard = now
+            if now - session.heard > self._silence:
+                session.close(f"nothing was heard for {self._silence:.1f} seconds", level=logging.WARNING)
+            elif now - session.sent > self._interval / 2:
+                session.keep_alive()
+        for peer, (_, when) in list(self._unfit.items()):
+            if now - when > _OVERDUE_SECONDS:
+                del self._unfit[peer]
+                self._receiver.on_refused(peer, None)
+        self.certificates.refresh(now)
+        self._keep_later()
+
+    def _keep_later(self) -> None:
+        loop = asyncio.get_running_loop()
+        due = loop.time() + until_multiple(self._interval)
+        self._keeper = loop.call_at(due, self._keep, due)
+
+    def _abort_all(self) -> None:
+        for session in list(self._all):
+            session.abort()
+
+    def _stalled(self, session: Session) -> None:
+        session.close(f"it does not read: {session.backlog} bytes are waiting", level=logging.WARNING)
+
+
+async def _resolve(host: str, port: int) -> list[str]:
+    """Return the IP addresses of a host. Names are resolved in asyncio's executor, never on the loop (audit T3)."""
+    with contextlib.suppress(ValueError):
+        ipaddress.ip_address(host)
+        return [host]
+    infos = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    if not infos:
+        raise OSError(f"{host} has no IP address")
+    return list(dict.fromkeys(str(info[4][0]) for info in infos))
+
+
+async def _listen(address: str) -> list[socket.socket]:
+    """Bound sockets on every address that the host's name has on this machine."""
+    host, port = split_address(address)
+    sockets: list[socket.socket] = []
+    absent: OSError | None = None
+    try:
+        infos = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        for family, where in dict.fromkeys((info[0], info[4]) for info in infos):
+            try:
+                sockets.append(_bound(family, where))
+            except OSError as error:
+                # "localhost" often has an IPv6 address on machines without IPv6.
+                if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
+                    raise
+                absent = error
+        if absent is not None and not sockets:
+            raise absent
+    except OSError as error:
+        for sock in sockets:
+            sock.close()
+        raise OSError(error.errno, f"cannot listen on {address}: {error.strerror or error}") from error
+    return sockets
+
+
+def _bound(family: int, where: tuple[str, int] | tuple[str, int, int, int] | tuple[int, bytes]) -> socket.socket:
+    sock = socket.socket(family, socket.SOCK_STREAM)
+    try:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if family == socket.AF_INET6:
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        sock.bind(where)
+        # Two sockets may bind the same port; only listening tells that it is taken.
+        sock.listen(_BACKLOG)
+    except OSError:
+        sock.close()
+        raise
+    return sock

@@ -1,0 +1,287 @@
+"""What a statement's results depend on besides the log: how this machine's SQLite was built, and its C library.
+
+SQLite asks the C library for sines and logarithms, whose last digit may differ with another release or processor, and
+for the local time. Members of a group compare the texts that these functions return.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import struct
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import closing, contextmanager
+from functools import cache, lru_cache
+from typing import Any, Final
+
+import apsw
+
+from ...common.unhooked import UnhookedConnection
+from .. import forking
+from ..entry import Parameters
+from ..text import LONGEST_KEPT, Token, tokens
+from .extensions import Extension
+from .functions import Registrar, register
+
+LOCAL_TIME: Final = "localtime"
+
+_HARD: Final = """
+acos 36203 63822 98338 179458 260707 326968 378448 458518 500947 516515 526636 599524 708391 772513 942340 998186
+acosh 5003 7754 14777 19849 19996 20602 29430 30719 33714 53693 57232 60465 62954 74085 74667 78672
+asin 24147 46860 318947 320279 327743 355664 426629 516601 528849 528887 577517 649856 685691 805425 854732 956963
+asinh 4517 8407 16364 29808 40148 47289 47725 48007 61347 65318 72859 82462 88368 89599 94809 95056
+atan 19625 21025 22322 26717 28112 41375 43449 55764 67676 72123 74962 76284 83949 85999 92365 96780
+atan2 7907 8465 16216 21611 23111 32593 41877 47410 49334 57499 63012 63182 74671 80915 87830 93857
+atanh 6206 108711 135118 140719 187952 259198 437746 477545 502633 552437 665013 685847 696247 731695 748653 929998
+cos 258 5950 42785 43012 43969 45103 45536 49421 53951 55963 57329 76440 84265 88318 89763 94718
+cosh 2827 3002 20790 20801 23019 25731 26064 27302 28046 40584 46161 60208 61970 62774 72363 82094
+exp 4189 5814 15098 18416 20264 20304 25731 26064 27302 28046 40584 46161 60208 61970 62774 82094
+ln 6604 13056 18985 25772 35081 36795 38503 40476 67700 68780 76154 79458 85016 94067 95881 98776
+log10 4075 10628 17010 25117 28514 39002 42422 46144 47639 56539 59332 70542 77517 84911 87396 97501
+log2 4247 22591 27516 28861 45182 46256 50951 55032 57614 61772 71419 85737 90364 92512 94101 95211
+pow 9610 11740 16690 17535 18585 32193 50047 56820 59382 66434 66862 74878 79628 83086 89952 91205
+sin 10565 24049 26504 51288 55396 56146 62866 65115 68457 74037 75151 76688 81248 87725 88614 98858
+sinh 1268 13447 25731 26064 27302 28046 40584 46161 49862 51698 60208 61970 62774 72363 75367 82094
+tan 11928 24873 27386 32036 32334 41431 49279 50620 51309 52392 72816 80821 85865 87798 89616 97065
+tanh 2133 3564 3567 3688 3752 6397 7347 8214 9098 10491 11810 12487 13049 13267 14829 15243
+"""
+"""Arguments (see :data:`_ARGUMENTS`) whose results lie nearly in the middle between two numbers.
+
+Of 60,000 that were computed to 200 bits, the 16 nearest ones: to round them right takes a precision that few
+libraries have, so two that compute differently hardly ever agree on all of them. Of arguments taken at random, one in
+a thousand would tell. All are exact in binary.
+"""
+
+_ARGUMENTS: Final = {
+    "acos": "acos(? / 1048576.0)",
+    "acosh": "acosh(1 + ? / 1024.0)",
+    "asin": "asin(? / 1048576.0)",
+    "atan2": "atan2(? / 1024.0, 7.0)",
+    "atanh": "atanh(? / 1048576.0)",
+    "pow": "pow(? / 1024.0, 1.7)",
+}
+"""How a function is asked; those that are not here by `name(? / 1024.0)`."""
+
+_SAME: Final = {"log": "log10", "power": "pow", "cot": "tan"}
+"""Other names of these functions; `cot` is Django's."""
+
+_PRINTED: Final = (
+    "quote(?1), printf('%.17g|%!.26g|%.3f|%e', ?1, ?1, ?1, ?1), CAST(CAST(?1 AS TEXT) AS REAL), round(?1, 2),"
+    " CAST(printf('%.25e', ?1) AS REAL), ?1 * 1.1 + 0.7"
+)
+
+_COMPILED: Final = """
+ALLOW_ROWID_IN_VIEW BUG_COMPATIBLE_20160819 CASE_SENSITIVE_LIKE DISABLE_SKIPAHEAD_DISTINCT ENABLE_CARRAY ENABLE_FTS3
+ENABLE_FTS3_PARENTHESIS ENABLE_FTS3_TOKENIZER ENABLE_FTS4 ENABLE_FTS5 ENABLE_GEOPOLY ENABLE_HIDDEN_COLUMNS ENABLE_ICU
+ENABLE_MATH_FUNCTIONS ENABLE_OFFSET_SQL_FUNC ENABLE_ORDERED_SET_AGGREGATES ENABLE_PERCENTILE ENABLE_QPSG ENABLE_RTREE
+ENABLE_SORTER_REFERENCES ENABLE_STAT4 ENABLE_UNKNOWN_SQL_FUNCTION ENABLE_UPDATE_DELETE_LIMIT INT64_TYPE
+LIKE_DOESNT_MATCH_BLOBS MIXED_ENDIAN_64BIT_FLOAT RTREE_INT_ONLY SOUNDEX STRICT_SUBTYPE SUBSTR_COMPATIBILITY
+"""
+"""Options by which functions, modules, syntax, results or plans are others (https://sqlite.org/compile.html).
+
+So are those that omit a part of SQL. What is about speed, memory, threads, files and the interface of C is not here:
+it would keep members apart that compute the same. A further name here would do so, too, as an older version does not
+tell it: that needs a fact of its own.
+"""
+
+_OMITTED: Final = """
+AUTOINIT COMPILEOPTION_DIAGS DEPRECATED DESERIALIZE GET_TABLE LOAD_EXTENSION LOOKASIDE PROGRESS_CALLBACK SEH
+SHARED_CACHE TCL_VARIABLE TRACE
+"""
+"""What `OMIT_...` may take away without any statement noticing."""
+
+_SETTINGS: Final = (
+    "DQS_DDL",
+    "DQS_DML",
+    "ENABLE_QPSG",
+    "ENABLE_TRIGGER",
+    "ENABLE_VIEW",
+    "REVERSE_SCANORDER",
+    "TRUSTED_SCHEMA",
+)
+"""What `SQLITE_DBCONFIG_...` sets, and a statement may depend on."""
+
+_PRAGMAS: Final = (
+    "analysis_limit",
+    "automatic_index",
+    "full_column_names",
+    "query_only",
+    "short_column_names",
+)
+"""What else a connection may be told, and no transaction sets again (:data:`~..sql.pragmas.STATE`)."""
+
+_NO_LIMITS_OF_STATEMENTS: Final = frozenset({"ATTACHED", "WORKER_THREADS"})
+
+_BEFORE_TABLES: Final = frozenset({"EXISTS", "INTO", "ON", "REFERENCES", "TABLE", "VIEW"})
+_LOCAL_TIME: Final = frozenset({"localtime", "utc"})
+"""The modifiers of SQLite's dates that ask for the time zone."""
+
+
+@cache
+def mathematics() -> str:
+    """The C library's functions, each with a digest of its answers: `"acos:3f0a acosh:..."`."""
+    with _connection() as connection:
+        return " ".join(f"{name}:{_answers(connection, name, hard)}" for name, hard in _hard())
+
+
+def _hard() -> Iterator[tuple[str, list[int]]]:
+    for line in _HARD.strip().splitlines():
+        name, *arguments = line.split()
+        yield name, [int(argument) for argument in arguments]
+
+
+def _answers(connection: apsw.Connection, name: str, arguments: list[int]) -> str:
+    sql = f"SELECT {_ARGUMENTS.get(name, f'{name}(? / 1024.0)')}"
+    try:
+        found = [_only(connection, sql, argument) for argument in arguments]
+    except apsw.SQLError:
+        return "none"  # built without it; Django has its own then
+    return _digest(struct.pack(f"<{len(found)}d", *found))
+
+
+@cache
+def build() -> str:
+    """Return the parts of SQLite's build and configuration that may affect results or plans, as sorted words."""
+    with _connection() as connection:
+        options = (option for (option,) in connection.execute("PRAGMA compile_options"))
+        found = {option for option in options if _affects_results(option.partition("=")[0])}
+        # Whoever embeds SQLite can forbid these scans for the whole process, and nothing but a plan tells of it.
+        connection.execute("CREATE TABLE t(a, b); CREATE INDEX i ON t(a)")
+        ((*_, plan),) = connection.execute("EXPLAIN QUERY PLAN SELECT a FROM t")
+        found.add(f"COVERING_INDEX_SCAN={int('INDEX' in plan)}")
+        found.add(f"NUMBERS={_numbers(connection)}")
+    return " ".join(sorted(found))
+
+
+def _affects_results(option: str) -> bool:
+    omitted = option.removeprefix("OMIT_")
+    return option in _COMPILED.split() or (omitted != option and omitted not in _OMITTED.split())
+
+
+def _numbers(connection: apsw.Connection) -> str:
+    """Return a digest of how numbers are read, printed and added up, which depends on SQLite's compiler."""
+    drawn = hashlib.shake_256(b"numbers").digest(8 * 200)
+    answers = [str(connection.execute(f"SELECT {_PRINTED}", (number,)).fetchall()) for number in _doubles(drawn)]
+    rows = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 300)"
+    answers.append(str(connection.execute(f"{rows} SELECT sum(0.1 * i), avg(1.0 / i) FROM n").fetchall()))
+    return _digest("".join(answers).encode())
+
+
+def _doubles(drawn: bytes) -> Iterator[float]:
+    """Numbers of all magnitudes, and as many of those that people have."""
+    for whole, real in zip(struct.iter_unpack("<q", drawn), struct.iter_unpack("<d", drawn), strict=True):
+        yield real[0]
+        yield whole[0] % 10**9 / 1000
+
+
+def settings(registrars: Iterable[Registrar]) -> str:
+    """How a connection takes statements, in sorted words.
+
+    That is the build's default, unless ``registrars`` say otherwise: they can run a PRAGMA beside what they register.
+    """
+    with _connection(registrars) as connection:
+        found = [f"{name}={connection.config(getattr(apsw, f'SQLITE_DBCONFIG_{name}'), -1)}" for name in _SETTINGS]
+        found += [f"{name}={connection.pragma(name)}" for name in _PRAGMAS]
+        like = _only(connection, "SELECT 'a' NOT LIKE 'A'")
+        found.append(f"case_sensitive_like={like}")
+    return " ".join(sorted(found))
+
+
+def limits(registrars: Iterable[Registrar]) -> str:
+    """The limits of a connection, in sorted words; what is beyond one fails (https://sqlite.org/limits.html)."""
+    prefix = "SQLITE_LIMIT_"
+    names = {name.removeprefix(prefix) for name in dir(apsw) if name.startswith(prefix)} - _NO_LIMITS_OF_STATEMENTS
+    with _connection(registrars) as connection:
+        return " ".join(f"{name}={connection.limit(getattr(apsw, prefix + name))}" for name in sorted(names))
+
+
+def extensions_of(registrars: Iterable[Registrar]) -> list[Extension]:
+    """Return the extensions that the registrars load. Raises OperationalError if one cannot be loaded."""
+    with forking.opening, closing(UnhookedConnection(":memory:")) as connection:
+        return register(connection, registrars)[0].extensions
+
+
+def local_time() -> str:
+    """A digest of how far `'localtime'` is from UTC in each week of 1970 to 2037.
+
+    Not the name of the time zone: two names may be of one, and where its data are missing, each name means UTC.
+    """
+    weeks = "WITH RECURSIVE n(t) AS (SELECT 0 UNION ALL SELECT t + 604800 FROM n WHERE t < 2145916800)"
+    with _connection() as connection:
+        offsets = _only(
+            connection, f"{weeks} SELECT group_concat(strftime('%s', t, 'unixepoch', 'localtime') - t) FROM n"
+        )
+    return _digest(str(offsets).encode())
+
+
+DEFINITIONS_KEPT: Final = 16_384
+"""How many definitions are remembered. Each change of the schema goes through all, so they must fit together."""
+
+
+def c_functions_of_schema(connection: apsw.Connection) -> frozenset[str]:
+    """Return what the schema leaves to the C library: names as in :func:`mathematics`, and :data:`LOCAL_TIME`.
+
+    It looks at columns, defaults, constraints, indexes, triggers and views.
+    """
+    rows: Any = connection.execute("SELECT sql FROM sqlite_schema WHERE sql IS NOT NULL").fetchall()
+    return frozenset(name for (sql,) in rows for name in _c_functions_of_definition(sql))
+
+
+@lru_cache(maxsize=DEFINITIONS_KEPT)
+def _c_functions_of_definition(sql: str) -> frozenset[str]:
+    return c_functions_of_statement(sql, ())
+
+
+def c_functions_of_statement(sql: str, parameters: Parameters) -> frozenset[str]:
+    """Return the C library functions that a statement depends on.
+
+    A very long statement has many rows of one kind, so only its two ends are searched.
+    """
+    found = _calls(sql if len(sql) <= LONGEST_KEPT else sql[: LONGEST_KEPT // 2] + sql[-LONGEST_KEPT // 2 :])
+    if _DATE not in found:
+        return found
+    values = parameters.values() if isinstance(parameters, Mapping) else parameters or ()
+    asks = any(isinstance(value, str) and value.lower() in _LOCAL_TIME for value in values)
+    return found - {_DATE} | ({LOCAL_TIME} if asks else frozenset())
+
+
+_DATE: Final = "date"
+_FUNCTIONS: Final = {
+    **{name: name for name, _ in _hard()},
+    **_SAME,
+    **dict.fromkeys(["date", "datetime", "julianday", "strftime", "time", "unixepoch"], _DATE),
+}
+_WRITTEN: Final = [f"{name}{space}(" for name in _FUNCTIONS for space in ("", " ")]
+
+
+@lru_cache(maxsize=2048)
+def _calls(sql: str) -> frozenset[str]:
+    """Which of these functions a text calls, :data:`_DATE` standing for those to which parameters may say how."""
+    folded = sql.lower()
+    if not any(call in folded for call in _WRITTEN):  # nearly always, and much quicker than what follows
+        return frozenset()
+    found = set()
+    cut = [Token("other", ""), *tokens(sql), Token("other", "")]
+    for before, token, following in zip(cut, cut[1:], cut[2:], strict=False):
+        name = token.name.lower()
+        if token.kind == "string":
+            if name in _LOCAL_TIME and before.text == "," and _DATE in found:
+                found.add(LOCAL_TIME)
+        elif name in _FUNCTIONS and following.text == "(" and before.text.upper() not in _BEFORE_TABLES:
+            found.add(_FUNCTIONS[name])
+    return frozenset(found)
+
+
+@contextmanager
+def _connection(registrars: Iterable[Registrar] = ()) -> Iterator[apsw.Connection]:
+    with forking.opening, closing(UnhookedConnection(":memory:")) as connection:
+        register(connection, registrars)
+        yield connection
+
+
+def _digest(answers: bytes) -> str:
+    return hashlib.sha256(answers).hexdigest()[:8]
+
+
+def _only(connection: apsw.Connection, sql: str, *parameters: Any) -> Any:
+    ((found,),) = connection.execute(sql, parameters).fetchall()
+    return found

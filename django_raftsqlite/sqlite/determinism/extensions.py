@@ -1,0 +1,172 @@
+"""Loads SQLite extensions, and finds out what each of them registers."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from contextlib import closing
+from dataclasses import dataclass
+from functools import lru_cache, partial
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import apsw
+
+from ...common.unhooked import UnhookedConnection
+from ...exceptions import OperationalError
+from .. import forking
+from ..text import statements, tokens
+from .names import Names, Registration, collation, impure, module, names_of, registrations, without_kind
+
+_SUFFIXES: Final = (".so", ".dylib")
+"""What SQLite appends to the path of an extension that it does not find."""
+
+
+class Library(NamedTuple):
+    """An extension's file and entry point, as :meth:`sqlite3.Connection.load_extension` takes them."""
+
+    path: str
+    entrypoint: str | None
+
+    @property
+    def name(self) -> str:
+        """The name of the file without its suffixes."""
+        return Path(self.path).name.partition(".")[0]
+
+    def is_same(self, other: Library) -> bool:
+        """Return whether two spellings stand for one extension."""
+        return self.entrypoint == other.entrypoint and self._file() == other._file()
+
+    def _file(self) -> str:
+        paths = (self.path + suffix for suffix in ("", *_SUFFIXES))
+        return next((os.path.realpath(path) for path in paths if Path(path).is_file()), self.path)
+
+    def load(self, connection: apsw.Connection) -> frozenset[Registration]:
+        """Load the extension, and return what it has added or replaced. Raises apsw.Error."""
+        before = registrations(connection)
+        connection.load_extension(self.path, self.entrypoint)
+        return (registrations(connection) - before) | _registered_alone(self)
+
+
+@lru_cache(maxsize=64)
+def _registered_alone(library: Library) -> frozenset[Registration]:
+    """Return what an extension registers on an empty connection.
+
+    SQLite's lists look the same after an extension has replaced a collation, or one of Django's functions. An empty
+    connection has none of Django's, and its collations are stand-ins that note whether they are still called.
+    """
+    collations, called = {"binary", "nocase", "rtrim"}, set()
+
+    def stand_in(name: str, _left: str, _right: str) -> int:
+        called.add(name)
+        return 0
+
+    with forking.opening, closing(UnhookedConnection(":memory:")) as empty:
+        for name in collations:
+            empty.create_collation(name, partial(stand_in, name))
+        before = registrations(empty)
+        empty.enable_load_extension(True)
+        try:
+            empty.load_extension(library.path, library.entrypoint)
+        except apsw.Error:  # it needs another extension, or tables
+            return frozenset()
+        for name in collations:
+            empty.execute(f"SELECT 'a' < 'b' COLLATE {name}").fetchall()
+        return (registrations(empty) - before) | {Registration(collation(name)) for name in collations - called}
+
+
+class SetupResult(NamedTuple):
+    """What a statement of an extension's setup returned."""
+
+    columns: tuple[tuple[str, str], ...]
+    rows: list[Any]
+
+
+@dataclass(frozen=True, slots=True)
+class Extension:
+    """An extension that every connection of a node has.
+
+    ``names`` are all that it has registered, its ``setup`` included, which has the result of each statement by
+    :func:`wording`. ``impure`` functions may register more. ``direct_only`` ones are declared to have side effects
+    (https://sqlite.org/c3ref/c_deterministic.html). With ``writes``, a write may use its functions and collations.
+    """
+
+    library: Library
+    version: str | None
+    writes: bool
+    names: Names
+    impure: Names
+    direct_only: Names
+    setup: dict[str, SetupResult]
+
+    @property
+    def unwritable(self) -> Names:
+        """The names that no write may use. A module keeps state of its own, which replay cannot compare."""
+        modules = {name for name in self.names if name == module(without_kind(name))}
+        return self.direct_only | modules if self.writes else self.names
+
+    @property
+    def description(self) -> str:
+        """One word that is equal on members with the same extension: its name, its version, and a digest."""
+        digest = hashlib.sha256("\n".join([*sorted(self.names), *self.setup]).encode()).hexdigest()[:8]
+        return "_".join(f"{self.library.name}={self.version or ''}+{digest}".split())
+
+
+def wording(sql: str) -> str:
+    """Return a statement without what cannot change its meaning: spacing, comments, case and the semicolon."""
+    return " ".join(
+        each.text.lower() if each.kind == "word" else each.text for each in tokens(sql) if each.text != ";"
+    )
+
+
+def install(
+    connection: apsw.Connection, library: Library, *, version: str | None, writes: bool, setup: str
+) -> Extension:
+    """Load an extension for a registrar, and run its setup. Raises OperationalError."""
+    where = f'OPTIONS["functions"] loads the extension {library.path}'
+    if writes and not version:
+        raise OperationalError(
+            f'{where} with writes=True: add its version, such as version="1.2", for members to compare'
+        )
+    before = registrations(connection)
+    # Only the C interface: SQL's load_extension() stays off.
+    connection.config(apsw.SQLITE_DBCONFIG_ENABLE_LOAD_EXTENSION, 1)
+    try:
+        found = library.load(connection)
+    except apsw.Error as error:
+        raise OperationalError(f"{where}, which fails: {error}") from error
+    finally:
+        connection.config(apsw.SQLITE_DBCONFIG_ENABLE_LOAD_EXTENSION, 0)
+    results = {}
+    for sql in statements(setup):
+        try:
+            results[wording(sql)] = _set_up(connection, sql)
+        except apsw.Error as error:
+            raise OperationalError(f"{where}, whose setup {sql!r} fails: {error}") from error
+    if results:
+        found |= registrations(connection) - before
+    replaced = names_of(found) & names_of(before)
+    if replaced and not writes:
+        raise OperationalError(
+            f"{where}, which replaces {', '.join(sorted(replaced))}. Writes depend on that, so pass writes=True and "
+            "a version. If the database has data, follow the steps in docs/functions.md"
+        )
+    direct_only = names_of(each for each in found if each.flags & apsw.SQLITE_DIRECTONLY)
+    return Extension(library, version, writes, names_of(found), impure(found), direct_only, results)
+
+
+def _set_up(connection: apsw.Connection, sql: str) -> SetupResult:
+    """Run one statement of a setup. Raises apsw.Error, also for a write, which would bypass the log."""
+    columns: tuple[tuple[str, str], ...] = ()
+
+    def reads_only(cursor: apsw.Cursor, _sql: str, _bindings: object) -> bool:
+        nonlocal columns
+        if not cursor.is_readonly:
+            raise apsw.SQLError("a setup may not write; create tables in a migration")
+        columns = cursor.get_description()
+        return True
+
+    cursor = connection.cursor()
+    cursor.exec_trace = reads_only
+    rows = cursor.execute(sql).fetchall()
+    return SetupResult(columns, rows)

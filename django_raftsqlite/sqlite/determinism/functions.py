@@ -1,0 +1,418 @@
+"""The SQL functions and collations of every connection, and our own in place of those that don't repeat."""
+
+from __future__ import annotations
+
+import os
+import sys
+import uuid
+import weakref
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+import apsw
+
+from ...exceptions import OperationalError
+from ..entry import Counts
+from . import clock
+from .extensions import Extension, Library, SetupResult, install
+from .names import Names, registrations, scan, without_kind
+from .patterns import APPLY_TIMEOUT_SECONDS, TIMEOUT_SECONDS, limited
+
+Registrar = Callable[["FunctionRegistry"], None]
+
+COLLATION: Final = -2
+"""What a collation has in place of a function's number of arguments."""
+
+_MAX_INTEGER = (1 << 63) - 1
+_MAX_LENGTH = 1_000_000_000  # SQLITE_MAX_LENGTH
+_OURS = frozenset({"rand", "uuidv4", "uuidv7"})
+_TOO_BIG = apsw.zeroblob(_MAX_LENGTH + 1)
+"""What SQLite refuses on its own, as it does any value above its limit: "string or blob too big"."""
+
+
+class FunctionRegistry:
+    """A connection as registrars see it: :mod:`sqlite3`'s signatures, over APSW.
+
+    ``names`` are the (name, number of arguments) registered by registrars, names in lower case; collations have
+    -2 for the number. Every node must have the same set. ``extensions`` are those that registrars have loaded. Of
+    their names (see :mod:`.names`), the ``impure`` functions may register more, the ``direct_only`` ones have side
+    effects, and no write may use the ``unwritable`` ones. Changed only while a connection is being opened, by the
+    thread that opens it.
+    """
+
+    def __init__(self, connection: apsw.Connection) -> None:
+        self._connection = connection
+        self._names: dict[tuple[str, int], Callable[..., Any] | None] = {}
+        self.extensions: list[Extension] = []
+        self.impure: Names = frozenset()
+        self.direct_only: Names = frozenset()
+        self.unwritable: Names = frozenset()
+
+    @property
+    def names(self) -> frozenset[tuple[str, int]]:
+        return frozenset(self._names)
+
+    @property
+    def foreign(self) -> frozenset[str]:
+        """The names under which somebody else than Django registered something."""
+        loaded = frozenset(without_kind(name) for extension in self.extensions for name in extension.names)
+        return loaded.union(
+            name for (name, _), registered in self._names.items() if name not in _OURS and not _is_djangos(registered)
+        )
+
+    def create_function(
+        self, name: str, narg: int, func: Callable[..., Any] | None, *, deterministic: bool = False
+    ) -> None:
+        """As :meth:`sqlite3.Connection.create_function`; None removes it."""
+        self._connection.create_scalar_function(name, func, narg, deterministic=deterministic)
+        self._names[name.lower(), narg] = func
+
+    def create_aggregate(self, name: str, n_arg: int, aggregate_class: Callable[[], Any] | None) -> None:
+        """As :meth:`sqlite3.Connection.create_aggregate`: a class with ``step`` and ``finalize``."""
+        factory = None if aggregate_class is None else _aggregate_factory(aggregate_class)
+        self._connection.create_aggregate_function(name, factory, n_arg)
+        self._names[name.lower(), n_arg] = aggregate_class
+
+    def create_window_function(
+        self, name: str, num_params: int, aggregate_class: Callable[[], Any] | None, /
+    ) -> None:
+        """As :meth:`sqlite3.Connection.create_window_function`: ``step``, ``inverse``, ``value``, ``finalize``."""
+        factory = None if aggregate_class is None else _window_factory(aggregate_class)
+        self._connection.create_window_function(name, factory, num_params)
+        self._names[name.lower(), num_params] = aggregate_class
+
+    def create_collation(self, name: str, callable: Callable[[str, str], int] | None, /) -> None:
+        """As :meth:`sqlite3.Connection.create_collation`; None removes it."""
+        self._connection.create_collation(name, callable)
+        self._names[name.lower(), COLLATION] = callable
+
+    def enable_load_extension(self, enabled: bool, /) -> None:
+        """Do nothing: :meth:`load_extension` always works, and SQL's `load_extension()` never does."""
+
+    def load_extension(
+        self,
+        path: str | os.PathLike[str],
+        /,
+        *,
+        entrypoint: str | None = None,
+        setup: str = "",
+        version: str | None = None,
+        writes: bool = False,
+    ) -> None:
+        """Load an extension, as :meth:`sqlite3.Connection.load_extension` does. Raises OperationalError.
+
+        ``setup``
+            SQL that runs after loading, such as ``"SELECT icu_load_collation('de', 'german')"``. It may not write.
+        ``version``
+            Any text that changes whenever the extension's results may. Members compare it.
+        ``writes``
+            Whether writes and the schema may use the extension's functions and collations, which must then give the
+            same results on every machine. It requires a ``version``, and members that differ refuse each other.
+        """
+        library = Library(os.fspath(path), entrypoint)
+        extension = install(self._connection, library, version=version, writes=writes, setup=setup)
+        self.extensions.append(extension)
+        self.impure |= extension.impure
+        self.direct_only |= extension.direct_only
+        self.unwritable |= extension.unwritable
+        for name, narg in self._names:
+            if f"{name}()" in extension.names and name not in _OURS:
+                self._names[name, narg] = None  # so that register() does not put Django's function back
+
+    def has_loaded(self, library: Library) -> bool:
+        """Return whether a registrar has loaded this extension."""
+        return any(library.is_same(each.library) for each in self.extensions)
+
+    def setup_result(self, wording: str) -> SetupResult | None:
+        """Return the result of a statement if it is part of an extension's setup."""
+        return next((each.setup[wording] for each in self.extensions if wording in each.setup), None)
+
+    def execute(self, sql: str, parameters: Any = None) -> apsw.Cursor:
+        """Run a statement, for registrars that ask what the library can do.
+
+        Raises OperationalError if it registers something through an extension, since members could not compare that.
+        """
+        before = registrations(self._connection) if self.may_register(sql) else None
+        cursor = self._connection.execute(sql, parameters)
+        if before is not None and registrations(self._connection) != before:
+            cursor.close(True)
+            raise OperationalError(
+                f'OPTIONS["functions"] sets up an extension with execute({sql!r}): pass that SQL to '
+                "load_extension(..., setup=...) instead, so that members can compare it"
+            )
+        return cursor
+
+    def may_register(self, sql: str) -> bool:
+        """Return whether a statement calls a function of an extension that may register something."""
+        return bool(self.impure) and not self.impure.isdisjoint(scan(sql).names)
+
+    def registered(self, name: str, narg: int) -> Callable[..., Any] | None:
+        """Return what a registrar registered under this name, if anything."""
+        return self._names.get((name.lower(), narg))
+
+
+COUNTING = frozenset({"last_insert_rowid", "changes", "total_changes"})
+"""SQL functions that tell of earlier statements of the same connection."""
+
+_NO_ROW = -(1 << 63)
+"""A rowid that no row has, unless its author insists."""
+
+
+class StatementCounters:
+    """The results of the functions :data:`COUNTING` on one connection.
+
+    They must not depend on what ran before on this connection, which differs between nodes (restarts) and between
+    scratch and apply. So a transaction begins with all of them at 0 (:meth:`restart`), and a statement that asks for
+    them brings the counts of its author's own connection (:meth:`continue_from`). `changes()` and `total_changes()` are
+    functions of ours; `last_insert_rowid()` is SQLite's, which can be set.
+    """
+
+    def __init__(self, connection: apsw.Connection) -> None:
+        # Weak: the connection holds this object through the function, and would never be collected.
+        self._connection = weakref.ref(connection)
+        self._start = self._began = 0
+        self._nothing: int | None = None
+        self._changes_baseline: tuple[int, int] | None = (
+            None  # what SQLite says of changes() before any, and what it stands for
+        )
+
+    def restart(self, *, marked: bool = False) -> None:
+        """A transaction begins: all are 0.
+
+        ``marked``: not `last_insert_rowid()`, so that :meth:`inserted` can tell whether there was a row. From
+        :data:`~..entry.COUNTS_SINCE` on nobody sees it.
+        """
+        connection = self._connection()
+        assert connection is not None
+        self._nothing = _NO_ROW if marked else None
+        connection.set_last_insert_rowid(self._nothing or 0)
+        _forget_changes(connection)
+        self._start = self._began = connection.total_changes()
+
+    def written(self) -> int:
+        """Rows changed since :meth:`restart`, those of triggers and foreign key actions too."""
+        connection = self._connection()
+        assert connection is not None
+        return connection.total_changes() - self._began
+
+    def continue_from(self, counts: Counts) -> None:
+        """Until :meth:`end_statement` is called, a statement sees these, and what it changes itself."""
+        connection = self._connection()
+        assert connection is not None
+        connection.set_last_insert_rowid(counts.rowid)
+        self._changes_baseline = (connection.changes(), counts.changes)
+        self._start = connection.total_changes() - counts.total
+
+    def end_statement(self) -> None:
+        """The statement is over."""
+        self._changes_baseline = None
+
+    def inserted(self) -> int | None:
+        """The rowid of the last row that was inserted, if there was one."""
+        connection = self._connection()
+        assert connection is not None
+        rowid = connection.last_insert_rowid()
+        return None if rowid == self._nothing else rowid
+
+    def changes(self) -> int:
+        """`changes()`: what the last statement that is over changed, also within a trigger."""
+        connection = self._connection()
+        assert connection is not None
+        now = connection.changes()
+        return (
+            self._changes_baseline[1]
+            if self._changes_baseline is not None and self._changes_baseline[0] == now
+            else now
+        )
+
+    @contextmanager
+    def uncounted(self) -> Iterator[None]:
+        """Do not count what is written in this block; `changes()` is 0 after it."""
+        connection = self._connection()
+        assert connection is not None
+        before, rowid = connection.total_changes(), connection.last_insert_rowid()
+        yield
+        self._start += connection.total_changes() - before
+        self._began += connection.total_changes() - before
+        connection.set_last_insert_rowid(rowid)
+        _forget_changes(connection)
+
+    def total_changes(self) -> int:
+        """`total_changes()`: since :meth:`restart`, or with what :meth:`continue_from` was told."""
+        connection = self._connection()
+        assert connection is not None
+        return connection.total_changes() - self._start
+
+
+def register(
+    connection: apsw.Connection, registrars: Iterable[Registrar], *, applies: bool = False
+) -> tuple[FunctionRegistry, StatementCounters]:
+    """Run the registrars, then put our own functions over those whose answer would differ between nodes, or not come.
+
+    By name, since SQLite's own ones read the process's random pool, which no entry could carry. ``applies``: this is
+    the apply connection.
+    """
+    registry = FunctionRegistry(connection)
+    for registrar in registrars:
+        registrar(registry)
+    counters = StatementCounters(connection)
+
+    def scalar(name: str, function: Callable[..., Any], narg: int) -> None:
+        connection.create_scalar_function(name, function, narg)
+
+    scalar("random", _random, 0)
+    scalar("randomblob", _randomblob, 1)
+    scalar("changes", counters.changes, 0)
+    scalar("total_changes", counters.total_changes, 0)
+    scalar("raftsqlite_time", _log_time(connection), 0)
+    if registry.registered("RAND", 0):
+        scalar("RAND", _rand, 0)
+    for name, version in (("UUIDV4", 4), ("UUIDV7", 7)):
+        original = registry.registered(name, 0)
+        if original is not None:
+            scalar(name, _uuid_function(version, dashes="-" in str(original())), 0)
+    search = registry.registered("regexp", 2)
+    if search is not None and _is_djangos(search):
+        regexp: Callable[..., Any] = limited(search, APPLY_TIMEOUT_SECONDS if applies else TIMEOUT_SECONDS)
+        connection.create_scalar_function("regexp", regexp, 2, deterministic=True)
+    for name, narg, bounded in _BOUNDED:
+        original = registry.registered(name, narg)
+        if original is not None:
+            connection.create_scalar_function(name, bounded(original), narg, deterministic=True)
+    return registry, counters
+
+
+def _log_time(connection: apsw.Connection) -> Callable[[], int]:
+    """`raftsqlite_time()`: the log time of the entry that is applied, in ms since the group began."""
+    reference = weakref.ref(connection)
+
+    def log_time() -> int:
+        time: int | None = getattr(reference(), "log_time", None)
+        if time is None:
+            raise apsw.SQLError(
+                "raftsqlite_time() is known only to a write outside of a transaction that needs no trial, since it is"
+                " the time of the log entry"
+            )
+        return time
+
+    return log_time
+
+
+def _is_djangos(function: object) -> bool:
+    return str(getattr(function, "__module__", "")).startswith("django.db.")
+
+
+def _forget_changes(connection: apsw.Connection) -> None:
+    if connection.changes():
+        # Only a completed INSERT, UPDATE or DELETE sets changes(); this one touches no row.
+        connection.execute("DELETE FROM _raftsqlite_state WHERE 0")
+
+
+def _random() -> int:
+    # SQLite's never gives the lowest 64-bit integer, so that abs(random()) cannot overflow.
+    value = clock.generator().getrandbits(64) - (1 << 63)
+    return value if value >= 0 else -(value & _MAX_INTEGER)
+
+
+def _randomblob(size: Any) -> bytes:
+    # "If N is less than 1 then a 1-byte random blob is returned" (https://sqlite.org/lang_corefunc.html).
+    try:
+        wanted = int(size or 0)
+    except (ValueError, OverflowError):
+        wanted = 0  # as sqlite3_value_int64() reads what is not a number
+    if wanted > _MAX_LENGTH:
+        raise apsw.TooBigError("string or blob too big")
+    return clock.generator().randbytes(max(1, wanted))
+
+
+def _rand() -> float:
+    return clock.generator().random()
+
+
+def _uuid_function(version: int, *, dashes: bool) -> Callable[[], str]:
+    """A UUID drawn from the statement's clock and seed, written as the registrar's own function writes it."""
+
+    def make() -> str:
+        draw = clock.generator()
+        if version == 4:
+            value = draw.getrandbits(128)
+        else:  # RFC 9562, section 5.7: 48 bits of milliseconds, then random bits
+            value = (clock.now_ms() & ((1 << 48) - 1)) << 80 | draw.getrandbits(80)
+        value = value & ~(0xF << 76) | version << 76
+        value = value & ~(0x3 << 62) | 0x2 << 62
+        made = uuid.UUID(int=value)
+        return str(made) if dashes else made.hex
+
+    return make
+
+
+# Django's functions that make long texts give what they always gave. But a text above SQLite's limit is not made: how
+# much memory a machine has must not decide what becomes of a statement.
+
+
+def _repeat(original: Callable[..., Any]) -> Callable[..., Any]:
+    def repeat(text: Any, count: Any) -> Any:
+        repeatable = isinstance(text, str) and isinstance(count, int) and _fits(text, count)
+        if repeatable and len(text.encode(errors="surrogatepass")) * count > _MAX_LENGTH:
+            return _TOO_BIG
+        return original(text, count)
+
+    return repeat
+
+
+def _lpad(original: Callable[..., Any]) -> Callable[..., Any]:
+    return _padding(original, lambda text, padding: padding + text)
+
+
+def _rpad(original: Callable[..., Any]) -> Callable[..., Any]:
+    return _padding(original, lambda text, padding: text + padding)
+
+
+def _padding(original: Callable[..., Any], join: Callable[[str, str], str]) -> Callable[..., Any]:
+    def pad(text: Any, length: Any, fill: Any) -> Any:
+        if not (isinstance(text, str) and isinstance(length, int) and isinstance(fill, str)):
+            return original(text, length, fill)
+        missing = length - len(text)
+        if missing <= 0 or not fill or not _fits(fill, length):
+            return original(text, length, fill)
+        if length > _MAX_LENGTH:
+            return _TOO_BIG
+        return join(text, (fill * -(-missing // len(fill)))[:missing])
+
+    return pad
+
+
+def _fits(text: str, count: int) -> bool:
+    """Whether Python tries to repeat the text so often. If not, its OverflowError is the same everywhere."""
+    return len(text) * count <= sys.maxsize
+
+
+_BOUNDED: Final = (("REPEAT", 2, _repeat), ("LPAD", 3, _lpad), ("RPAD", 3, _rpad))
+
+
+def _aggregate_factory(aggregate_class: Callable[[], Any]) -> Callable[[], Any]:
+    # As on sqlite3, the class is made at the first row, and an aggregate of no rows is NULL: finalize() is not asked.
+    def step(context: list[Any], *values: Any) -> None:
+        if not context:
+            context.append(aggregate_class())
+        context[0].step(*values)
+
+    def final(context: list[Any]) -> Any:
+        return context[0].finalize() if context else None
+
+    return lambda: ([], step, final)
+
+
+def _window_factory(aggregate_class: Callable[[], Any]) -> Callable[[], Any]:
+    def factory() -> Any:
+        aggregate = aggregate_class()
+        return (
+            aggregate,
+            lambda context, *values: context.step(*values),
+            lambda context: context.finalize(),
+            lambda context: context.value(),
+            lambda context, *values: context.inverse(*values),
+        )
+
+    return factory

@@ -1,0 +1,182 @@
+"""Finds the functions, collations and modules that a connection has, and those that a statement or a schema uses.
+
+The three kinds have separate namespaces in SQLite, so a name is written with its kind, the way messages show it:
+``"lower()"``, ``"COLLATE nocase"``, ``"module vec0"``.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from functools import lru_cache
+from itertools import chain
+from typing import Any, Final, NamedTuple
+
+import apsw
+
+from ..text import LONGEST_KEPT, Token, quoted, tokens
+
+Names = frozenset[str]
+
+_LAZY_MODULE: Final = re.compile(r"pragma_\w+|jsonb?_(each|tree)|bytecode|carray|dbstat|sqlite_\w+|tables_used")
+"""SQLite's own modules that it may list only after their first use."""
+
+_OPERATORS: Final = frozenset(
+    {"like", "glob", "regexp", "match", "current_date", "current_time", "current_timestamp"}
+)
+"""Keywords that call the function of the same name (https://sqlite.org/lang_expr.html)."""
+_BEFORE_TABLE: Final = frozenset({"exists", "from", "in", "into", "join", "references", "table", "update", "using"})
+_BEFORE_COLUMN_LIST: Final = frozenset({"exists", "into", "references", "table", "view"})
+_ACTION: Final = re.compile(r"\b(CASCADE|SET\s+(NULL|DEFAULT))\b", re.IGNORECASE)
+_EDGE: Final = Token("other", ";")
+
+
+def function(name: str) -> str:
+    """Return the name of a function, with its kind."""
+    return f"{name.lower()}()"
+
+
+def collation(name: str) -> str:
+    """Return the name of a collation, with its kind."""
+    return f"COLLATE {name.lower()}"
+
+
+def module(name: str) -> str:
+    """Return the name of a virtual table's module, with its kind."""
+    return f"module {name.lower()}"
+
+
+def without_kind(name: str) -> str:
+    """Return a name as SQL spells it."""
+    return name.removesuffix("()") if name.endswith("()") else name.partition(" ")[2]
+
+
+class Registration(NamedTuple):
+    """One thing that is registered on a connection. Only a function has ``flags``, and several ``variant``s."""
+
+    name: str
+    flags: int = apsw.SQLITE_DETERMINISTIC
+    variant: tuple[Any, ...] = ()
+
+
+def registrations(connection: apsw.Connection) -> frozenset[Registration]:
+    """Return all that is registered on a connection, including what SQLite brings."""
+    functions, collations, modules = (
+        connection.execute(f"PRAGMA {kind}_list").fetchall() for kind in ("function", "collation", "module")
+    )
+    rows: Any = functions
+    return frozenset(
+        chain(
+            (Registration(function(name), flags, tuple(variant)) for name, *variant, flags in rows),
+            (Registration(collation(str(name))) for _, name in collations if _has_collation(connection, str(name))),
+            (Registration(module(str(name))) for (name,) in modules if not _LAZY_MODULE.fullmatch(str(name))),
+        )
+    )
+
+
+def _has_collation(connection: apsw.Connection, name: str) -> bool:
+    """Return whether a collation is registered. SQLite also lists one that the schema merely names."""
+    try:
+        connection.execute(f"EXPLAIN SELECT 'a' < 'b' COLLATE {quoted(name)}").fetchall()
+    except apsw.SQLError:
+        return False
+    return True
+
+
+def names_of(found: Iterable[Registration]) -> Names:
+    """Return the names of registrations."""
+    return frozenset(each.name for each in found)
+
+
+def impure(found: Iterable[Registration]) -> Names:
+    """Return the functions that are not declared deterministic. A call of one may register something."""
+    return names_of(each for each in found if not each.flags & apsw.SQLITE_DETERMINISTIC)
+
+
+class Text(NamedTuple):
+    """What SQL text may use: the ``names`` with their kinds, and ``words``, among which are its tables and views."""
+
+    names: Names
+    words: frozenset[str]
+
+
+def scan(sql: str) -> Text:
+    """Return what a statement or a definition may use. Nothing is missed, but not every name found exists."""
+    return _kept_scan(sql) if len(sql) <= LONGEST_KEPT else _scan(sql)
+
+
+def _scan(sql: str) -> Text:
+    names, words = {collation("binary")}, set()  # the default collation needs no mention
+    before = token = _EDGE
+    for following in chain(tokens(sql), [_EDGE]):
+        name, previous = token.name.lower(), before.text.lower()
+        if previous == "collate":
+            names.add(collation(name))
+        elif token.text == ">" and previous == "-":
+            names.add(function("->>" if following.text == ">" else "->"))
+        elif token.kind in {"word", "quoted"} or (token.kind == "string" and previous in _BEFORE_TABLE):
+            words.add(name)
+            called = following.text == "(" and previous not in _BEFORE_COLUMN_LIST
+            if called or (token.kind == "word" and name in _OPERATORS):
+                names.add(function(name))
+            if called or previous in _BEFORE_TABLE or (previous in {",", "."} and token.kind == "word"):
+                names.add(module(name))
+        before, token = token, following
+    return Text(frozenset(names), frozenset(words))
+
+
+_kept_scan = lru_cache(maxsize=1024)(_scan)
+
+
+@dataclass(frozen=True, slots=True)
+class SchemaUses:
+    """Which of certain names the schema uses on behalf of a statement, by the table or view that the statement names.
+
+    ``reading`` has those of views and of columns. ``writing`` has those of indexes, triggers and foreign key actions
+    as well. ``indexed`` has those by which a table's indexes may be ordered.
+    """
+
+    reading: Mapping[str, Names]
+    writing: Mapping[str, Names]
+    indexed: Mapping[str, Names]
+
+
+def schema_uses(connection: apsw.Connection, wanted: Names) -> SchemaUses:
+    """Return where the schema uses the ``wanted`` names, judging by the text of its definitions."""
+    rows: Any = connection.execute("SELECT type, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL").fetchall()
+    reading, writing, indexed, viewed, written = (defaultdict[str, set[str]](set) for _ in range(5))
+    tables = {stored.lower() for _, stored, _ in rows}
+    for kind, stored, sql in rows:
+        table, text = stored.lower(), scan(sql)
+        used = text.names & wanted
+        writing[table] |= used
+        if kind == "index":
+            indexed[table] |= used
+        elif kind == "table":
+            reading[table] |= used
+            indexed[table] |= {name for name in used if name == collation(without_kind(name))}
+            for parent in text.words & tables if _ACTION.search(sql) else ():
+                written[parent].add(table)
+        else:
+            written[table] |= text.words
+            if kind == "view":
+                reading[table] |= used
+                viewed[table] |= text.words
+    return SchemaUses(_spread(reading, viewed), _spread(writing, written), _spread(indexed, viewed))
+
+
+def _spread(uses: Mapping[str, set[str]], reaches: Mapping[str, set[str]]) -> dict[str, Names]:
+    """Return each table's uses together with those of all tables that it reaches, directly or not."""
+    found = {table: frozenset(names) for table, names in uses.items() if names}
+    while True:
+        grown = {
+            table: names
+            for table, others in reaches.items()
+            if (names := frozenset().union(*(found[each] for each in (table, *others) if each in found)))
+            and names != found.get(table)
+        }
+        if not grown:
+            return found
+        found |= grown

@@ -1,0 +1,277 @@
+"""The write-ahead log of the database file, as it lies on disk (https://sqlite.org/fileformat2.html#walformat)."""
+
+from __future__ import annotations
+
+import logging
+import os
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from struct import Struct
+
+import apsw
+
+from ...common import files
+from ..determinism.connections import BUSY_TIMEOUT_MS, Connection
+from ..errors import Damaged, LostWrite
+
+logger = logging.getLogger("django_raftsqlite.sqlite")
+
+CHECKPOINT_PAGES = 4000
+"""16 MiB of WAL between checkpoints: every one fsyncs twice, and the same few pages are written by every entry."""
+
+_PIECE = 1024 * 1024
+
+_HEADER = Struct(">8x I 4x 8s")  # page size, salts
+_HEADER_BYTES = 32
+_FRAME = Struct(">4x I 8s")  # size of the database after a commit, otherwise 0; salts
+_FRAME_BYTES = 24
+_CHECKED_HEADER = Struct(">I 4x I 4x 8s")  # magic, page size, salts
+_SUMS = Struct(">2I")
+
+
+def was_restarted(path: Path) -> bool:
+    """Return whether the WAL was restarted without a commit since.
+
+    This happens when the first transaction after a complete checkpoint outgrows its page cache and is rolled back.
+    Only for a caller that holds SQLite's write lock.
+    """
+    # POSIX locks are on the database and its -shm: closing a descriptor of this file drops none.
+    with path.open("rb") as file:
+        header = file.read(_HEADER_BYTES)
+        if len(header) < _HEADER_BYTES:
+            return False
+        page_size, salts = _HEADER.unpack_from(header)
+        while len(frame := file.read(_FRAME_BYTES)) == _FRAME_BYTES:
+            committed, frame_salts = _FRAME.unpack_from(frame)
+            if frame_salts != salts:  # from before
+                break
+            if committed:
+                return False
+            file.seek(page_size, 1)
+    return True
+
+
+def sync(path: Path) -> None:
+    """Sync everything that was written to the WAL, so that no commit before this is ever lost. Raises OSError.
+
+    A checkpoint syncs the database before the WAL is reused, so both together are safe. A passive checkpoint alone
+    need not sync anything.
+    """
+    files.sync(path)
+    files.sync(path.parent)
+
+
+def truncate(connection: Connection, frames: int) -> None:
+    """Truncate the WAL behind so many frames. The connection holds SQLite's write lock. Raises OSError."""
+    size = _HEADER_BYTES + frames * (_FRAME_BYTES + connection.pragma("page_size"))
+    descriptor = os.open(connection.filename_wal, os.O_RDWR | os.O_CLOEXEC)
+    try:
+        if os.fstat(descriptor).st_size > size:
+            os.ftruncate(descriptor, size)
+    finally:
+        os.close(descriptor)
+
+
+def intact(path: Path, frames: int) -> bool:
+    """Whether the file still holds the first ``frames`` frames as they were written: each has a checksum of all until
+    there. Takes a second for 80 MiB."""
+    with path.open("rb") as file:
+        header = file.read(_HEADER_BYTES)
+        magic, page_size, salts = _CHECKED_HEADER.unpack_from(header)
+        order = ">" if magic & 1 else "<"
+        head, page = Struct(f"{order}2I"), Struct(f"{order}{page_size // 4}I")
+        found = _checksum(Struct(f"{order}6I").unpack_from(header), 0, 0)
+        if found != _SUMS.unpack_from(header, 24):
+            return False
+        for _ in range(frames):
+            frame = file.read(_FRAME_BYTES + page_size)
+            if len(frame) < _FRAME_BYTES + page_size or frame[8:16] != salts:
+                return False
+            found = _checksum(head.unpack_from(frame), *found)
+            found = _checksum(page.unpack_from(frame, _FRAME_BYTES), *found)
+            if found != _SUMS.unpack_from(frame, 16):
+                return False
+    return True
+
+
+def _checksum(words: tuple[int, ...], first: int, second: int) -> tuple[int, int]:
+    pairs = iter(words)
+    for one, other in zip(pairs, pairs, strict=True):
+        first = (first + one + second) & 0xFFFFFFFF
+        second = (second + other + first) & 0xFFFFFFFF
+    return first, second
+
+
+class WriteAheadLog:
+    """The WAL of the apply connection: how it gets to the disk, and back into the file.
+
+    An fsync that fails says so once. The system then takes for written what is not, so the next fsync succeeds and
+    proves nothing: a checkpoint would write pages to the file while the WAL that has them whole is not on the disk,
+    and the Raft log would be cut behind entries that a power failure takes away. So ``lost`` has the system's word on
+    it, nothing is written back, and :meth:`sync` fails, until :meth:`repair` has written all of the WAL once more.
+
+    SQLite's own automatic checkpoints throw their errors away, hence :meth:`committed`. ``written`` is called when
+    the file may have been written to. :meth:`sync` and ``size`` are for any thread, all else is for the connection's.
+    ``own_frames`` is the length at which this connection left the WAL.
+    """
+
+    def __init__(self, connection: Connection, *, durable: bool, written: Callable[[], object]) -> None:
+        self._connection = connection
+        self._database = connection.filename
+        self._path = Path(connection.filename_wal)
+        self._durable = durable
+        self._written = written
+        self._pages = 0
+        self._frame_bytes: int = _FRAME_BYTES + connection.pragma("page_size")
+        self._syncing, self._writing_back = threading.Lock(), threading.Lock()
+        self.lost: str | None = None
+        self.own_frames = self.frames()[0]
+        connection.set_wal_hook(self._count)
+        if durable:
+            # An fsync may have failed in a former process. What the system holds is right as long as the machine
+            # runs, and is written once more when it is changed, be it to the same.
+            with suppress(LostWrite):
+                self._write_again(self.frames()[0])
+
+    def _count(self, _connection: object, _schema: str, pages: int) -> int:
+        self._pages = self.own_frames = pages
+        return apsw.SQLITE_OK
+
+    def frames(self) -> tuple[int, int]:
+        """Return the number of frames in the WAL, and how many of them are checkpointed.
+
+        Both are -1 if the database is not in WAL mode.
+        """
+        return self._connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_NOOP)
+
+    @property
+    def size(self) -> int:
+        """Bytes of the file. Raises OSError."""
+        return self._path.stat().st_size
+
+    @property
+    def committed_bytes(self) -> int:
+        """How long the latest commit has made it at least."""
+        return self._pages * self._frame_bytes
+
+    @property
+    def needs_disk(self) -> bool:
+        """Whether :meth:`repair` or :meth:`committed` has work to do."""
+        return self.lost is not None or self._pages >= CHECKPOINT_PAGES
+
+    def committed(self) -> None:
+        """Write the WAL back if it has grown long; an error is reported the next time."""
+        if self._pages >= CHECKPOINT_PAGES:
+            with suppress(apsw.Error, LostWrite):
+                self.write_back()
+
+    def write_back(self) -> tuple[int, int]:
+        """A passive checkpoint: waits for nobody. How many frames the WAL has, and how many are in the file now.
+
+        Less than all, where somebody reads an older state. Raises LostWrite and apsw.Error.
+        """
+        with self.noticing():
+            return self._connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_PASSIVE)
+
+    def empty(self, keep_waiting: Callable[[], bool]) -> bool:
+        """Write all of it back and truncate it; False where its readers did not end in time.
+
+        ``keep_waiting`` is asked again and again while a reader is in the way. Raises LostWrite and apsw.Error.
+        """
+        self._connection.set_busy_handler(lambda _attempt: keep_waiting())
+        try:
+            with self.noticing():
+                self._connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_TRUNCATE)
+        except apsw.BusyError:
+            return False
+        finally:
+            self._connection.set_busy_timeout(BUSY_TIMEOUT_MS)
+        self._pages = self.own_frames = 0
+        return True
+
+    def truncate(self, frames: int) -> None:
+        """Cut the file off behind so many frames, under SQLite's write lock. Raises OSError."""
+        truncate(self._connection, frames)
+
+    @contextmanager
+    def noticing(self) -> Iterator[None]:
+        """Around whatever writes the WAL back on this connection. Raises LostWrite."""
+        with self._writing_back:
+            if self.lost is not None:
+                raise self._lost_write()
+            try:
+                yield
+            except apsw.IOError as error:
+                if getattr(error, "extendedresult", None) not in OF_FSYNC:
+                    raise
+                self.lost = str(error)
+                raise self._lost_write() from error
+            finally:
+                self._written()
+
+    def sync(self) -> None:
+        """Have on the disk what was committed before. Raises OSError, after which nothing is known."""
+        if not self._durable:
+            return
+        with self._syncing:
+            try:
+                sync(self._path)
+            except OSError as error:
+                if error.filename is None:  # else it could not be opened, which has lost nothing
+                    self.lost = self.lost or str(error)
+                raise
+        with self._writing_back:  # a checkpoint may have been told of a failure instead of this
+            if self.lost is not None:
+                raise OSError(str(self._lost_write()))
+
+    def repair(self) -> None:
+        """Write and sync the WAL again after a failed fsync. The caller must have rolled back the scratch connection.
+
+        Raises LostWrite if that fails too, and Damaged if the system's cache no longer holds what was written.
+        """
+        if self.lost is None:
+            return
+        with self._syncing, self._writing_back:
+            frames, _ = self.frames()
+            if frames and not intact(self._path, frames):
+                raise Damaged(
+                    f"{self._path} is not what was written to it, since an fsync failed: {self.lost}. When all "
+                    "processes that use it have ended, a new one continues with what the Raft log has"
+                )
+            self._write_again(frames)
+            logger.warning("all of %s is synced to disk now, after an fsync that failed: %s", self._path, self.lost)
+            self.lost = None
+
+    def _write_again(self, frames: int) -> None:
+        if not frames:
+            return
+        self._connection.execute("BEGIN IMMEDIATE")  # nobody else may write to it meanwhile
+        try:
+            _write_again(self._path, _HEADER_BYTES + frames * self._frame_bytes)
+        except OSError as error:
+            self.lost = str(error)
+            raise self._lost_write() from error
+        finally:
+            self._connection.execute("ROLLBACK")
+
+    def _lost_write(self) -> LostWrite:
+        return LostWrite(
+            f"the disk may lack what was written to {self._database}, since an fsync of it or of its -wal failed: "
+            f"{self.lost}. Nothing is lost yet: the Raft log has it. See the system's log for what is wrong with the "
+            "disk"
+        )
+
+
+OF_FSYNC = frozenset({apsw.SQLITE_IOERR_FSYNC, apsw.SQLITE_IOERR_DIR_FSYNC})
+
+
+def _write_again(path: Path, size: int) -> None:
+    descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
+    try:
+        for offset in range(0, size, _PIECE):
+            os.pwrite(descriptor, os.pread(descriptor, min(_PIECE, size - offset), offset), offset)
+        files.sync_descriptor(descriptor)
+    finally:
+        os.close(descriptor)

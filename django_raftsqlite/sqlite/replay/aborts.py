@@ -1,0 +1,128 @@
+"""Requests that the group has aborted because no member could apply them (docs/adr/0013)."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Iterable
+from enum import StrEnum
+from typing import NamedTuple
+
+import apsw
+
+from ..entry import (
+    Entry,
+    Item,
+    ItemKind,
+    Outcome,
+    RequestId,
+    Status,
+    decode_entry,
+    decode_transaction,
+    encode_entry,
+    pack,
+    unpack,
+    without_seen,
+)
+from ..errors import Distrust, LostWrite, MalformedEntry, NodeFault
+from ..file.copying import NoSpace
+from ..file.wal import OF_FSYNC
+from .transactions import verbs
+
+
+class Cause(StrEnum):
+    """Why a request cannot be applied, as its author is told."""
+
+    NO_ROOM = "no room"
+    NO_MEMORY = "no memory"
+    TOO_SLOW = "too slow"
+    CRASH = "it ends the process"
+    ERROR = "an error"
+
+
+_CODES = {
+    Cause.NO_ROOM: apsw.SQLITE_FULL,
+    Cause.NO_MEMORY: apsw.SQLITE_NOMEM,
+    Cause.TOO_SLOW: apsw.SQLITE_INTERRUPT,
+}
+_NO_ROOM = frozenset({apsw.SQLITE_FULL, apsw.SQLITE_IOERR_WRITE, apsw.SQLITE_IOERR_SHMSIZE})
+"""SQLite reports an exceeded quota or file size limit as a failed write."""
+
+
+class Work(NamedTuple):
+    """The request at ``position`` in the entry that is being applied. ``budgeted``: it has a time budget."""
+
+    position: int
+    request: RequestId | None
+    budgeted: bool = False
+
+
+class RequestFault(NodeFault):
+    """This node cannot apply an entry because of one request in it."""
+
+    def __init__(self, message: str, work: Work, cause: Cause) -> None:
+        super().__init__(message)
+        self.work = work
+        self.cause = cause
+
+
+class Abort(NamedTuple):
+    """The request at ``position`` in the log entry ``entry`` is not executed.
+
+    ``reason`` is what one member said of it. ``operator`` names who ordered it, and is empty if the group decided.
+    """
+
+    entry: int
+    position: int
+    cause: Cause
+    reason: str
+    operator: str = ""
+
+    def __str__(self) -> str:
+        who = self.operator or "the group"
+        return f"no member could apply the write ({self.cause}), so {who} aborted it: {self.reason}"
+
+    @property
+    def outcome(self) -> Outcome:
+        """Return the outcome of the request, which is the same on all nodes."""
+        return Outcome(Status.ABORTED, code=_CODES.get(self.cause, apsw.SQLITE_ABORT), message=str(self))
+
+
+def encode_abort(abort: Abort) -> bytes:
+    """Return the abort as an entry. Applying that entry changes nothing but the digest."""
+    return encode_entry(Entry(0, (Item(ItemKind.ABORT, pack(abort)),)))
+
+
+def decode_abort(payload: bytes) -> Abort | None:
+    """Return the abort in an entry, or None if it is another kind of entry. Raises MalformedEntry."""
+    items = decode_entry(payload).items
+    if not items or items[0].kind is not ItemKind.ABORT:
+        return None
+    try:
+        entry, position, cause, reason, operator = unpack(items[0].payload)
+        return Abort(entry, position, Cause(cause), reason, operator)
+    except (TypeError, ValueError) as error:
+        raise MalformedEntry(f"an abort cannot be decoded: {error}") from error
+
+
+def aborts_in(entries: Iterable[tuple[int, bytes]]) -> dict[int, Abort]:
+    """Return the aborts among entries (index and payload), by their indexes. Raises MalformedEntry."""
+    return {index: abort for index, payload in entries if payload and (abort := decode_abort(payload)) is not None}
+
+
+def cause_of(fault: NodeFault) -> Cause | None:
+    """Return the cause of a fault that came up within a request, or None if no request may be blamed for it."""
+    error = fault.__cause__
+    code = getattr(error, "extendedresult", None)
+    if fault.retry or isinstance(fault, Distrust | LostWrite | MalformedEntry) or code in OF_FSYNC:
+        return None
+    if code in _NO_ROOM or isinstance(fault, NoSpace) or isinstance(error, apsw.FullError | NoSpace):
+        return Cause.NO_ROOM
+    if isinstance(error, OSError) and error.errno in {errno.ENOSPC, errno.EDQUOT, errno.EFBIG}:
+        return Cause.NO_ROOM
+    return Cause.NO_MEMORY if isinstance(error, apsw.NoMemError | MemoryError) else Cause.ERROR
+
+
+def verbs_in(item: Item) -> frozenset[str]:
+    """Return what the statements of a whole transaction do; nothing for other items. Raises MalformedEntry."""
+    item, _ = without_seen(item)
+    return verbs(decode_transaction(item.payload).statements) if item.kind is ItemKind.TRANSACTION else frozenset()

@@ -1,0 +1,151 @@
+"""Our own state while entries are applied, and the items that change it without any SQL of the application."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+import msgpack
+
+from ..entry import (
+    DEFINITIONS_SINCE,
+    LOCKS_SINCE,
+    Item,
+    ItemKind,
+    Outcome,
+    RequestId,
+    Status,
+    Transaction,
+    encode_outcome,
+)
+from ..errors import MalformedEntry
+from ..tables import Archive, State
+from .digest import new_digest
+from .ledger import Ledger
+from .locks import Locks, LoggedLockRequest
+from .parts import Part, Parted, PartTable
+from .restoring import Restore
+from .transactions import Decision
+
+
+@dataclass(slots=True)
+class Draft:
+    """The state that an entry leads to, until it is committed."""
+
+    state: State
+    ledger: Ledger
+    parts: PartTable
+    solo: bool
+    archive: Archive | None
+    locks: Locks
+    verifications: list[bytes] = field(default_factory=list)
+    backups: list[bytes] = field(default_factory=list)
+    left: dict[bytes, tuple[int, bytes]] = field(default_factory=dict)
+    redefined: bool = False
+
+    def defined(self) -> None:
+        """The schema is another one."""
+        self.redefined = True
+        if self.state.protocol >= DEFINITIONS_SINCE:
+            self.state.definitions += 1
+
+    def record(self, decision: Decision, request: RequestId) -> None:
+        """Go on from digest(n-1) to digest(n)."""
+        digest = new_digest(self.state.digest)
+        decision.feed(digest, request)
+        self.state.digest = digest.digest()
+
+    # Parts leave no trace in the digest: what they are for does, and how it was cut must not matter.
+
+    def keep_part(self, part: Part) -> Outcome:
+        """Store a part of a large transaction until all of it is there."""
+        ledger, state = self.ledger, self.state
+        whole = RequestId(part.request.origin, part.sequence)
+        origin = ledger.origin(whole.origin)
+        assert origin is not None
+        if whole.sequence < origin.low_water:
+            return Outcome(Status.REFUSED, message="it is part of a transaction that was given up")
+        if ledger.outcome(whole) is None:  # else it would stay forever
+            self.parts.store(part, state.time)
+        ledger.heard_of(part.request, part.low_water, state.version, state.time)
+        return Outcome(Status.DONE)
+
+    def abort(self, asked: Transaction | Parted | Part | Restore, outcome: Outcome) -> Outcome:
+        """Give a request this outcome without executing it. A part takes its whole transaction with it."""
+        ledger, state = self.ledger, self.state
+        whole = RequestId(asked.request.origin, asked.sequence) if isinstance(asked, Part) else asked.request
+        ledger.heard_of(asked.request, asked.low_water, state.version, state.time)
+        self.record(Decision(outcome), whole)
+        self.parts.drop(whole)
+        for request in (whole, asked.request):
+            if ledger.outcome(request) is None:
+                ledger.keep(request, encode_outcome(outcome), state.version)
+        return outcome
+
+    def drop_parts(self) -> None:
+        """Remove the parts of transactions that were given up."""
+        for request in list(self.parts.held):
+            origin = self.ledger.origin(request.origin)
+            if origin is None or request.sequence < origin.low_water:
+                self.parts.drop(request)
+
+    def request_lock(self, asked: LoggedLockRequest) -> Outcome:
+        """Decide what a process asks of a lock."""
+        ledger, state, locks = self.ledger, self.state, self.locks
+        ledger.heard_of(asked.request, asked.low_water, state.version, state.time)
+        outcome = locks.decide(asked.lock_request)
+        self.record(Decision(outcome, changes=locks.digest_bytes(asked.lock_request.name)), asked.request)
+        ledger.keep(asked.request, encode_outcome(outcome), state.version)
+        return outcome
+
+    def apply_upkeep(self, item: Item) -> None:
+        """Apply an item that is nobody's request."""
+        state, ledger = self.state, self.ledger
+        digest = new_digest(state.digest)
+        digest.update(bytes([item.kind]) + item.payload)
+        if item.kind is ItemKind.OPEN_ORIGIN:
+            ledger.open(item.payload, state.version, state.time)
+        elif item.kind is ItemKind.CLOSE_ORIGIN:
+            ledger.close(item.payload)
+        elif item.kind is ItemKind.VERIFY:
+            self.verifications.append(item.payload)
+        elif item.kind is ItemKind.CLAIM_BACKUP:
+            self.backups.append(item.payload)
+        elif item.kind in {ItemKind.BEGIN_ARCHIVE, ItemKind.LEAVE_ARCHIVE}:
+            self._change_archive(item)
+        elif item.kind is ItemKind.LINEAGE:
+            state.lineage = item.payload
+            if state.protocol >= LOCKS_SINCE:
+                self.locks.begin_lineage()
+            if self.archive is not None:
+                # The former one may hold entries that were lost here, at indexes that are given again.
+                self.archive = Archive(item.payload, state.applied_index)
+        elif item.kind is ItemKind.PROTOCOL:
+            state.protocol = max(state.protocol, numbers_in(item)[0])
+        elif item.kind is ItemKind.EXPIRE_PARTS:
+            self.parts.expire(state.time - numbers_in(item)[0])
+        elif item.kind is not ItemKind.ABORT:  # an abort takes effect in the entry that it is about
+            versions, milliseconds = numbers_in(item)
+            for origin in ledger.expire(state.version - versions, state.time - milliseconds):
+                digest.update(origin)
+        state.digest = digest.digest()
+
+    def _change_archive(self, item: Item) -> None:
+        present, index = self.archive, self.state.applied_index
+        if item.kind is ItemKind.BEGIN_ARCHIVE:
+            self.archive = present or Archive(item.payload, index)
+            return
+        former, name, last = item.payload[:16], item.payload[16:32], int.from_bytes(item.payload[32:], "big")
+        if present is not None and present.name == former:  # else it was asked for twice
+            self.left[former] = last, name
+            self.archive = Archive(name, last + 1, former)
+
+
+def numbers_in(item: Item) -> list[int]:
+    """The payload of an item that is a list of numbers. Raises MalformedEntry."""
+    try:
+        numbers: list[int] = msgpack.unpackb(item.payload)
+        if not numbers or not all(type(number) is int for number in numbers):
+            raise ValueError("there are no numbers in it")
+    except (ValueError, TypeError, msgpack.UnpackException) as error:
+        raise MalformedEntry(f"an {item.kind.name} item cannot be decoded: {error}") from error
+    return numbers

@@ -1,0 +1,95 @@
+"""The change set of an INSERT of one row, made without a session: that costs more than the INSERT itself."""
+
+from __future__ import annotations
+
+import re
+import struct
+from typing import Any, NamedTuple
+
+import apsw
+
+from ..entry import SQLiteValue
+from ..text import LONGEST_KEPT, quoted
+
+_ONE_ROW = re.compile(r'INSERT INTO "(\w+)" \([\w", ]+\) VALUES \([?, ]+\)(?: RETURNING [\w"., ]+)?')
+"""What ``Model.objects.create()`` sends."""
+
+_MOST_KEPT = 1024
+_INTEGER, _FLOAT = struct.Struct(">Bq"), struct.Struct(">Bd")
+
+
+class Target(NamedTuple):
+    """A table in which such an INSERT changes nothing but its own row: the ``query`` that reads the row by its id,
+    and the ``header`` of the change set."""
+
+    query: str
+    header: bytes
+
+
+class Inserts:
+    """Gives the same bytes as :class:`~.digest.Recorder`, whose format is described in SQLite's sqlite3session.c.
+
+    Which statements it takes follows from their text and the schema alone.
+    """
+
+    def __init__(self, connection: apsw.Connection) -> None:
+        self._connection = connection
+        self._targets: dict[str, Target | None] = {}
+
+    def forget(self) -> None:
+        """The schema has changed."""
+        self._targets.clear()
+
+    def target(self, sql: str) -> Target | None:
+        """The table of a statement that adds one row and does nothing else; None for any other statement."""
+        if sql in self._targets:
+            return self._targets[sql]
+        match = _ONE_ROW.fullmatch(sql) if len(sql) <= LONGEST_KEPT else None
+        if match is None:
+            return None
+        if len(self._targets) >= _MOST_KEPT:
+            self.forget()
+        found = self._targets[sql] = self._look_up(match[1])
+        return found
+
+    def changeset(self, target: Target, rowid: int | None) -> bytes | None:
+        """The change set of the row that was just inserted; None if Python cannot read it."""
+        try:
+            rows: Any = self._connection.execute(target.query, (rowid,)).fetchall()
+        except UnicodeDecodeError:
+            return None
+        return b"".join([target.header, *map(_encoded, rows[0])]) if rows else None
+
+    def _look_up(self, table: str) -> Target | None:
+        # No trigger, no ON CONFLICT REPLACE, and the rowid is the primary key.
+        columns: Any = self._connection.execute(
+            "SELECT c.name, c.pk, c.hidden FROM sqlite_schema AS t, pragma_table_xinfo(t.name) AS c"
+            " WHERE t.name = ?1 AND t.sql GLOB 'CREATE TABLE *' AND NOT instr(upper(t.sql), 'CONFLICT')"
+            " AND NOT EXISTS (SELECT 1 FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE)"
+            " AND NOT EXISTS (SELECT 1 FROM pragma_index_list(?1) WHERE origin = 'pk') ORDER BY c.cid",
+            (table,),
+        ).fetchall()
+        keys = [name for name, key, _ in columns if key]
+        if len(keys) != 1 or len(columns) > 127 or any(hidden for _, _, hidden in columns):
+            return None
+        shape = bytes([len(columns), *(key for _, key, _ in columns)])
+        header = b"T" + shape + table.encode() + bytes([0, apsw.SQLITE_INSERT, 0])
+        return Target(f"SELECT * FROM {quoted(table)} WHERE {quoted(keys[0])} = ?", header)
+
+
+def _encoded(value: SQLiteValue) -> bytes:
+    if isinstance(value, str):
+        value, kind = value.encode(), b"\3"
+    elif isinstance(value, int):
+        return _INTEGER.pack(1, value)
+    elif value is None:
+        return b"\5"
+    elif isinstance(value, float):
+        return _FLOAT.pack(2, value)
+    else:
+        kind = b"\4"
+    size = len(value)
+    varint = [size & 0x7F]
+    while size := size >> 7:
+        varint.insert(0, size & 0x7F | 0x80)
+    return kind + bytes(varint) + value

@@ -1,0 +1,689 @@
+"""The replicated state machine: log entries in, the same file on every node out."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager, nullcontext, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import apsw
+
+from .. import free_space
+from ..determinism.capabilities import c_functions_of_schema
+from ..determinism.connections import PAGE_SIZE, Connection, TimeLimit
+from ..determinism.functions import Registrar
+from ..entry import (
+    CLOCK_SINCE,
+    NEWEST,
+    SINCE,
+    Base,
+    Entry,
+    Item,
+    ItemKind,
+    Outcome,
+    RequestId,
+    SeenChanges,
+    Status,
+    Transaction,
+    decode_entry,
+    decode_transaction,
+    encode_outcome,
+    without_seen,
+)
+from ..errors import Distrust, MalformedEntry, NodeFault, NotBatchable
+from ..file.content import pin
+from ..file.database_file import DatabaseFile
+from ..tables import (
+    Archive,
+    State,
+    has_backup,
+    holds_tables,
+    load_archive,
+    load_database,
+    load_last_abort,
+    load_origins,
+    load_outcome,
+    load_parted,
+    load_state,
+    load_unlogged,
+    save_archive,
+    save_backup,
+    save_definitions,
+    save_last_abort,
+    save_left,
+    save_protocol,
+    save_state,
+)
+from .aborts import Abort, RequestFault, Work, cause_of
+from .draft import Draft, numbers_in
+from .ledger import Ledger
+from .locks import Locks, LockState, LoggedLockRequest, decode_lock_request, load_known
+from .parts import Incomplete, Part, Parted, PartTable, decode_part, decode_parted
+from .replacing import Replacer
+from .restoring import Restore, decode_restore
+from .transactions import Decision, TransactionLost, TransactionRunner, fault, verbs
+
+LARGEST_KEPT = 64 * 1024
+"""Bytes of an encoded outcome that are kept with its rows; a larger one is kept without them."""
+
+
+NOT_ALONE = "a restore must be alone in its entry"
+
+BRIEF_SECONDS = 0.025
+"""After which a brief group is given up: half a heartbeat."""
+
+
+class StateMachine:
+    """Applies log entries on the apply connection, the only one that ever commits to the file.
+
+    Invariants: the effects of an entry, its outcomes and ``applied_index`` are committed together or not at all, so
+    an entry is applied exactly once whatever happens in between. File, digest and outcomes after an entry follow from
+    the entries alone: not from how they were batched, nor from restarts, nor from anything else this process did.
+
+    Two parts do the rest: ``file`` tends the WAL, and ``replacer`` replaces the content as a whole. ``file.watch`` is
+    asked before each entry whether another program wrote to the file. ``verifications`` are those that the last entry
+    ordered, of the state after it. ``begins`` is called with the position of each request that is about to be
+    executed, unless an attempt starts with that request at position 0.
+    Any thread may read ``work``, the request that is being executed, and ``vacuumed``, the entry whose VACUUM ran
+    last. ``last_abort`` is the index of the newest decision to abort a request that the file follows.
+
+    The machine and both parts belong to one thread at a time. Readers and scratch have connections of their own.
+    Scratch must be rolled back before :meth:`apply`.
+    """
+
+    def __init__(
+        self,
+        path: Path,
+        registrars: Iterable[Registrar],
+        *,
+        mode: int = 0o600,
+        durable: bool = True,
+        page_size: int = PAGE_SIZE,
+        supported: int | None = None,
+    ) -> None:
+        """Open ``path``, or create it with ``mode`` and ``page_size``. An existing database is taken over as it is.
+
+        ``speaks`` is the newest version of the protocol whose entries it applies; None: all that it can.
+
+        Raises apsw.Error when the file cannot be used.
+        """
+        self.file = DatabaseFile(path, registrars, mode=mode, durable=durable, page_size=page_size)
+        self.replacer = Replacer(self)
+        self._supported = NEWEST if supported is None else supported
+        self._batching = self._brief = False
+        self._batch: Draft | None = None
+        self._failed: Mapping[int, Outcome] = {}
+        self._last_abort = 0
+        self._committing = False
+        self.work: Work | None = None
+        self.vacuumed = 0
+        self.verifications: list[bytes] = []
+        self.begins: Callable[[int], object] = lambda _position: None
+        self.open()
+
+    def open(self) -> None:
+        """Open the file and load its state. Call it again only after :meth:`close`."""
+        self.file.open()
+        self._connection = self.file.connection
+        try:
+            self._runner = TransactionRunner(self._connection)
+            self.load()
+            self.file.note_written_back()
+        except BaseException:
+            self._connection.close(True)
+            raise
+
+    def load(self) -> None:
+        """Read the committed state from the file."""
+        self._state = load_state(self._connection)
+        self._origins = load_origins(self._connection)
+        self._parted = load_parted(self._connection)
+        self._archive = load_archive(self._connection)
+        self._locks = load_known(self._connection)
+        self.last_abort = load_last_abort(self._connection)
+        self._c_functions = c_functions_of_schema(self._connection)
+
+    def reset(self) -> None:
+        """Read the state from a file whose content was replaced, and forget all that was cached about the old one."""
+        self.load()
+        self._runner.reset_caches()
+        self.file.accept()
+
+    def pin(self) -> Connection:
+        """Open a reader that keeps the present state despite later entries, for :func:`~..file.content.hash_content`."""
+        return pin(self.file.path, self.file.registrars)
+
+    @property
+    def path(self) -> Path:
+        """The database file."""
+        return self.file.path
+
+    @property
+    def applied_index(self) -> int:
+        """Index of the last log entry in the file; 0 in a fresh one."""
+        return self._state.applied_index
+
+    @property
+    def applied_term(self) -> int:
+        """Term of that entry."""
+        return self._state.applied_term
+
+    @property
+    def time(self) -> int:
+        """Log time (milliseconds) of the newest entry in the file; any thread."""
+        return self._state.time
+
+    @property
+    def base(self) -> Base:
+        """The identity of the committed state."""
+        return self._state.base
+
+    @property
+    def lineage(self) -> bytes:
+        """16 bytes; zeros until a restore or a recovery gives another."""
+        return self._state.lineage
+
+    @property
+    def digest(self) -> bytes:
+        """32 bytes over all that was decided so far; equal on all nodes at equal ``applied_index``."""
+        return self._state.digest
+
+    @property
+    def state(self) -> State:
+        """The committed state."""
+        return self._state
+
+    @property
+    def latest(self) -> State:
+        """The state after the latest entry, which within :meth:`batch` is not committed yet."""
+        return self._state if self._batch is None else self._batch.state
+
+    @property
+    def archive(self) -> Archive | None:
+        """The archive of the group's log, if it was begun; any thread."""
+        return self._archive
+
+    @property
+    def locks(self) -> Locks:
+        """The locks as of ``applied_index``, which are not to be changed; any thread."""
+        time = self._state.time
+        return Locks(self._locks, time, time)
+
+    @property
+    def last_token(self) -> int:
+        """The newest token that was given to the holder of a lock."""
+        return self._locks.last
+
+    @property
+    def protocol(self) -> int:
+        """The version of the protocol that the group uses, as of ``applied_index``."""
+        return self._state.protocol
+
+    @property
+    def c_functions(self) -> frozenset[str]:
+        """Return what the schema leaves to the C library (:func:`~..determinism.capabilities.c_functions_of_schema`); any thread."""
+        return self._c_functions
+
+    @property
+    def c_functions_of_writes(self) -> frozenset[str]:
+        """Return what writes have left to the C library since the file was opened; any thread."""
+        return self._runner.c_functions
+
+    @property
+    def parted(self) -> int:
+        """The number of transactions whose parts are kept."""
+        return len(self._parted)
+
+    @property
+    def statement(self) -> str:
+        """The text of the statement that is being applied, or was last; any thread."""
+        return self._runner.statement
+
+    @statement.setter
+    def statement(self, text: str) -> None:
+        self._runner.statement = text
+
+    def counts(self) -> dict[str, int]:
+        """Count the open origins, the outcomes that are kept for them, and the transactions whose parts are kept."""
+        outcomes: Any = self._connection.execute("SELECT count(*) FROM _raftsqlite_outcome").fetchall()[0][0]
+        return {"origins": len(self._origins), "outcomes": outcomes, "parted": self.parted}
+
+    def holds_tables(self) -> bool:
+        """Whether the file holds anything but our own tables."""
+        return holds_tables(self._connection)
+
+    def is_open(self, origin: bytes) -> bool:
+        """Whether requests of this origin are accepted."""
+        return origin in self._origins
+
+    @property
+    def database(self) -> bytes | None:
+        """The id of this database in its backups; None before the first one."""
+        return load_database(self._connection)
+
+    def has_backup(self, name: bytes) -> bool:
+        """Return whether the backup with this name (16 bytes) belongs to this database."""
+        return has_backup(self._connection, name)
+
+    def outcome(self, request: RequestId) -> Outcome | None:
+        """The kept outcome of a request.
+
+        DONE with ``result`` None: it is committed, and its rows were too many to keep, or its author had seen them.
+        """
+        return load_outcome(self._connection, request)
+
+    @property
+    def unlogged(self) -> int:
+        """The index up to which replaying the log would not give this content, or 0 if it would."""
+        return load_unlogged(self._connection) or int(self.applied_index == 0 and self.holds_tables())
+
+    def interrupt(self) -> None:
+        """End the statement that is being applied, if there is one: :meth:`apply` raises NodeFault. Any thread."""
+        self.file.connection.interrupt()
+
+    def sync(self) -> int:
+        """Sync the file, and return the index up to which it is now safe on the disk. Any thread.
+
+        It blocks no other thread. Raises OSError, after which it is unknown what the disk holds.
+        """
+        index = self._state.applied_index
+        self.file.wal.sync()
+        return index
+
+    def close(self) -> None:
+        """Close the file; -wal stays beside it. Idempotent."""
+        self._runner.close()
+        self.file.close()
+
+    @contextmanager
+    def batch(self, *, brief: bool = False) -> Iterator[None]:
+        """Let the entries that are applied in this block share BEGIN and COMMIT, and nothing else.
+
+        Their outcomes count only when the block has ended. After any exception, all of them are undone, and are to be
+        applied one by one. The exception that may be caught within the block is NotInGroup.
+
+        ``brief`` is for a thread that must not be held up: only plain INSERTs of one row join, under a
+        :class:`~..determinism.connections.TimeLimit`, and a checkpoint is left to the next entry that is applied without it.
+        """
+        self._batching, self._brief = True, brief
+        try:
+            with TimeLimit(self._connection, BRIEF_SECONDS) if brief else nullcontext():
+                yield
+            if self._batch is not None:
+                self._commit(self._batch)
+        except BaseException as error:
+            self._recover(error)
+            raise
+        finally:
+            self._batching, self._brief, self._batch, self.work = False, False, None, None
+        if not brief:
+            self.file.wal.committed()
+
+    def apply(
+        self,
+        index: int,
+        term: int,
+        data: bytes,
+        *,
+        failed: int | None = None,
+        aborts: Mapping[int, Abort] | None = None,
+    ) -> list[tuple[RequestId, Outcome]]:
+        """Apply the log entry ``index`` of ``term``, whose encoding is ``data``; the outcomes in its order.
+
+        The request at the position ``failed`` is not executed: it ends with an error, by people's decision. Nor
+        are those of ``aborts``, the group's decisions about this entry by their own log indexes.
+
+        An entry that is in the file already gives nothing. Outside of :meth:`batch`, raises NodeFault and nothing
+        else: then the file is as it was after the entry before, and the call may be made again (at once, where
+        ``retry`` is true). It is a RequestFault if one request is to blame.
+        """
+        if index <= self._state.applied_index:
+            return []
+        if self._batch is None and self._connection.in_transaction:
+            self._recover()
+        self._runner.statement = ""
+        if self._batching:
+            return self._join(index, term, decode_entry(data))
+        forced: dict[int, Decision | None] = {}
+        self._failed = {abort.position: abort.outcome for abort in (aborts or {}).values()}
+        self._last_abort = max(aborts or (0,))
+        if failed is not None:
+            self._failed[failed] = _DECIDED
+        try:
+            self.file.wal.repair()
+            answers = self._apply(index, term, decode_entry(data), forced)
+        except Exception as error:
+            work, committing, self.work = self.work, self._committing, None
+            self._recover(error)
+            trouble = self._fault(error)
+            cause = cause_of(trouble) if index > self.applied_index else None
+            if cause is not None and committing:
+                work = self._find_by_trials(index, term, decode_entry(data), forced)
+            if cause is not None and work is not None:
+                raise RequestFault(str(trouble), work, cause) from (trouble.__cause__ or trouble)
+            raise trouble from trouble.__cause__
+        except BaseException as error:
+            self._recover(error)
+            raise
+        finally:
+            self._failed, self._last_abort, self._committing, self.work = {}, 0, False, None
+        self.file.wal.committed()
+        return answers
+
+    def _fault(self, error: Exception) -> NodeFault:
+        if isinstance(error, NodeFault):
+            return error
+        trouble = fault(error)
+        trouble.retry = trouble.retry or (
+            free_space.of_disks(error) and free_space.use_best_temporary_folder(self.file.path)
+        )
+        trouble.__cause__ = error
+        return trouble
+
+    def _find_by_trials(self, index: int, term: int, entry: Entry, forced: dict[int, Decision | None]) -> Work | None:
+        """Return the first request with which the entry cannot be committed, by trials that keep nothing."""
+        items = self._decode(entry)
+        suspects = [
+            Work(position, asked.request)
+            for position, (_, _, asked) in enumerate(items)
+            if isinstance(asked, _Abortable) and position not in self._failed
+        ]
+        if len(suspects) < 2:
+            return next(iter(suspects), None)
+        troubles: list[NodeFault] = []
+
+        def fails(last: Work) -> bool:
+            self._connection.set_commit_hook(lambda: True)  # turns a COMMIT that passed its checks into a rollback
+            try:
+                draft = self._draft(index, term, entry)
+                self._runner.begin({})
+                self._run(draft, items[: last.position + 1], forced)
+                self._save(draft)
+                self._connection.cache_flush()
+                self._runner.commit()
+            except Exception as error:
+                if getattr(error, "extendedresult", None) != apsw.SQLITE_CONSTRAINT_COMMITHOOK:
+                    troubles.append(self._fault(error))
+                    return True
+            finally:
+                self._recover()
+                self._connection.set_commit_hook(None)
+            return False
+
+        first = bisect_left(suspects, True, key=fails)
+        if first == len(suspects) or not all(map(cause_of, troubles)):
+            return None
+        return suspects[first]
+
+    def _recover(self, error: BaseException | None = None) -> None:
+        """Return to the last commit, in the file and in memory."""
+        with suppress(apsw.Error):
+            self._runner.abandon()
+        if not isinstance(error, Distrust):
+            self.file.after_failed_write()
+        # The file decides what was committed: a COMMIT that failed may yet have been written.
+        with suppress(apsw.Error):
+            self.load()
+
+    def _apply(
+        self, index: int, term: int, entry: Entry, forced: dict[int, Decision | None]
+    ) -> list[tuple[RequestId, Outcome]]:
+        while True:
+            try:
+                return self._attempt(index, term, entry, forced)
+            except TransactionLost as lost:
+                # A statement ended the whole SQLite transaction (OR ROLLBACK, RAISE(ROLLBACK)): the others of the
+                # batch must not suffer. Again from the first, with this one decided. No position comes up thrice.
+                forced[lost.position] = lost.decision
+                self._runner.abandon()
+                self.file.after_failed_write()
+                self.work = None
+
+    def _attempt(
+        self, index: int, term: int, entry: Entry, forced: dict[int, Decision | None]
+    ) -> list[tuple[RequestId, Outcome]]:
+        if entry.solo and len(entry.items) != 1:
+            raise MalformedEntry("a solo entry holds one item")
+        items = self._decode(entry)
+        self.file.watch.check_files()
+        first = items[0][2] if entry.solo else None
+        alone = self._solo(index, term, entry, first, forced) if entry.solo and not self._failed else None
+        if isinstance(alone, Outcome):
+            assert isinstance(first, Restore)
+            return [(first.request, alone)]
+        self.work = None
+        draft = self._draft(index, term, entry)
+        self._runner.begin({} if alone is None else alone.pragmas)
+        self.file.watch.check_data_version()
+        answers = self._run(draft, items, forced)
+        self._committing = True
+        self._commit(draft)
+        return answers
+
+    def _join(self, index: int, term: int, entry: Entry) -> list[tuple[RequestId, Outcome]]:
+        """Apply an entry within the SQLite transaction of its group."""
+        items, draft = self._decode(entry), self._batch
+        for _, _, asked in items:
+            if not isinstance(asked, Transaction) or not self._runner.may_share(asked):
+                raise NotBatchable
+            if self._brief and not self._runner.is_brief(asked):
+                raise NotBatchable
+        if entry.solo or (self._brief and self.file.wal.needs_disk):
+            raise NotBatchable
+        if draft is None:
+            if not self._brief:
+                self.file.wal.repair()
+            self.file.watch.check_files()
+            draft = self._batch = self._draft(index, term, entry)
+            self._runner.begin({})
+            self.file.watch.check_data_version(thorough=not self._brief)
+        else:
+            before, draft.state = draft.state, draft.state.at(index, term, entry.time)
+            draft.locks.step(before.time, draft.state.time)
+        return self._run(draft, items, {})
+
+    def _run(
+        self, draft: Draft, items: list[_Decoded], forced: dict[int, Decision | None]
+    ) -> list[tuple[RequestId, Outcome]]:
+        self._connection.log_time = draft.state.time
+        answers: list[tuple[RequestId, Outcome]] = []
+        for position, (item, seen, asked) in enumerate(items):
+            if asked is None:
+                draft.apply_upkeep(item)
+                continue
+            outcome = self._settled(draft, asked.request)
+            if outcome is None:
+                if isinstance(asked, LoggedLockRequest):
+                    outcome = draft.request_lock(asked)
+                elif position in self._failed:
+                    outcome = draft.abort(asked, self._failed[position])
+                elif isinstance(asked, Part):
+                    self._begin(Work(position, asked.request), again=bool(forced))
+                    outcome = draft.keep_part(asked)
+                else:
+                    untried = isinstance(asked, Transaction) and asked.base is None
+                    self._begin(Work(position, asked.request, untried), again=bool(forced))
+                    suspected = position in forced and forced[position] is None
+                    outcome = self._decide(draft, asked, seen, forced.get(position), position, suspected=suspected)
+                self.work = None
+            answers.append((asked.request, outcome))
+        return answers
+
+    def _begin(self, work: Work, *, again: bool) -> None:
+        """Note the request that is executed next. ``again`` means that the entry was restarted."""
+        if work.position or again:
+            self.begins(work.position)
+        self.work = work
+
+    def _commit(self, draft: Draft) -> None:
+        locks = self._save(draft)
+        self._runner.commit()
+        self._state, self._locks = draft.state, locks
+        self.last_abort = self._last_abort or self.last_abort
+        self.verifications = draft.verifications
+        self._origins = draft.ledger.merged()
+        self._parted = draft.parts.held
+        self._archive = draft.archive
+        self._c_functions = c_functions_of_schema(self._connection) if draft.redefined else self._c_functions
+
+    def _solo(
+        self, index: int, term: int, entry: Entry, asked: _Request | None, forced: dict[int, Decision | None]
+    ) -> Transaction | Outcome | None:
+        """Do what cannot be done in a SQLite transaction, and have its decision ``forced``.
+
+        Return the transaction, which says how the one around it begins; or the outcome of a restore that is done.
+        """
+        draft = self._draft(index, term, entry)
+        self.work = Work(0, asked.request) if isinstance(asked, _Abortable) else None
+        if isinstance(asked, Restore) and not forced and self._settled(draft, asked.request) is None:
+            refused = self.replacer.restore(draft, asked, entry.clock)
+            if refused is None:
+                self.verifications = []
+                return Outcome(Status.DONE)
+            forced[0] = refused
+        alone = self._alone(draft, asked)
+        vacuums = alone is not None and not forced and "VACUUM" in verbs(alone.statements)
+        # It may run twice, when this process dies before the entry is committed, which changes nothing.
+        if alone is not None and vacuums and self._settled(draft, alone.request) is None:
+            self.file.watch.check_before()
+            try:
+                forced[0] = self._runner.vacuum(alone)
+                self.vacuumed = index
+            finally:
+                self.file.watch.note()
+        return alone
+
+    def _save(self, draft: Draft) -> LockState:
+        draft.drop_parts()
+        draft.ledger.save()
+        save_state(self._connection, draft.state)
+        if draft.archive is not None and draft.archive != self._archive:
+            save_archive(self._connection, draft.archive)
+        for name, (last, following) in draft.left.items():
+            save_left(self._connection, name, last, following)
+        if self._last_abort:
+            save_last_abort(self._connection, self._last_abort)
+        for backup in draft.backups:
+            save_backup(self._connection, backup, draft.state.applied_index)
+        if draft.state.protocol != self._state.protocol:
+            save_protocol(self._connection, draft.state.protocol)
+        if draft.state.definitions != self._state.definitions:
+            save_definitions(self._connection, draft.state.definitions)
+        return draft.locks.save(self._connection)
+
+    def _decode(self, entry: Entry) -> list[_Decoded]:
+        """Decode the items; stop before what a newer version of this program has put into the log."""
+        since = max(1, CLOCK_SINCE if entry.clock else 1, *map(_since, entry.items))
+        if since > self._supported:
+            raise NodeFault(
+                f"the cluster uses protocol {since} from here on, and this node speaks {self._supported} at most: "
+                "upgrade django-raftsqlite on it"
+            )
+        return [(item, seen, _wanted(item)) for item, seen in map(without_seen, entry.items)]
+
+    def _draft(self, index: int, term: int, entry: Entry) -> Draft:
+        state, ledger = self._state.at(index, term, entry.time), Ledger(self._connection, self._origins)
+        locks = Locks(self._locks, self._state.time, state.time)
+        return Draft(state, ledger, PartTable(self._connection, self._parted), entry.solo, self._archive, locks)
+
+    def _alone(self, draft: Draft, asked: _Request | None) -> Transaction | None:
+        """The transaction of a solo entry, which says how the SQLite transaction around it begins."""
+        if isinstance(asked, Parted):
+            try:
+                return draft.parts.transaction(asked)
+            except Incomplete:
+                return None  # decided as such in its turn
+        return asked if isinstance(asked, Transaction) else None
+
+    def _settled(self, draft: Draft, request: RequestId) -> Outcome | None:
+        """The outcome of a request that is not to be executed (again)."""
+        origin = draft.ledger.origin(request.origin)
+        if origin is None or request.sequence < origin.low_water:
+            # Never treated as new: what it did may be forgotten already.
+            outcome = Outcome(Status.REFUSED, message="its origin is not open, or its outcome was forgotten")
+            draft.record(Decision(outcome), request)
+            return outcome
+        return draft.ledger.outcome(request)
+
+    def _decide(
+        self,
+        draft: Draft,
+        asked: Transaction | Parted | Restore,
+        seen: SeenChanges | None,
+        forced: Decision | None,
+        position: int,
+        *,
+        suspected: bool,
+    ) -> Outcome:
+        request, state = asked.request, draft.state
+        draft.ledger.heard_of(request, asked.low_water, state.version, state.time)
+        parted = not isinstance(asked, Transaction)
+        try:
+            transaction = draft.parts.transaction(asked) if isinstance(asked, Parted) else asked
+            if isinstance(asked, Parted) and isinstance(transaction, Transaction) and transaction.base is None:
+                self.work = Work(position, request, budgeted=True)
+            fences = () if isinstance(transaction, Restore) else transaction.fences
+            lost = next(filter(None, map(draft.locks.broken, fences)), None) if fences else None
+            if lost is not None:
+                decision = Decision(Outcome(Status.FENCED, message=lost))
+            elif isinstance(transaction, Restore):
+                decision = forced or Decision(Outcome(Status.ERROR, code=apsw.SQLITE_MISUSE, message=NOT_ALONE))
+            elif transaction.base is not None and transaction.base != state.base:
+                decision = Decision(Outcome(Status.CONFLICT, message="the state it was based on is gone"))
+            elif transaction.base is None and transaction.definitions not in (None, state.definitions):
+                decision = Decision(Outcome(Status.CONFLICT, message="the schema for which it was meant is gone"))
+            else:
+                decision = forced or self._runner.run(
+                    position, transaction, seen=seen, solo=draft.solo, suspected=suspected, protocol=state.protocol
+                )
+        except Incomplete as incomplete:
+            decision = Decision(Outcome(Status.INCOMPLETE, message=str(incomplete)))
+        if decision.changed:
+            state.version += 1
+            state.last = request.to_bytes()
+            if decision.defined:
+                draft.defined()
+        draft.record(decision, request)
+        if parted:
+            draft.parts.drop(request)
+        # A conflict is kept, too: the base may come to be later, when it names a transaction that was still on its
+        # way, and a copy of this request must not win then, since its author has run the transaction again.
+        kept = encode_outcome(decision.outcome)
+        if len(kept) > LARGEST_KEPT:
+            kept = encode_outcome(replace(decision.outcome, result=None, groups=None))
+        draft.ledger.keep(request, kept, state.version)
+        return decision.outcome
+
+
+_DECIDED = Outcome(
+    Status.ERROR,
+    code=apsw.SQLITE_ABORT,
+    message="no node could apply it, and an operator decided that it failed (raft recover)",
+)
+
+_Abortable = Transaction | Parted | Part | Restore
+_Request = _Abortable | LoggedLockRequest
+_Decoded = tuple[Item, SeenChanges | None, _Request | None]
+
+
+def _wanted(item: Item) -> _Request | None:
+    """Return the request in an item, or None if the item is upkeep that no origin asked for."""
+    if item.kind is ItemKind.TRANSACTION:
+        return decode_transaction(item.payload)
+    if item.kind is ItemKind.PARTED_TRANSACTION:
+        return decode_parted(item.payload)
+    if item.kind is ItemKind.PART:
+        return decode_part(item.payload)
+    if item.kind is ItemKind.RESTORE:
+        return decode_restore(item.payload)
+    if item.kind is ItemKind.LOCK:
+        return decode_lock_request(item.payload)
+    return None
+
+
+def _since(item: Item) -> int:
+    """The version of the protocol that an item needs."""
+    return numbers_in(item)[0] if item.kind is ItemKind.PROTOCOL else SINCE.get(item.kind, 1)

@@ -1,0 +1,115 @@
+"""Tables that have used the largest rowid: SQLite then behaves differently in two ways.
+
+With AUTOINCREMENT, the next insert fails with SQLITE_FULL, the code of a full disk. Without, SQLite picks a random
+rowid from a generator that no entry can seed (https://sqlite.org/autoinc.html), so that every node would get another.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any
+
+import apsw
+
+from ..entry import Parameters, Statements
+from ..text import quoted, tokens
+
+_LARGEST = (1 << 63) - 1
+LARGEST_BYTES = b"\x7f" + b"\xff" * 7
+"""The largest integer as a changeset holds it."""
+
+
+class Rowids:
+    """Finds tables that have used their last rowid, for the apply connection. Same answers on every node."""
+
+    def __init__(self, connection: apsw.Connection) -> None:
+        self._connection = connection
+        self._at_end: frozenset[str] | None = None
+
+    def forget(self) -> None:
+        """Look again: the schema changed, or a row may have got the largest rowid."""
+        self._at_end = None
+
+    def exhausted(self, sql: str) -> bool:
+        """Whether a table with AUTOINCREMENT that ``sql`` may insert into has no rowid left."""
+        try:
+            rows: Any = self._connection.execute("SELECT name FROM sqlite_sequence WHERE seq = ?", (_LARGEST,))
+            ended = {name.lower() for (name,) in rows}
+        except apsw.SQLError:
+            return False  # there is no such table before the first AUTOINCREMENT
+        return bool(ended) and (not ended.isdisjoint(_names(sql)) or self._in_triggers(frozenset(ended)))
+
+    def _in_triggers(self, tables: frozenset[str]) -> bool:
+        triggers: Any = self._connection.execute("SELECT sql FROM sqlite_schema WHERE type = 'trigger'").fetchall()
+        return any(tables & _names(body) for (body,) in triggers)
+
+    def at_end(self) -> frozenset[str]:
+        """Return the tables without AUTOINCREMENT that have the largest rowid."""
+        if self._at_end is None:
+            self._at_end = self._find()
+        return self._at_end
+
+    def may_draw(self, statements: Statements, before: frozenset[str]) -> bool:
+        """Return whether a transaction that has just run may have drawn a rowid.
+
+        ``before`` are the tables that were at their end before it ran.
+        """
+        ended = before | self.at_end()
+        return bool(ended) and (any(ended & _names(each.sql) for each in statements) or self._in_triggers(ended))
+
+    def draws(self, run: Callable[[], object], undo: Callable[[], object]) -> bool:
+        """Run and undo a transaction twice, and return whether its rows got other rowids the second time."""
+        return self._trace(run, undo) != self._trace(run, undo)
+
+    def _trace(self, run: Callable[[], object], undo: Callable[[], object]) -> bytes:
+        digest = hashlib.blake2b()
+        with watching(self._connection, lambda table, rowid: digest.update(f"{table} {rowid} ".encode())):
+            run()
+        undo()
+        return digest.digest()
+
+    def unforeseeable(self, sql: str, parameters: Parameters, rowid: int) -> bool:
+        """Whether the ``rowid`` that the INSERT ``sql`` has just given may have been picked at random.
+
+        So it is where the table is at its end, and the rowid is neither in the text nor among the parameters. This is
+        the rule for entries before :data:`~..entry.REPEATED_SINCE`.
+        """
+        if not self.at_end() or not self.at_end() & _names(sql):
+            return False
+        values = parameters.values() if isinstance(parameters, Mapping) else parameters or ()
+        return rowid not in values and str(rowid) not in sql
+
+    def _find(self) -> frozenset[str]:
+        rows: Any = self._connection.execute(
+            "SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'table' AND NOT wr"
+        ).fetchall()
+        return frozenset(name.lower() for (name,) in rows if self._is_at_end(name))
+
+    def _is_at_end(self, table: str) -> bool:
+        rows = self._connection.execute(f"SELECT 1 FROM {quoted(table)} WHERE _rowid_ = ?", (_LARGEST,)).fetchall()
+        if not rows:
+            return False
+        rows = self._connection.execute(
+            "SELECT 1 FROM sqlite_schema WHERE type = 'table' AND name = ? AND sql LIKE '%AUTOINCREMENT%'", (table,)
+        ).fetchall()
+        return not rows
+
+
+@contextmanager
+def watching(connection: apsw.Connection, changed: Callable[[str, int], object]) -> Iterator[None]:
+    """Call ``changed(table, rowid)`` for each row that the block changes in a table with rowids."""
+
+    def hook(_action: int, _schema: str, table: str, rowid: int) -> None:
+        changed(table, rowid)
+
+    connection.set_update_hook(hook)
+    try:
+        yield
+    finally:
+        connection.set_update_hook(None)
+
+
+def _names(sql: str) -> set[str]:
+    return {token.name.lower() for token in tokens(sql) if token.kind != "other"}

@@ -1,0 +1,464 @@
+"""One transaction of an entry, run in its savepoint on the apply connection; and the SQLite transaction around."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import islice
+
+import apsw
+
+from ..determinism.capabilities import c_functions_of_statement
+from ..determinism.connections import Connection
+from ..entry import (
+    BOUNDED_SINCE,
+    COUNTS_SINCE,
+    ORPHANS_SINCE,
+    REPEATED_SINCE,
+    SEEN_BYTES,
+    TRIED_SINCE,
+    Answer,
+    ChangeFormat,
+    Outcome,
+    RequestId,
+    Result,
+    SeenChanges,
+    Statement,
+    Statements,
+    Status,
+    Transaction,
+    result_digest,
+)
+from ..errors import Damaged, NodeFault, StatementError
+from ..sql.pragmas import STATE, StatePragmas
+from ..tables import announce_statistics
+from ..text import CONTROL, DDL, DEFINING, DML, tokens, traits
+from .digest import MAX_MEMORY_BYTES, Recorder, feed_outcome, feed_schema
+from .execution import result_of, run
+from .inserts import Inserts, Target
+from .parts import StoredStatements
+from .rowids import LARGEST_BYTES, Rowids
+
+MAX_ROWS = 500
+"""How many rows a transaction that was not tried first may change for all of them to be in the digest."""
+
+_RETRIED = (apsw.BusyError, apsw.LockedError, apsw.InterruptError, apsw.ProtocolError)
+_DEFERRED_FAILED = StatementError(apsw.SQLITE_CONSTRAINT_FOREIGNKEY, "FOREIGN KEY constraint failed")
+_NO_ROWID_LEFT = StatementError(apsw.SQLITE_FULL, "database or disk is full: the table's largest rowid is in use")
+
+
+@dataclass(slots=True)
+class Decision:
+    """How a transaction ended.
+
+    ``changed``: rows or schema may differ now, so it makes a new version; ``defined``: so may the schema or its
+    statistics. ``rowcounts`` are those of its statements; ``changes`` (bytes) represent its changes in the digest.
+    """
+
+    outcome: Outcome
+    rowcounts: list[int] = field(default_factory=list)
+    changed: bool = False
+    defined: bool = False
+    changes: bytes = b""
+
+    def feed(self, digest: hashlib.blake2b, request: RequestId) -> None:
+        feed_outcome(digest, request, self.outcome, self.rowcounts)
+        digest.update(self.changes)
+
+
+def verbs(statements: Statements) -> frozenset[str]:
+    """Return what the statements do: INSERT, CREATE, VACUUM..."""
+    if isinstance(statements, StoredStatements):
+        return statements.verbs
+    return frozenset([traits(statement.sql).verb for statement in statements])
+
+
+class TransactionLost(Exception):
+    """The item at ``position`` made SQLite roll back everything.
+
+    ``decision`` is what became of it. None: that is to be found out by running it once more, as ``suspected``.
+    """
+
+    def __init__(self, position: int, decision: Decision | None) -> None:
+        super().__init__(position)
+        self.position = position
+        self.decision = decision
+
+
+def fault(error: Exception) -> NodeFault:
+    """``error`` as a fault of this node."""
+    if isinstance(error, apsw.CorruptError | apsw.NotADBError):
+        return Damaged(f"SQLite finds the database file damaged: {error}")
+    return NodeFault(f"{type(error).__name__}: {error}", retry=isinstance(error, _RETRIED))
+
+
+class TransactionRunner:
+    """Runs transactions on the apply connection. Between two of them, nothing that a statement can see is left over.
+
+    ``statement`` is the text of the one that runs, or ran last; ``borrowed`` is what all INSERTs, UPDATEs
+    and DELETEs have had the C library compute (:func:`~..determinism.capabilities.c_functions_of_statement`).
+    """
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._recorder = Recorder(connection)
+        self._inserts = Inserts(connection)
+        self._rowids = Rowids(connection)
+        self._pragmas = StatePragmas(connection)
+        self._changed_schema = False
+        self._protocol = 0
+        self.statement = ""
+        self.c_functions: frozenset[str] = frozenset()
+
+    def begin(self, state: Mapping[str, int]) -> None:
+        """Begin the SQLite transaction of an entry; ``state`` are the pragmas of a solo one."""
+        self._pragmas.set_outside(state)
+        self._connection.execute("BEGIN IMMEDIATE")
+        self._changed_schema = False
+
+    def may_share(self, transaction: Transaction) -> bool:
+        """Whether it leaves the same rows in every table if other entries are in its SQLite transaction.
+
+        Virtual tables may write to their shadow tables at COMMIT.
+        """
+        return not self._recorder.shadow and DDL.isdisjoint(verbs(transaction.statements))
+
+    def is_brief(self, transaction: Transaction) -> bool:
+        """Whether it is an INSERT of one row that its author found plain: it runs no code of the project."""
+        return transaction.definitions is not None and self._target(transaction) is not None
+
+    def _target(self, transaction: Transaction) -> Target | None:
+        statements = transaction.statements
+        if not isinstance(statements, tuple) or len(statements) != 1 or transaction.groups or transaction.base:
+            return None
+        return self._inserts.target(statements[0].sql)
+
+    def commit(self) -> None:
+        self._connection.execute("COMMIT")
+        self._pragmas.transaction_ended()
+
+    def abandon(self) -> None:
+        """Roll back what there is, and all that memory holds of it."""
+        self._recorder.stop()
+        if self._connection.in_transaction:
+            self._connection.execute("ROLLBACK")
+        self._pragmas.transaction_ended()
+        self._rowids.forget()
+        if self._changed_schema:
+            self._reload_schema()
+
+    def reset_caches(self) -> None:
+        """The whole content of the file is another."""
+        self._rowids.forget()
+        self._reload_schema()
+
+    def close(self) -> None:
+        self._recorder.stop()
+
+    def vacuum(self, transaction: Transaction) -> Decision:
+        """Run a solo transaction that is a VACUUM, which has no SQLite transaction around it."""
+        if len(transaction.statements) != 1:
+            return _failed(StatementError(apsw.SQLITE_ERROR, "cannot VACUUM from within a transaction"))
+        try:
+            (statement,) = transaction.statements
+            self.statement = statement.sql
+            result = run(self._connection, statement)
+        except Exception as error:
+            known = result_of(error)
+            if known is None:
+                raise
+            return _failed(known)
+        finally:
+            self._reload_schema()
+        return Decision(Outcome(Status.DONE, result), [result.rowcount], changed=True)
+
+    def run(
+        self,
+        position: int,
+        transaction: Transaction,
+        *,
+        seen: SeenChanges | None,
+        solo: bool,
+        suspected: bool,
+        protocol: int,
+    ) -> Decision:
+        """Run a transaction in a savepoint of its own, even when it is alone: virtual tables depend on it.
+
+        ``seen`` are the changes that its author saw, if known; ``protocol`` is the version that the group uses.
+        ``suspected``: it failed with SQLITE_FULL a moment ago, which only an exhausted AUTOINCREMENT can excuse.
+        Raises TransactionLost, NodeFault, or SQLite's error if that is a fault of the node.
+        """
+        state = transaction.pragmas
+        if not solo and (
+            transaction.solo or state.get("foreign_keys", STATE["foreign_keys"]) != STATE["foreign_keys"]
+        ):
+            return _failed(StatementError(apsw.SQLITE_ERROR, "this transaction must be alone in its log entry"))
+        self._protocol = protocol
+        done = verbs(transaction.statements)
+        definitions = not DDL.isdisjoint(done)
+        connection = self._connection
+        connection.execute("SAVEPOINT _raftsqlite")
+        self._pragmas.set_within(state)
+
+        def run() -> Decision:
+            connection.counters.restart(marked=protocol >= COUNTS_SINCE)
+            if transaction.groups:
+                return self._run_groups(position, transaction, suspected)
+            return self._run_in_savepoint(position, transaction, suspected)
+
+        def undo() -> None:
+            self._undo()
+            self._reload_schema()
+            self._pragmas.set_within(state)
+
+        ended = self._rowids.at_end() if protocol >= REPEATED_SINCE and not DML.isdisjoint(done) else None
+        decision = self._digested(run, transaction, done, seen)
+        if ended is not None and decision.changed and self._rowids.may_draw(transaction.statements, ended):
+            undo()
+            drawn = self._rowids.draws(run, undo)
+            decision = _failed(_NO_ROWID_LEFT) if drawn else self._digested(run, transaction, done, seen)
+        connection.execute("RELEASE _raftsqlite")
+        if definitions:
+            self._reload_schema()
+        return decision
+
+    def _digested(
+        self, run: Callable[[], Decision], transaction: Transaction, done: frozenset[str], seen: SeenChanges | None
+    ) -> Decision:
+        """Run a transaction with the verbs ``done``, and put its changes into the decision."""
+        if not DDL.isdisjoint(done):
+            self._changed_schema = True
+            decision = run()
+            if decision.changed:
+                decision.defined = not DEFINING.isdisjoint(done)
+                if "ANALYZE" in done:
+                    announce_statistics(self._connection)
+                digest = hashlib.blake2b(digest_size=32)
+                feed_schema(digest, self._connection)
+                decision.changes = digest.digest()
+                self._rowids.forget()
+            return decision
+        if self._protocol < BOUNDED_SINCE:
+            return self._recorded(run, None)
+        if seen is None:
+            return self._one_row(run, transaction) or self._bounded(run)
+        return self._counted(run()) if seen.way is ChangeFormat.COUNTED else self._recorded(run, seen)
+
+    def _recorded(self, run: Callable[[], Decision], seen: SeenChanges | None) -> Decision:
+        """Run it, with all rows that it changes in the digest; not as its author saw it, and it is undone."""
+        self._recorder.start()
+        try:
+            decision = run()
+            if decision.changed:
+                decision.changes = self._changes()
+                if seen is not None:
+                    found = (
+                        self._recorder.by_row() if seen.way is ChangeFormat.BY_ROW else decision.changes[:SEEN_BYTES]
+                    )
+                    if found != seen.digest:
+                        self._undo()
+                        return _different("not the rows that its author saw change, or not in the same way")
+            return decision
+        finally:
+            self._recorder.stop()
+
+    def _one_row(self, run: Callable[[], Decision], transaction: Transaction) -> Decision | None:
+        """As :meth:`_bounded`, if it is an INSERT of one row; otherwise None, and nothing is changed."""
+        target = self._target(transaction)
+        if target is None:
+            return None
+        decision = run()
+        if decision.changed:
+            result = decision.outcome.result
+            changes = self._inserts.changeset(target, None if result is None else result.lastrowid)
+            if changes is None:
+                self._undo()
+                return None
+            if LARGEST_BYTES in changes:
+                self._rowids.forget()
+            decision.changes = hashlib.blake2b(changes, digest_size=32).digest()
+        return decision
+
+    def _bounded(self, run: Callable[[], Decision]) -> Decision:
+        """Run it, with the rows that it changes in the digest if they are few.
+
+        Which are few is the same on all nodes; how much memory they take is not, and a large record is thrown away
+        while it grows. If the rows are few, they are then measured, and recorded again unless they are too large.
+        """
+        self._recorder.start(MAX_MEMORY_BYTES)
+        try:
+            decision = run()
+            if not decision.changed or self._connection.counters.written() > MAX_ROWS:
+                return self._counted(decision)
+            self._recorder.check_size()
+            if self._recorder.complete:
+                decision.changes = self._changes()
+                return decision
+        finally:
+            self._recorder.stop()
+        self._undo()
+        if self._protocol >= REPEATED_SINCE and self._recorder.is_too_large(run, self._undo):
+            return self._counted(run())
+        return self._recorded(run, None)
+
+    def _counted(self, decision: Decision) -> Decision:
+        """Return the changes as a number of rows, for the digest."""
+        if decision.changed:
+            decision.changes = self._count()
+        return decision
+
+    def _count(self) -> bytes:
+        self._rowids.forget()
+        return self._connection.counters.written().to_bytes(8, "big")
+
+    def _changes(self) -> bytes:
+        digest = hashlib.blake2b(digest_size=32)
+        try:
+            if self._recorder.feed(digest):
+                self._rowids.forget()
+        except apsw.SQLError:
+            return self._count()
+        return digest.digest()
+
+    def _run_in_savepoint(self, position: int, transaction: Transaction, suspected: bool) -> Decision:
+        connection = self._connection
+        answer: Result | None = None
+        rowcounts: list[int] = []
+        autocommit = transaction.base is None and len(transaction.statements) == 1
+        for statement in transaction.statements:
+            seen: Result | StatementError
+            try:
+                seen = self._run_statement(position, statement, suspected)
+            except _Undone as undone:
+                seen = undone.error
+                if autocommit and undone.kept:
+                    # Outside of a transaction, SQLite keeps what OR FAIL had done by then, unless a deferred foreign
+                    # key is open. Everything else that fails has undone itself.
+                    if self._open_foreign_keys():
+                        self._undo()
+                        return _failed(_DEFERRED_FAILED)
+                    return _failed(seen, changed=connection.counters.written() != 0)
+            code, result = (seen.code, None) if isinstance(seen, StatementError) else (0, seen)
+            if statement.expect is not None and transaction.base is not None:
+                if result_digest(code, result) != statement.expect:
+                    self._undo()
+                    return _different(f"another result on replay: {statement.sql[:200]}")
+            elif isinstance(seen, StatementError):
+                self._undo()
+                return _failed(seen)
+            if result is not None:
+                rowcounts.append(result.rowcount)
+                answer = result if autocommit else None
+            self._recorder.check_size()
+        # RELEASE of a savepoint within a transaction does not check what COMMIT would.
+        if self._open_foreign_keys():
+            self._undo()
+            return _failed(_DEFERRED_FAILED)
+        return Decision(Outcome(Status.DONE, answer), rowcounts, changed=True)
+
+    def _run_groups(self, position: int, transaction: Transaction, suspected: bool) -> Decision:
+        connection, statements = self._connection, iter(transaction.statements)
+        groups, rowcounts = [], []
+        for size in transaction.groups:
+            connection.execute("SAVEPOINT _raftsqlite_group")
+            group = self._run_group(position, list(islice(statements, size)), suspected)
+            connection.execute("RELEASE _raftsqlite_group")
+            groups.append(group)
+            rowcounts += [-1 if isinstance(answer, StatementError) else answer.rowcount for answer in group]
+        return Decision(Outcome(Status.DONE, groups=groups), rowcounts, changed=True)
+
+    def _run_group(self, position: int, statements: Sequence[Statement], suspected: bool) -> list[Answer]:
+        """Run statements of which all are kept or none; the answers up to the first error."""
+        answers: list[Answer] = []
+        kept = True
+        for statement in statements:
+            try:
+                answers.append(self._run_statement(position, statement, suspected))
+            except _Undone as undone:
+                answers.append(undone.error)
+                kept = undone.kept and len(statements) == 1  # as in autocommit, see OR FAIL above
+                break
+            self._recorder.check_size()
+        if kept and self._open_foreign_keys():
+            answers[-1], kept = _DEFERRED_FAILED, False
+        if not kept:
+            self._connection.execute("ROLLBACK TO _raftsqlite_group")
+        return answers
+
+    def _run_statement(self, position: int, statement: Statement, suspected: bool) -> Result:
+        """Raises _Undone for an error that is the statement's result."""
+        connection = self._connection
+        self.statement = statement.sql
+        verb = traits(statement.sql).verb
+        if (verb in CONTROL and not _is_rollback_to(statement.sql)) or verb == "VACUUM":
+            raise _Undone(StatementError(apsw.SQLITE_ERROR, f"{verb} cannot be part of a replicated transaction"))
+        if verb in DML:  # a definition counts for as long as it is in the schema
+            self.c_functions |= c_functions_of_statement(statement.sql, statement.parameters)
+        if suspected and self._rowids.exhausted(statement.sql):
+            raise _Undone(_NO_ROWID_LEFT)
+        try:
+            result = run(connection, statement)
+        except apsw.FullError as error:
+            if suspected:
+                raise
+            raise TransactionLost(position, None) from error
+        except Exception as error:
+            known = result_of(error, tried=self._protocol >= TRIED_SINCE)
+            if known is None:
+                raise
+            if not connection.in_transaction:
+                # Which errors end the whole transaction is not the same in all releases of SQLite.
+                raise TransactionLost(position, _failed(known)) from error
+            raise _Undone(known, kept=isinstance(error, apsw.Error)) from error
+        rowid = result.lastrowid if self._protocol < REPEATED_SINCE else None
+        if rowid is not None and self._rowids.unforeseeable(*statement[:2], rowid):
+            raise _Undone(_NO_ROWID_LEFT)
+        if not connection.in_transaction:
+            raise NodeFault(f"a statement ended the transaction: {statement.sql[:200]}")
+        return result
+
+    def _open_foreign_keys(self) -> bool:
+        """Return whether a deferred foreign key is open. If none is, COMMIT will not fail for one."""
+        if self._connection.status(apsw.SQLITE_DBSTATUS_DEFERRED_FKS)[0]:
+            return True
+        if self._protocol >= ORPHANS_SINCE:
+            self._pragmas.clear_deferred()
+        return False
+
+    def _undo(self) -> None:
+        self._connection.execute("ROLLBACK TO _raftsqlite")
+
+    def _reload_schema(self) -> None:
+        """Read schema and statistics from the file, as a node that starts now would.
+
+        ANALYZE stays in memory when it is rolled back, and in a batch nothing else would undo it. A definition may
+        also have set pragmas.
+        """
+        self._connection.execute("PRAGMA writable_schema = RESET")
+        self._recorder.schema_changed()
+        self._inserts.forget()
+        self._rowids.forget()
+        self._pragmas.forget()
+
+
+class _Undone(Exception):
+    """A statement failed with its own error; ``kept``: what it had done by then may still be there."""
+
+    def __init__(self, error: StatementError, *, kept: bool = False) -> None:
+        super().__init__(error)
+        self.error = error
+        self.kept = kept
+
+
+def _is_rollback_to(sql: str) -> bool:
+    words = [token.text.upper() for token in tokens(sql)]
+    return words[0] == "ROLLBACK" and "TO" in words
+
+
+def _different(how: str) -> Decision:
+    return Decision(Outcome(Status.REPLAY_DIFFERS, message=how))
+
+
+def _failed(error: StatementError, *, changed: bool = False) -> Decision:
+    return Decision(Outcome(Status.ERROR, None, error.code, error.message), changed=changed)

@@ -1,0 +1,237 @@
+"""Decides which writes go into the log untried: those that cannot run away, nor fail because one machine lacks
+something.
+
+Every node runs a statement in the log, and nobody can remove it again. Most writes are *plain*: they go through one
+table at most, and call nothing that could take very long or use much memory. All others are tried by their author
+first. What is known about the schema holds only for one number of it, which the transaction names.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from functools import lru_cache
+from itertools import islice, pairwise
+from typing import Any, Final
+
+import apsw
+
+from ..determinism.capabilities import DEFINITIONS_KEPT, c_functions_of_statement
+from ..determinism.connections import Connection
+from ..entry import DEFINITIONS_SINCE
+from ..tables import load_definitions, read_protocol
+from ..text import DML, Token, tokens
+from .classify import Classified, may_count
+from .expressions import COSTLY, SEARCHING, any_long, is_bounded
+
+# SQLite's give a value of about the size of what goes in, in one pass over it; Django's stand in the last lines.
+_NAMES: Final = """
+    -> ->> abs acos acosh asin asinh atan atan2 atanh ceil ceiling changes char coalesce concat concat_ws cos cosh
+    current_date current_time current_timestamp date datetime degrees exp floor glob hex if ifnull iif instr json
+    json_array json_array_length json_extract json_insert json_object json_patch json_quote json_remove json_replace
+    json_set json_type json_valid jsonb jsonb_array jsonb_extract jsonb_insert jsonb_object jsonb_patch jsonb_remove
+    jsonb_replace jsonb_set julianday last_insert_rowid length like likelihood likely ln log log10 log2 lower ltrim
+    max min mod nullif octet_length pi pow power quote radians random round rtrim sign sin sinh sqrt strftime substr
+    substring tan tanh time timediff total_changes trim trunc typeof unhex unicode unixepoch unlikely upper
+
+    bitxor cot md5 raftsqlite_time rand reverse sha1 sha224 sha256 sha384 sha512 uuidv4 uuidv7
+    django_date_extract django_date_trunc django_datetime_cast_date django_datetime_cast_time
+    django_datetime_extract django_datetime_trunc django_format_dtdelta django_time_diff django_time_extract
+    django_time_trunc django_timestamp_diff
+"""
+_PLAIN: Final = frozenset([*_NAMES.split(), "binary", "nocase", "rtrim"])
+_KEYWORDS: Final = "AND AS BETWEEN CASE CAST CHECK ELSE IN IS KEY NOT ON OR THEN UNIQUE WHEN"
+_NOT_CALLS: Final = frozenset(_KEYWORDS.split())
+
+
+@dataclass(frozen=True, slots=True)
+class Schema:
+    """Which writes are plain with the present schema. Names are in lower case.
+
+    ``definitions`` is its number, None before the group counts; ``cookie`` is SQLite's own, of this node's file.
+    ``plain`` are the plain functions and collations. Of the tables, ``computing`` are virtual ones, and those whose
+    constraints, columns or indexes are not plain; ``reacting`` are those, and tables on which a write runs triggers.
+    For each row deleted from a ``searched`` table, SQLite reads the whole of another one; it does the same when one
+    of the ``keys`` (table, column) is set. ``counting``: a trigger or a column's default may ask what earlier
+    statements of its connection did. ``borrowing`` is what each table's definitions leave to the C library.
+    """
+
+    definitions: int | None
+    cookie: int
+    plain: frozenset[str]
+    computing: frozenset[str]
+    reacting: frozenset[str]
+    searched: frozenset[str]
+    keys: frozenset[tuple[str, str]]
+    counting: bool
+    borrowing: dict[str, frozenset[str]]
+
+    def is_direct(self, sql: str, found: Classified, parameters: Any = ()) -> bool:
+        """Whether a write may go into the log untried."""
+        verb = found.keyword
+        if found.selects or (not found.functions.isdisjoint(SEARCHING) and any_long(parameters)):
+            return False
+        if verb in DML:
+            return (
+                found.functions <= self.plain
+                and found.tables.isdisjoint(self.reacting)
+                and (found.tables.isdisjoint(self.searched) or not self._removes_keys(sql, found))
+                and (found.functions.isdisjoint(COSTLY) or is_bounded(sql))
+            )
+        if verb == "REINDEX":
+            return not self.computing
+        if verb in {"CREATE", "ALTER", "DROP"}:
+            # A connection that only reads cannot prepare DROP TRIGGER, as what is sent untried is.
+            concerned = self.reacting | {"trigger"} if verb == "DROP" else self.computing
+            names = [token.name.lower() for token in tokens(sql)]
+            if names[:2] == ["create", "virtual"]:  # the author's connection may have a module that apply lacks
+                return False
+            return concerned.isdisjoint(names) and self.plain.issuperset(_calls(sql)) and is_bounded(sql)
+        return True
+
+    def _removes_keys(self, sql: str, found: Classified) -> bool:
+        return found.keyword == "DELETE" or "REPLACE" in sql.upper() or not found.updated.isdisjoint(self.keys)
+
+    def c_functions_for(self, found: Classified) -> frozenset[str]:
+        """Return what the schema may have the C library compute for an INSERT, UPDATE or DELETE."""
+        if not self.borrowing or not found.dml:
+            return frozenset()
+        # Triggers and views reach other tables, and what could not be prepared names none.
+        anywhere = found.selects or not found.tables or not found.tables.isdisjoint(self.reacting)
+        return frozenset(
+            name for table, names in self.borrowing.items() if anywhere or table in found.tables for name in names
+        )
+
+
+class KnownSchema:
+    """The schema of one file, as this process read it last. Any thread."""
+
+    def __init__(self) -> None:
+        self._schema: Schema | None = None
+        self._references = _References()
+
+    def get(self, reader: Callable[[], Connection]) -> Schema:
+        """Return the schema. Apply checks its number; before there is one, SQLite's own is read each time."""
+        schema = self._schema
+        if schema is None or (schema.definitions is None and schema.cookie != _cookie(reader())):
+            schema = self._schema = _read(reader(), self._references)
+        return schema
+
+    def forget(self) -> None:
+        """It is another one by now."""
+        self._schema = None
+
+
+class _References:
+    """The foreign keys of each table. They are read again only for tables whose definitions have changed."""
+
+    def __init__(self) -> None:
+        self._known: dict[tuple[str, ...], list[Any]] = {}
+
+    def get(self, connection: Connection, stored: list[Any], cookie: int) -> list[Any]:
+        """Return the rows of :data:`_FOREIGN_KEYS` for the definitions that were ``stored`` at this cookie."""
+        definitions: dict[str, tuple[str, ...]] = {}
+        for _, table, sql in stored:
+            definitions[table] = (*definitions.get(table, ()), sql)
+        known = self._known
+        found = {key: known.get(key, []) for key in definitions.values()}
+        changed = (table for table, key in definitions.items() if key not in known)
+        while tables := tuple(islice(changed, connection.limit(apsw.SQLITE_LIMIT_VARIABLE_NUMBER))):
+            rows: Any = connection.execute(_FOREIGN_KEYS.format(", ".join("?" * len(tables))), tables).fetchall()
+            for table, *reference in rows:
+                found[definitions[table]].append(reference)
+        if _cookie(connection) == cookie:  # otherwise the rows may belong to newer definitions
+            self._known = found
+        return [reference for references in found.values() for reference in references]
+
+
+def _cookie(connection: Connection) -> int:
+    cookie: Any = connection.pragma("schema_version")
+    return int(cookie)
+
+
+def _read(connection: Connection, known: _References) -> Schema:
+    # The numbers first: an old one for a new schema is found out, a new one for an old schema is not.
+    counted = read_protocol(connection) >= DEFINITIONS_SINCE
+    definitions = load_definitions(connection) if counted else None
+    cookie = _cookie(connection)
+    plain = _PLAIN - connection.registry.foreign
+    stored: Any = connection.execute("SELECT type, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL").fetchall()
+    rows = [(kind, table.lower(), sql) for kind, table, sql in stored]
+    running, computing = set(), set()
+    counting = False
+    borrowing: dict[str, frozenset[str]] = {}
+    for kind, table, sql in rows:
+        calls, bounded, counts, borrowed = _examine(sql)
+        if kind in {"trigger", "view"} or counts:
+            running.add(table)
+        elif sql.startswith("CREATE VIRTUAL") or not (bounded and calls <= plain):
+            computing.add(table)
+        counting = counting or counts
+        if borrowed:
+            borrowing[table] = borrowed.union(borrowing.get(table, ()))
+    references = known.get(connection, stored, cookie)
+    acting = [(parent, child) for parent, child, acts, _ in references if acts]
+    searched = _with_parents({parent for parent, _, _, indexed in references if not indexed}, acting)
+    # With ON CONFLICT REPLACE in its definition, any write to a table may delete rows.
+    running |= {table for _, table, sql in rows if table in searched and "REPLACE" in sql.upper()}
+    keys: Any = ((table, key) for table in searched for (key,) in connection.execute(_KEYS, (table,)))
+    reacting = _with_parents(running | computing, acting)
+    return Schema(
+        definitions, cookie, plain, frozenset(computing), reacting, searched, frozenset(keys), counting, borrowing
+    )
+
+
+def _with_parents(tables: Iterable[str], acting: list[tuple[str, str]]) -> frozenset[str]:
+    """Return the tables, and those whose writes reach them through the ``acting`` foreign keys (parent, child)."""
+    found = frozenset(tables)
+    while parents := {parent for parent, child in acting if child in found} - found:
+        found |= parents
+    return found
+
+
+_KEYS: Final = """
+SELECT 'rowid' UNION SELECT lower(name) FROM pragma_table_info(?1) WHERE pk
+UNION SELECT lower(key."to") FROM sqlite_schema AS child, pragma_foreign_key_list(child.name) AS key
+WHERE child.type = 'table' AND child.sql NOT LIKE 'CREATE VIRTUAL%' AND lower(key."table") = ?1 AND key."to" NOT NULL
+"""
+"""The columns of a table to which foreign keys may refer."""
+
+
+_FOREIGN_KEYS: Final = """
+SELECT child.tbl_name, lower(key."table"), lower(child.name),
+    key.on_update NOT IN ('NO ACTION', 'RESTRICT') OR key.on_delete NOT IN ('NO ACTION', 'RESTRICT'),
+    EXISTS (SELECT 1 FROM pragma_table_info(child.name) WHERE pk = 1 AND name = key."from" COLLATE NOCASE)
+    OR EXISTS (
+        SELECT 1 FROM pragma_index_list(child.name) AS list, pragma_index_info(list.name) AS part
+        WHERE NOT list.partial AND part.seqno = 0 AND part.name = key."from" COLLATE NOCASE
+    )
+FROM sqlite_schema AS child, pragma_foreign_key_list(child.name) AS key
+WHERE child.type = 'table' AND child.sql NOT LIKE 'CREATE VIRTUAL%' AND key.seq = 0
+AND child.tbl_name IN ({})
+"""
+"""For each foreign key of some tables: its table as stored, then the table that it names, the one that has it,
+whether it acts, and whether it has an index."""
+
+
+def _calls(sql: str) -> Iterator[str]:
+    """Return the functions and collations in a definition, in lower case; perhaps some other names too."""
+    words = [token for token in tokens(sql) if token.text != ";"]
+    # A parenthesis within the first ones of a table follows a type, or the table that a foreign key names.
+    depth, least = 0, 2 if [word.text.upper() for word in words[:2]] == ["CREATE", "TABLE"] else 1
+    for word, following in pairwise([*words, Token("other", "")]):
+        upper = word.text.upper() if word.kind == "word" else ""
+        if word.text in {"(", ")"}:
+            depth += 1 if word.text == "(" else -1
+        elif upper == "WHERE":
+            least = 0
+        elif upper in {"REGEXP", "MATCH"}:
+            yield upper.lower()
+        elif upper == "COLLATE" or (following.text == "(" and depth >= least and upper not in _NOT_CALLS):
+            yield (following if upper == "COLLATE" else word).name.lower()
+
+
+@lru_cache(maxsize=DEFINITIONS_KEPT)
+def _examine(sql: str) -> tuple[frozenset[str], bool, bool, frozenset[str]]:
+    """Return a definition's calls, whether they are bounded, whether it counts, and what it borrows."""
+    return frozenset(_calls(sql)), is_bounded(sql), may_count(sql), c_functions_of_statement(sql, ())

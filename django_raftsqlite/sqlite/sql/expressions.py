@@ -1,0 +1,67 @@
+"""Finds calls of SQLite's own functions whose time or memory grows faster than the values that go in.
+
+SQLite cannot interrupt a single call, so a write with such a call is tried by its author first (:mod:`.direct_writes`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import lru_cache
+from typing import Any, Final
+
+from ..text import LONGEST_KEPT, Token, tokens
+
+_OPERATORS: Final = frozenset({"glob", "like"})
+SEARCHING: Final = _OPERATORS | {"instr", "json_patch", "jsonb_patch", "ltrim", "rtrim", "trim", "unhex"}
+"""These go through one value for each part of the other one."""
+
+_JSON: Final = ("array", "insert", "object", "quote", "replace", "set")
+_GROWING: Final = {"concat_ws", "hex", "quote"} | {f"{kind}_{name}" for kind in ("json", "jsonb") for name in _JSON}
+"""These can return a multiple of their argument, so each level of nesting multiplies the size."""
+
+COSTLY: Final = SEARCHING | _GROWING
+
+_LONG: Final = 1000
+"""Characters of a search text above which a search may take minutes."""
+_DEEPEST: Final = 3
+_END: Final = Token("other", ";")
+
+
+def any_long(parameters: Any) -> bool:
+    """Return whether a parameter is too long to be searched for."""
+    values = parameters.values() if isinstance(parameters, Mapping) else parameters or ()
+    return any(isinstance(value, str | bytes) and len(value) > _LONG for value in values)
+
+
+def is_bounded(sql: str) -> bool:
+    """Return whether each search is for a parameter or a short literal, and growing calls are not nested deeply."""
+    return _kept_is_bounded(sql) if len(sql) <= LONGEST_KEPT else _is_bounded(sql)
+
+
+def _is_bounded(sql: str) -> bool:
+    words = [_END, *tokens(sql), _END, _END, _END]
+    calls: list[str] = []  # the name before each parenthesis that is open
+    for place, word in enumerate(words):
+        if word.text == "(":
+            calls.append(words[place - 1].name.lower())
+            if calls[-1] in _OPERATORS or (calls[-1] in _GROWING and sum(n in _GROWING for n in calls) > _DEEPEST):
+                return False
+        elif word.text == ")":
+            del calls[-1:]
+        searches = word.text.lower() in _OPERATORS or (word.text == "," and not SEARCHING.isdisjoint(calls[-1:]))
+        if searches and not _is_short(words[place + 1 : place + 4]):
+            return False
+    return True
+
+
+_kept_is_bounded = lru_cache(maxsize=1024)(_is_bounded)
+
+
+def _is_short(words: list[Token]) -> bool:
+    """Return whether the operand that begins with these three tokens is one parameter or one short literal."""
+    first, following, third = words
+    if first.text in {":", "@", "$"} or (first.text == "?" and following.text.isdigit()):
+        following = third
+    elif first.text != "?" and not (first.kind == "string" and len(first.text) <= _LONG):
+        return False
+    return following.text in {")", ",", ";"} or (following.kind == "word" and following.text.upper() != "COLLATE")
