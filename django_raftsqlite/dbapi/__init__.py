@@ -1,4 +1,22 @@
-"""PEP 249 over APSW, on a replicated database: what Django's backend uses as its ``Database`` module."""
+"""A PEP 249 driver for the replicated database, built on APSW. Django's backend uses it as its ``Database`` module.
+
+- ``connection.py`` and ``cursor.py``: PEP 249's Connection and Cursor.
+- ``executor.py``: routes each statement to a local reader, to the open transaction, or to the node.
+- ``reading.py``: runs reads on this node's file, and streams long results.
+- ``freshness.py``: the read levels, and the wait that each level requires.
+- ``transaction.py``: a transaction from BEGIN to COMMIT.
+- ``script.py``: records a transaction's statements and results, so that the transaction can be rebased.
+- ``concurrent.py``: BEGIN CONCURRENT, which lets other writers run while a transaction is idle.
+- ``pinning.py``: rewrites an INSERT so that a rebase returns the same ids.
+- ``functions.py``: tracks the functions, collations and extensions that only some SQLite connections have.
+- ``capabilities.py``: refuses writes that another member would compute differently.
+- ``counting.py``: the counters behind ``last_insert_rowid()``, ``changes()`` and ``total_changes()``.
+- ``types.py``: adapters for parameters, and converters for results.
+- ``literals.py``: inlines parameters when a statement has more than SQLite accepts.
+- ``errors.py``: converts the errors of SQLite and APSW to PEP 249's exceptions.
+- ``slow.py``: the log of slow statements.
+- ``dump.py``: the implementation of ``iterdump()`` and ``backup()``.
+"""
 
 from __future__ import annotations
 
@@ -48,10 +66,10 @@ from .types import (
 )
 
 apilevel = "2.0"
-threadsafety = 2  # threads may share the module and connections, not cursors
+threadsafety = 2  # Threads may share the module and connections, but not cursors.
 paramstyle = "qmark"
 sqlite_version = apsw.sqlite_lib_version()
-"""The version of APSW's SQLite, which is the one that runs the statements."""
+"""The version of APSW's SQLite library, which runs all statements."""
 sqlite_version_info = tuple(int(part) for part in sqlite_version.split("."))
 
 SQLITE_LIMIT_LENGTH = apsw.SQLITE_LIMIT_LENGTH
@@ -75,9 +93,10 @@ def connect(
 ) -> Connection:
     """Connect to the database of one node, which this process hosts or attaches to.
 
-    ``config`` may be a path: then it is a group of one node. ``node`` is used instead of opening one. ``timeout``
-    (seconds) defaults to the node's. ``reads``, ``transaction_mode``, ``isolation_level``, ``committed``
-    and ``slow_statement``: see :class:`Connection`. Raises OperationalError when the node can't be opened.
+    If ``config`` is a path, the database is a cluster of one node. If ``node`` is given, use that node instead of
+    opening one. ``timeout`` (seconds) defaults to the timeout in ``config``. See :class:`Connection` for ``reads``,
+    ``transaction_mode``, ``isolation_level``, ``committed`` and ``slow_statement``. Raise OperationalError if the
+    node cannot be opened.
     """
     if not isinstance(config, NodeConfig):
         config = NodeConfig(name=Path(config), address="localhost", peers=("localhost",))
