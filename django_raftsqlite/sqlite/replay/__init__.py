@@ -1,1 +1,16 @@
-"""replay"""
+"""The replay of log entries, which gives every node the same database.
+
+- ``machine`` is the state machine, which applies entries. ``transactions`` runs each transaction of an entry, and
+  ``execution`` runs each statement.
+- ``scratch`` is the connection on which an interactive transaction runs before replication.
+- ``draft`` holds the package's own state until COMMIT. That state includes the ``ledger`` of origins and outcomes,
+  which ensures that each request is applied once, and the cluster's ``locks``.
+- ``digest`` records a transaction's changes for the running digest, and ``inserts`` is a faster way for one new row.
+- ``rowids`` detects tables that have used the largest rowid, after which SQLite picks rowids at random.
+- ``parts`` splits and reassembles a transaction that is too large for one entry.
+- ``restoring`` prepares, sends and reassembles the file of a restore.
+- ``replacing`` replaces the whole content of the database, with a snapshot or a backup for example.
+- ``wellformed`` rejects items that no node could decode, before they enter the log.
+- ``aborts`` defines the cluster's decision to fail a request that no member can apply, and ``summary`` describes an
+  entry's requests for the operator.
+"""

@@ -153,7 +153,7 @@ class StateMachine:
         self.file.accept()
 
     def pin(self) -> Connection:
-        """Open a reader that keeps the present state despite later entries, for :func:`~..file.content.hash_content`."""
+        """Open a reader that keeps the present state despite later entries, for hashing the content."""
         return pin(self.file.path, self.file.registrars)
 
     @property
@@ -224,7 +224,7 @@ class StateMachine:
 
     @property
     def c_functions(self) -> frozenset[str]:
-        """Return what the schema leaves to the C library (:func:`~..determinism.capabilities.c_functions_of_schema`); any thread."""
+        """The C library functions that the schema uses. Any thread may read this property."""
         return self._c_functions
 
     @property
@@ -300,13 +300,14 @@ class StateMachine:
 
     @contextmanager
     def batch(self, *, brief: bool = False) -> Iterator[None]:
-        """Let the entries that are applied in this block share BEGIN and COMMIT, and nothing else.
+        """Apply all entries of this block in one SQLite transaction. The entries share only BEGIN and COMMIT.
 
-        Their outcomes count only when the block has ended. After any exception, all of them are undone, and are to be
-        applied one by one. The exception that may be caught within the block is NotInGroup.
+        The outcomes are valid only after the block has ended. Any exception undoes all of the entries, which the
+        caller must then apply one by one. Only NotBatchable may be caught within the block.
 
-        ``brief`` is for a thread that must not be held up: only plain INSERTs of one row join, under a
-        :class:`~..determinism.connections.TimeLimit`, and a checkpoint is left to the next entry that is applied without it.
+        ``brief`` is for a thread that must not block. Only direct INSERTs of one row then join the batch, a
+        :class:`~..determinism.connections.TimeLimit` applies, and checkpoints wait for an entry outside a brief
+        batch.
         """
         self._batching, self._brief = True, brief
         try:
