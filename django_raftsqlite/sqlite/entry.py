@@ -261,14 +261,23 @@ ORPHANS_SINCE = 4
 
 
 class Item(NamedTuple):
-    """``payload`` by kind: an encoded transaction; an origin id (16 bytes) to open or close; msgpack
-    ``[idle_versions, idle_ms]`` for EXPIRE_ORIGINS; an encoded :class:`~.replay.parts.Part` or :class:`~.replay.parts.Parted`;
-    msgpack ``[idle_ms]`` for EXPIRE_PARTS; 16 bytes that name a verification, an archive, or a backup of this
-    database; an encoded :class:`~.replay.restoring.Restore`; for LEAVE_ARCHIVE, the name of the archive, that of the one
-    that takes its place, and the last index (8 bytes) of which the former one has this group's entries; msgpack
-    ``[version]``: from here on the group uses this version of the protocol; the 16 bytes of a new lineage; for SEEN,
-    what :func:`with_seen` makes of a transaction; for LOCK, an encoded :class:`~.replay.locks.LoggedLockRequest`; an
-    encoded :class:`~.replay.aborts.Abort`."""
+    """One item of a log entry. The content of ``payload`` depends on ``kind``:
+
+    - TRANSACTION: an encoded transaction.
+    - OPEN_ORIGIN, CLOSE_ORIGIN: the id of the origin (16 bytes).
+    - EXPIRE_ORIGINS: msgpack ``[idle_versions, idle_ms]``.
+    - PART, PARTED_TRANSACTION: an encoded :class:`~.replay.parts.Part` or :class:`~.replay.parts.Parted`.
+    - EXPIRE_PARTS: msgpack ``[idle_ms]``.
+    - VERIFY, BEGIN_ARCHIVE, CLAIM_BACKUP: 16 bytes that name a verification, an archive or a backup of this database.
+    - PROTOCOL: msgpack ``[version]``, the protocol version that the cluster uses from this item on.
+    - LINEAGE: the new lineage (16 bytes).
+    - SEEN: a transaction wrapped by :func:`with_seen`.
+    - LOCK: an encoded :class:`~.replay.locks.LoggedLockRequest`.
+    - RESTORE: an encoded :class:`~.replay.restoring.Restore`.
+    - LEAVE_ARCHIVE: the name of the old archive, the name of the new archive, and the last index (8 bytes) up to
+      which the old archive holds this cluster's entries.
+    - ABORT: an encoded :class:`~.replay.aborts.Abort`.
+    """
 
     kind: ItemKind
     payload: bytes

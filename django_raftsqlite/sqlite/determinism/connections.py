@@ -92,7 +92,10 @@ def open_for_inspection(path: Path) -> Connection:
 
 
 def open_without_wal(path: Path) -> Connection:
-    """As :func:`open_for_inspection`, of the file without its -wal; nobody may write to it meanwhile. Raises apsw.Error."""
+    """Open the main file like :func:`open_for_inspection`, but ignore the WAL. Raises apsw.Error.
+
+    The file must not be written while the connection is open.
+    """
     # https://sqlite.org/uri.html#uriimmutable
     return _open(path, apsw.SQLITE_OPEN_READONLY | apsw.SQLITE_OPEN_URI, f"{path.absolute().as_uri()}?immutable=1")
 
@@ -106,11 +109,13 @@ def open_writer(
     applies: bool = False,
     page_size: int = PAGE_SIZE,
 ) -> Connection:
-    """Return a writable connection in WAL mode; creates a missing file with exactly ``mode`` and ``page_size``.
+    """Open a writable connection in WAL mode. A missing file is created with exactly ``mode`` and ``page_size``.
 
-    Without ``durable`` nothing is fsynced. ``applies`` is only for the apply connection. No connection runs
-    checkpoints automatically: the apply connection does so through :class:`~..file.wal.WriteAheadLog`, and a checkpoint by
-    another one changes `data_version` and would look like a foreign write.
+    Without ``durable``, nothing is fsynced. Pass ``applies`` only for the apply connection.
+
+    Automatic checkpoints are off. Only the apply connection runs checkpoints, through
+    :class:`~..file.wal.WriteAheadLog`. A checkpoint by another connection would change `data_version` and be mistaken
+    for a foreign write.
     """
     _create_file(path, mode)
     connection = _open(path, apsw.SQLITE_OPEN_READWRITE)

@@ -160,12 +160,12 @@ _NO_ROW = -(1 << 63)
 
 
 class StatementCounters:
-    """The results of the functions :data:`COUNTING` on one connection.
+    """The results of the :data:`COUNTING` functions on one connection.
 
-    They must not depend on what ran before on this connection, which differs between nodes (restarts) and between
-    scratch and apply. So a transaction begins with all of them at 0 (:meth:`restart`), and a statement that asks for
-    them brings the counts of its author's own connection (:meth:`continue_from`). `changes()` and `total_changes()` are
-    functions of ours; `last_insert_rowid()` is SQLite's, which can be set.
+    The results must not depend on the connection's history, which differs between nodes (after restarts) and between
+    scratch and apply. So every transaction begins with all counters at 0 (:meth:`restart`), and a statement that
+    reads a counter carries the values from its author's connection (:meth:`continue_from`). This class implements
+    `changes()` and `total_changes()`. `last_insert_rowid()` remains SQLite's function, whose value can be set.
     """
 
     def __init__(self, connection: apsw.Connection) -> None:

@@ -1,1 +1,8 @@
-"""sql"""
+"""The analysis of a statement before replication: whether the statement is allowed, and how it must run.
+
+- ``classify`` determines the kind of a statement, and refuses SQL that cannot be replicated.
+- ``definitions`` refuses triggers, views and virtual tables that name an unknown function or module.
+- ``pragmas`` has the rule for each pragma, and sets the pragmas that travel with a transaction.
+- ``direct_writes`` decides which writes may enter the log without a trial.
+- ``expressions`` finds function calls that are too expensive for a direct write.
+"""

@@ -1,6 +1,6 @@
-"""Finds calls of SQLite's own functions whose time or memory grows faster than the values that go in.
+"""Detection of calls to SQLite's built-in functions whose time or memory grows faster than the size of the arguments.
 
-SQLite cannot interrupt a single call, so a write with such a call is tried by its author first (:mod:`.direct_writes`).
+SQLite cannot interrupt a single call, so the author first tries a write with such a call (:mod:`.direct_writes`).
 """
 
 from __future__ import annotations
