@@ -1,18 +1,16 @@
-"""Consensus: a log of entries in one order, which a majority of the members have on disk. Knows no SQL.
+"""Consensus: one ordered log of opaque entries, which a majority of the members store on disk.
 
-pysyncobj counts votes and commits, inside a shell that closes its known faults (docs/consensus.md lists them). The
-node uses :class:`~.driver.RaftDriver`.
+pysyncobj counts votes and commits, inside a wrapper that corrects the library's known faults (docs/consensus.md
+lists the faults). The node uses the layer through :class:`~.driver.RaftDriver`.
 
-- The log: ``log`` is its file, ``flatfile`` holds its newest entries, and ``bootstrap`` is how it begins.
-  ``installation`` continues it behind a copy of the database. ``history`` compares it with another member's, by
-  ``milestones`` where entries were cut. ``motions`` are entries that change how an earlier one is applied.
-- Membership: ``members`` is a configuration of the group, ``membership`` changes it, and ``admission`` is for a node
-  that is not a member yet. ``founding`` is what a founder with an empty log waits for.
-- Leadership: ``elections`` and ``handover``, with ``roundtrips`` for the election timeout.
-- What a leader keeps count of: the ``progress`` of each follower, and ``reads`` that must see all that is committed.
-- The network: ``transport`` has a ``session`` with each peer, which begins with a ``handshake`` and carries
-  ``frames``. ``certificates`` keeps its TLS contexts current. ``inquiry`` lets a stopped node ask who is running.
-- One member made of these parts, without threads or sockets: ``replica``. ``peers`` and ``outbox`` face the other
-  members, ``delivery`` faces the node. ``driver`` runs it on a ``thread`` with a loop, as ``config`` says.
-- pysyncobj itself: ``pinned``, ``consensus``, ``filter``, and its ``clock``.
+Each line may import only from the lines above:
+
+- ``clock`` is the monotonic clock, ``config`` has a member's settings and view, and ``members`` is a configuration of
+  the cluster.
+- ``storage`` keeps the Raft log on disk.
+- ``engine`` wraps pysyncobj: elections, replication and the commit index.
+- ``net`` provides authenticated TCP sessions between members.
+- ``member`` assembles one Raft member, without threads or sockets.
+- ``driver`` runs a member on an asyncio loop, ``thread`` runs that loop, and ``delivery`` passes committed entries
+  and read indexes to the node.
 """

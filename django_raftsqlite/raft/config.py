@@ -1,4 +1,4 @@
-"""The settings of the consensus layer, and the view of the group that it gives."""
+"""The settings of the consensus layer, and a member's view of the cluster."""
 
 from __future__ import annotations
 
@@ -16,36 +16,39 @@ class RaftConfig:
     """The settings of one member.
 
     ``address``
-        Where the member is found ("host:port").
+        The member's address ("host:port").
     ``peers``, ``join``, ``learner``
-        The voters that the group begins with, itself included. A node that joins later has none, and asks one of
-        ``join`` to admit it, as a permanent ``learner`` or as a future voter. They matter only until the log knows
-        the members.
+        ``peers`` are the cluster's founding voters, including this member. A node that joins later has no ``peers``,
+        and requests admission from an address in ``join``, as a permanent ``learner`` or as a future voter. All three
+        settings matter only until the log contains the members.
     ``readmit``
-        A member whose disk was replaced asks to be admitted again.
+        Whether a member whose disk was replaced requests admission again.
     ``log``, ``mode``, ``durable``
-        The path of the log's SQLite file, and the mode of its files. Without ``durable`` it is never fsynced (test
-        databases).
+        The path of the log's SQLite file, and the permissions of the log's files. Without ``durable`` the log is
+        never
+        fsynced (for test databases).
     ``election_timeout``, ``fixed_timeout``
-        The shortest time (seconds) without a leader before an election; the longest is twice that. It grows with the
-        round trip to the nearest majority (:class:`~.member.roundtrips.RoundTrips`) unless it is fixed.
+        The shortest time (seconds) without a leader before an election; the longest is twice that. Unless fixed, the
+        timeout grows with the round trip to the nearest majority (:class:`~.member.roundtrips.RoundTrips`).
     ``secret``, ``second_secret``
-        Either is accepted, so that one can replace the other.
+        The shared secrets. Either is accepted, so that one can replace the other.
     ``certificate``, ``key``, ``authority``
-        PEM paths, all or none. There may be several authorities; any of them may have signed a peer's certificate.
+        PEM paths, all or none. Any of several authorities may have signed a peer's certificate.
     ``reluctant``
-        Leaves leadership to other members if possible; see :class:`~.member.handover.Reluctance`.
+        Whether the member leaves leadership to others if possible; see :class:`~.member.handover.Reluctance`.
     ``unlogged``
         The log index up to which the state machine contains changes that are not in the log.
     ``seeks``
-        The settings name no members. They are looked up while the node runs (:meth:`~.driver.RaftDriver.meet`), and a
-        group that begins so elects its first leader when all founders are there.
+        Whether the members are discovered while the node runs (:meth:`~.driver.RaftDriver.meet`) instead of named in
+        the settings. Such a cluster elects the first leader when all founders are present.
     ``founding_delay``
-        Seconds for which a sole founder with an empty log listens for an existing group before it begins a new one.
+        Seconds for which a sole founder with an empty log listens for an existing cluster before founding a new one.
     ``linger``
-        Seconds for which what nobody waits for may collect in a burst of writes; see :class:`~.engine.progress.Pace`.
+        Seconds by which a leader may delay non-urgent messages in a burst of writes; see
+        :class:`~.engine.progress.Pace`.
     ``protocols``
-        The oldest protocol version that it speaks, which :meth:`~.driver.RaftDriver.require_protocol` raises, and the newest.
+        The oldest and the newest protocol version that the member supports.
+        :meth:`~.driver.RaftDriver.require_protocol` raises the oldest.
     """
 
     address: str
@@ -72,12 +75,12 @@ class RaftConfig:
 
     @property
     def others(self) -> tuple[str, ...]:
-        """Those that are named besides this one."""
+        """The addresses in ``peers`` and ``join``, except this member's own."""
         return tuple(peer for peer in (*self.peers, *self.join) if peer != self.address)
 
     @property
     def listens(self) -> bool:
-        """Others may come: this node has a port, and can tell who they are."""
+        """Whether this node listens: other members are named, or the node has a port and can authenticate peers."""
         return bool(self.others) or (":" in self.address and bool(self.secret or self.certificate))
 
     @property
@@ -88,15 +91,17 @@ class RaftConfig:
 
 @dataclass(frozen=True, slots=True)
 class RaftView:
-    """A snapshot of the member's place in the group.
+    """A member's state in the cluster at one moment.
 
-    ``role`` is "leader", "follower", "candidate" or "failed"; ``leader`` an address or None; ``commit_index`` and
-    ``last_index`` are log indexes. ``connected`` are the peers with a live session. ``match`` (leader only) maps a
-    peer to the last log index known to be on its disk. ``established``: leader whose term's no-op is committed.
-    ``first_index``: where the log begins. ``behind`` (leader only): peers that lack entries which it no longer holds.
-    ``members`` is the log's newest configuration, committed or not. ``waiting``: the group has not admitted this node
-    yet; ``problem`` says what is in the way of that. ``election_timeout`` is the least one now, ``round_trips`` are
-    the seconds to each peer, where they are known.
+    ``role`` is "leader", "follower", "candidate" or "failed". ``leader`` is an address or None. ``commit_index``,
+    ``first_index`` and ``last_index`` are log indexes. ``connected`` are the peers with a live session. ``members``
+    is the log's newest configuration, committed or not. ``waiting`` means that the cluster has not admitted this node
+    yet, and ``problem`` says why not. ``election_timeout`` is the current minimum, and ``round_trips`` has the
+    measured seconds to each peer.
+
+    Only on a leader: ``match`` maps a peer to the last index known to be on the peer's disk, ``established`` means
+    that the no-op of the leader's term is committed, and ``behind`` are the peers that lack entries which the
+    leader's log no longer holds.
     """
 
     role: str
@@ -118,9 +123,9 @@ class RaftView:
 
     @property
     def awaits_copies(self) -> frozenset[str]:
-        """Return the voters without which this leader has no majority, and which first need a copy of the database.
+        """The voters that this leader needs for a majority, but that first need a copy of the database.
 
-        Nothing can be committed before they have it.
+        Nothing can be committed before such voters have the copy.
         """
         if self.role != "leader":
             return frozenset()
