@@ -171,9 +171,10 @@ def end_of(result: Outcome | BaseException) -> str | None:
 
 
 class Recent:
-    """The latest POINTS points, each of EVERY seconds. :meth:`tick` belongs to the loop thread, :meth:`to_builtins` to any.
+    """A time series of the latest POINTS intervals, each about POINT_INTERVAL_SECONDS long.
 
-    ``commit`` is the histogram of this node's own transactions.
+    ``commit`` is the histogram of this node's own transactions. :meth:`tick` belongs to the loop thread; any thread
+    may call :meth:`to_builtins`.
     """
 
     def __init__(self, commit: Histogram) -> None:

@@ -125,7 +125,10 @@ class Admission:
             self.reported_leader = ""
 
     def on_reply(self, message: dict[str, Any]) -> bool:
-        """An answer to :meth:`join_request`; True when this node is admitted, which is on the disk after the next sync."""
+        """Handle a reply to :meth:`join_request`, and return whether the reply admits this node.
+
+        The admission is durable after the log's next sync.
+        """
         if not self.waiting:
             return False
         if not message["index"]:

@@ -62,9 +62,11 @@ def leads_to_all(log: RaftLog) -> bool:
 
 
 def note_decision(log: RaftLog, index: int) -> None:
-    """The state after entry ``index`` is about to be another one than the log leads to.
+    """Record that an operator is about to decide the outcome of entry ``index``, so that the state departs from the
+    log.
 
-    Until :func:`reset_to_single_voter` has followed the node must not run, since the others of its group would apply that entry.
+    The node must not run until :func:`reset_to_single_voter` has followed, since the other members would apply that
+    entry as written.
     """
     log.set_meta(_DECIDED, b"%d" % index)
     log.sync()

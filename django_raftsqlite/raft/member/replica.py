@@ -382,7 +382,10 @@ class Replica:
         return due - now
 
     def tick(self, *, late: bool = False) -> None:
-        """Let time pass; to be called after each :attr:`next_tick_delay`. ``late``: the caller's loop stalled (audit R15)."""
+        """Do the periodic work. The caller schedules each tick by :attr:`next_tick_delay`.
+
+        ``late`` means that the caller's loop has stalled (audit R15).
+        """
         now = clock.now()
         if late or (self._last_tick is not None and now - self._last_tick > (REST + 1) * self._heartbeat):
             self._elections.allow_for_stall(now)
