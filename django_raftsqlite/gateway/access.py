@@ -135,7 +135,7 @@ class Gateway:
         return self.file
 
     def copy_to(self, path: Path) -> None:
-        """Write a copy of the database into a new file. Raises what :func:`~..sqlite.file.copying.copy_database` does."""
+        """Write a copy of the database into a new file. Raises the errors of ``copy_database``."""
         self._node.readers.permit()
         copy_database(self.config.name, path, self.config.mode, lambda: None)
 

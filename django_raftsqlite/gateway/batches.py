@@ -102,7 +102,7 @@ class Sender:
     """Sends the batches of one process to one node, in the order in which they were handed over.
 
     A thread has one request under way at a time, and puts what comes meanwhile into the next. So order, and how much
-    may wait, need no agreement with anybody. Statements that are not plain (:mod:`~..sqlite.sql.direct_writes`) go in a
+    may wait, need no agreement with anybody. Statements that are not :mod:`~..sqlite.sql.direct_writes` go in a
     transaction of their own, in their turn.
 
     Any thread may call it. ``_changed`` guards what waits; all else belongs to the thread, which begins with the

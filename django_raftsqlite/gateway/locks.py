@@ -195,8 +195,8 @@ def take(
 ) -> Held:
     """Have a lock, in order of arrival; ``wait`` (seconds) is for how long others may have it, 0: not at all.
 
-    It is renewed as :class:`Held` says. ``claim`` is as for :meth:`Node.request_lock`. Once ``given_up`` is set, nobody
-    wants it any more. Raises LockTimeout, and as :meth:`Node.request_lock` does.
+    It is renewed as :class:`Held` says. ``claim`` is as for :meth:`Node.request_lock`. Once ``given_up`` is set,
+    nobody wants it any more. Raises LockTimeout, and as :meth:`Node.request_lock` does.
     """
     thread = " ".join(threading.current_thread().name.split())
     who = f"process {os.getpid()} of {node.config.address}, {thread}"[:LONGEST_NAME]

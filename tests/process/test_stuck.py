@@ -116,6 +116,21 @@ def refused(node: ClusterNode, disk: SmallDisk) -> None:
         assert f" MiB are free in {disk.folder}" in str(caught.value)
 
 
+def create_once_admitted(node: ClusterNode, text: str) -> None:
+    """Write a row. The leader refuses writes until the members have reported the space that was freed."""
+
+    def created() -> bool:
+        try:
+            node.call("create", text=text)
+        except RemoteError as error:
+            if error.reason != "full":
+                raise
+            return False
+        return True
+
+    wait_until("the leader admits a write", created)
+
+
 def test_one_member_without_room_costs_the_others_nothing(
     small: Callable[[int], tuple[Cluster, list[SmallDisk]]],
 ) -> None:
@@ -139,13 +154,17 @@ def test_one_member_without_room_costs_the_others_nothing(
 def test_a_write_for_which_nobody_has_room_fails_for_its_author_and_the_group_goes_on(
     small: Callable[[int], tuple[Cluster, list[SmallDisk]]],
 ) -> None:
+    """The disks have enough space for the leader to admit the short statement, but not for its index."""
     cluster, disks = small(3)
+    for disk in disks:
+        os.truncate(disk.filler, disk.filler.stat().st_size - 3 * 2**20)
+    create_once_admitted(cluster[0], "before")
     with pytest.raises(RemoteError, match=r"no room.* MiB are free") as caught:
         cluster[0].attach().call("sql", query=INDEX, wait=60)
     assert caught.value.kind == "WriteAborted"
     cluster.converge()
     for node in cluster.nodes:
-        node.call("create", text=f"{node}")
+        create_once_admitted(node, f"{node}")
     for disk in disks:
         disk.make_room("256m")
     cluster[0].call("sql", query=INDEX, wait=60)
@@ -169,7 +188,7 @@ def test_a_large_update_that_fills_the_disks_of_the_logs_too_makes_nobody_suspec
     assert caught.value.kind == "WriteAborted"
     cluster.converge()
     for node in cluster.nodes:
-        node.call("create", text=f"{node}")
+        create_once_admitted(node, f"{node}")
     cluster.converge()
     check_files(cluster.nodes)
 

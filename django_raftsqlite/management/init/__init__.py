@@ -1,1 +1,1 @@
-"""init"""
+"""The files that ``raft init`` and ``raft cert`` write."""

@@ -1,1 +1,1 @@
-"""local"""
+"""The local cluster of ``runcluster``."""

@@ -1,1 +1,1 @@
-"""processes"""
+"""Child processes, and commands that serve until they are stopped."""

@@ -1,1 +1,1 @@
-"""serve"""
+"""The parts of ``raft serve`` and ``raft node``."""

@@ -68,9 +68,9 @@ def _close_early_nodes(wanted: Iterable[NodeConfig]) -> None:
 class Hosting:
     """The nodes of ``aliases``, hosted here even if ``OPTIONS["host"]`` keeps other processes from hosting.
 
-    Call :meth:`check` every :data:`POLL_SECONDS` seconds, and :meth:`close` it. ``report`` gets a line whenever the state of
-    a node changes. Nothing waits for a leader, since all members start this way. Belongs to one thread. Raises
-    CommandError or ImproperlyConfigured for wrong settings.
+    Call :meth:`check` every :data:`POLL_SECONDS` seconds, and :meth:`close` it. ``report`` gets a line whenever
+    the state of a node changes. Nothing waits for a leader, since all members start this way. Belongs to one thread.
+    Raises CommandError or ImproperlyConfigured for wrong settings.
     """
 
     def __init__(self, aliases: Sequence[str], report: Callable[[str], object]) -> None:

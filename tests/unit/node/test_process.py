@@ -404,7 +404,7 @@ def test_what_a_host_says_of_its_file_is_never_read_in_the_one_before(
     node = Node(tmp_path, backend)
     node.config.folder.mkdir()
     # A look at the mark is good for as long as this test takes.
-    monkeypatch.setattr(backends, "SuspectMarker", partial(SuspectMarker, look_every=3600))
+    monkeypatch.setattr(backends, "SuspectMarker", partial(SuspectMarker, check_interval=3600))
     pool = node._backends._readers = node._backends._reader_pool()
     assert pool.permit() == 0
     host = SuspectMarker(node.config.folder)

@@ -62,7 +62,7 @@ def test_a_member_that_kept_an_author_waiting_is_left_out_until_it_has_caught_up
     a, b, c = three()
     b.apply(9)
     first, second = a.write(1), a.write(2)
-    a.receipts.give_up(first.append)
+    a.receipts.cancel(first.append)
     assert second == [True]
     c.apply(1)
     assert a.write(3) == [True]

@@ -25,7 +25,8 @@ WITHOUT_FMA = "glibc.cpu.hwcaps=-AVX2,-FMA,-FMA4,-AVX2_Usable,-FMA_Usable"
 
 def elsewhere(expression: str, before: str = "", **environment: str) -> str:
     """What an expression gives in a process with another environment."""
-    program = f"import apsw\n{before}\nfrom django_raftsqlite.sqlite.determinism import capabilities as computing\nprint({expression})"
+    imports = "from django_raftsqlite.sqlite.determinism import capabilities as computing"
+    program = f"import apsw\n{before}\n{imports}\nprint({expression})"
     command = [sys.executable, "-c", program]
     return subprocess.run(
         command, env={**os.environ, **environment}, capture_output=True, text=True, check=True, timeout=60
