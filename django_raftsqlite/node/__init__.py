@@ -1,59 +1,64 @@
-"""One node of a group: hosted by this process, or by another one of this machine, to which this process attaches.
+"""One node of a cluster. One process of the machine hosts the node, and the other processes attach to that host.
 
-The way of an INSERT in autocommit, through the files of this folder unless another one is named::
+An INSERT in autocommit mode takes this path (``dbapi/``, ``sqlite/`` and ``raft/`` lie beside this folder)::
 
-    the author's thread
-        dbapi/executor           asks sqlite/sql/classify what the statement is. A SELECT stays here: dbapi/reading reads
-                                 this node's own file, and keeps the rows of a SELECT that is half read
-        process, exactly_once    number the statement as a request, encode it (sqlite/replay/parts), and send it until its
-                                 outcome is known
-        backends                 chooses the node that this process hosts, or attach/client, which asks the host
-        calls                    leaves the request to the loop thread, and waits for the outcome (requests, threads)
+    the caller's thread
+        dbapi/executor           classifies the statement (sqlite/sql/classify). A SELECT goes no further:
+                                 dbapi/reading reads this node's own file, and buffers the rows of a half-read SELECT
+        process, exactly_once    number the statement as a request, encode the request (sqlite/replay/parts), and
+                                 resend the request until the outcome is known
+        backends                 chooses the node that this process hosts, or attach/client, which calls the host
+        calls                    passes the request to the loop thread, and waits for the outcome (requests, threads)
     the loop thread
-        group/core               sends the request to the leader, which may be this node
-        group/leader, sequencer  put all requests that wait into one log entry (sqlite/entry)
-        raft/driver              writes the entry to the log, sends it to the members, and tells every node when a
-                                 majority has it on disk
+        cluster/leader_client    sends the request to the leader, which may be this node
+        cluster/leader           puts all waiting requests into one log entry (cluster/sequencer, sqlite/entry)
+        raft/driver              writes the entry to the log, sends the entry to the members, and notifies every node
+                                 when a majority has the entry on disk
         host                     queues the entry for the apply thread
-    the apply thread, on every node (or still the loop, for a plain INSERT of one row)
-        apply/applier            takes the entry; apply/speculation clears the way, since SQLite has one writer
-        sqlite/replay/machine           runs the statement and commits it, with its outcome
-        calls, requests          give the outcome to the thread that waits for it, if that is on this node
-    the author's thread
+    the apply thread, on every node (or still the loop thread, for a direct INSERT of one row)
+        apply/applier            takes the entry; apply/speculation frees SQLite's only writer for the entry
+        sqlite/replay/machine    runs the statement, and commits the changes together with the outcome
+        calls, requests          give the outcome to the waiting thread, if that thread is on this node
+    the caller's thread
         exactly_once             returns rows, rowcount and lastrowid, or raises the error
 
-In ``atomic()``, the first write waits for its turn (group/lease), and then all statements run on a connection that
-never commits (apply/session). COMMIT sends the writes as one request, in company if others follow
-(group/groupcommit). ``watcher`` tells a concurrent transaction when to give its turn up.
+In ``atomic()``, the first write waits for a turn under the write lease (cluster/lease). All statements then run on
+scratch, a connection that never commits (apply/session). COMMIT sends the writes as one request, which may share a
+log entry with the COMMITs that follow (cluster/groupcommit).
 
-A new operation of the node is declared in ``api`` (Backend), written in ``calls``, and sent by ``attach/client`` to a
-verb in the table of ``attach/server``.
+To add an operation to the node, declare the method in ``api`` (Backend), implement it in ``calls``, and have
+``attach/client`` send it to a verb in the table of ``attach/server``.
 
-Folders, each of which imports only those before it:
+The parts follow in import order: a part may import only from its own list item and from earlier ones.
 
-- ``telemetry/``: what a node counts and measures, and its clocks.
-- ``integrity/``: whether this node's file is what the group decided.
-- ``group/``: what the members say to each other about requests, the write lease and membership; no disk, no
-  sockets.
-- ``apply/``: everything that uses SQLite's one writer.
-- ``log/``: when the Raft log is cut, and what stands in for the entries that are gone.
-- ``attach/``: how the processes of one machine share a node.
+- ``api``: the configuration, and the protocols that the layers above and these folders use.
+  ``events``: the events that a node delivers to the application.
+  ``messages``: the messages between members, and ``Host``, through which a node's parts call the node.
+  ``protocol``: the protocol versions, and how the cluster agrees on one.
+  ``requests``: write requests, and the table of pending ones.
+  ``status_types``: the keys and types of a node's status.
+  ``threads``: helpers for waiting across threads, and for background work.
+- ``telemetry/``: a node's counters, measurements and clocks.
+- ``integrity/``: checks that the database file holds the content that the cluster committed.
+- ``cluster/``: the members' exchange about requests, the write lease and membership, without disk or sockets.
+- ``apply/``: everything that uses SQLite's only writer.
+- ``log/``: truncation of the Raft log, snapshots, and the archive.
+- ``disk_space``: tracks the members' free disk space, so that the leader can refuse writes that would not fit.
+  ``serving``: decides whether the file may be read, and how long a call may wait for a leader.
+- ``attach/``: the Unix socket through which the processes of one machine share a node.
+- ``start/``: the steps and checks of a node's start, including adoption and recovery.
+- ``status/``: builds a node's status, and the report to the other members.
 
-Other files:
+The remaining files come last, and assemble those parts:
 
-- ``api`` has the contracts that the layers above and these folders use; ``registry`` the nodes of this process.
-- ``startup``, ``adoption``, ``lock``, ``members_file`` and ``recovery`` are about how a node begins, or begins again.
-- ``serving`` decides whether the file may be read, and for how long a call may wait for a leader.
-- ``reopening`` decides when a node is opened again after its log met a full disk.
-- ``clock_file`` carries the log time from one host to the next.
-- ``disk_space`` accounts for the members' disks, and tells the leader which writes to refuse.
-- ``ownership`` tells whose the files are, where this process may not use them.
-- ``greenlets`` tells where gevent or eventlet keep a process from hosting.
-- ``facts`` are what a node tells of its machine when it meets another one, and ``agreement`` is whether the two may
-  work together.
-- ``report``, ``busy``, ``errors`` and ``events`` say how it is: in its status, in exceptions, in signals.
-  ``status_types`` names the keys of the status.
-- ``messages`` and ``protocol`` are what the members say, and in which version. ``messages`` also has ``Host``,
-  through which the parts of a node call the whole.
-- ``fences`` names the locks under which a whole process writes.
+- ``host``: the hosted node, which creates the parts and dispatches ticks and messages.
+- ``calls``: the hosted node's operations, which run on callers' threads.
+- ``errors``: builds the exceptions for requests that were refused or timed out.
+- ``backends``: hosts the node or attaches to the host, and replaces a lost host.
+- ``reopening``: reopens a node whose log failed on a full disk.
+- ``process``: the node object that all connections of one process share.
+- ``exactly_once``: numbers and resends a process's requests, so that each is executed once.
+- ``fences``: the locks that all writes of a process depend on.
+- ``watcher``: notifies a concurrent transaction when it should give up its turn.
+- ``registry``: the open nodes of this process.
 """

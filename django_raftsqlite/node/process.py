@@ -1,4 +1,4 @@
-"""A process's share of a node: what its connections read and write through, whichever process hosts the node."""
+"""The node object through which a process's connections read and write, whichever process hosts the node."""
 
 from __future__ import annotations
 
@@ -28,15 +28,16 @@ from .watcher import TurnWatcher
 
 LOST = "the write was committed, but its rows (over 64 KiB) were lost with the leader that first sent it"
 FOLLOW_INTERVAL_MS = 250
-"""Milliseconds between two looks at the host's clock."""
+"""The milliseconds between two readings of the host's log time."""
 
 
 class ProcessNode:
-    """This process's share of a node: it stays the same object while hosts come and go. A Node.
+    """This process's handle on a node, which stays the same object when the host changes. Implements
+    :class:`~.api.Node`.
 
-    What is asked goes to one of its ``backends`` (by default, :class:`.backends.Backends` of its own); what is
-    written goes through ``settling``. Thread-safe: all else that it has is the newest moment that a read is known to
-    be as new as, and where threads race for it, an older one only costs another question.
+    Calls go to the current backend of ``backends`` (by default, a new :class:`.backends.Backends`), and writes go
+    through ``request_sender``. The class is thread-safe: if threads race to update ``_as_of``, an older value only
+    costs one more call to the backend.
     """
 
     def __init__(self, config: NodeConfig, backends: Backends | None = None) -> None:
@@ -48,7 +49,7 @@ class ProcessNode:
         self.before_close: list[Callable[[], object]] = []
         self._log_time: LogTime | None = None
         self._follow_at = 0
-        self._as_of = -inf  # the newest moment of which it is known that all committed before it is applied
+        self._as_of = -inf  # everything committed before this moment is known to be applied here
 
     @property
     def origin(self) -> Origin:
@@ -57,12 +58,12 @@ class ProcessNode:
 
     @property
     def readers(self) -> ReaderPool:
-        """Read-only connections to this node's file; opens the node if nobody has yet."""
+        """The read-only connections to this node's file. The first access opens the node if necessary."""
         return self._backends.readers
 
     @property
     def hosting(self) -> bool:
-        """Whether this process hosts the node (a snapshot)."""
+        """Whether this process hosts the node at the moment."""
         return self._backends.hosting
 
     @property
@@ -71,18 +72,18 @@ class ProcessNode:
         return self._backends.closed
 
     def ordered(self) -> ProcessNode:
-        """See Node. It has an origin of its own: what that has numbered is not executed after what it numbers next.
+        """Return a handle on the same node with a separate origin, whose requests take effect in order.
 
-        It is closed with this one.
+        A request of that origin is never executed after a later one. The handle is closed together with this object.
         """
         if self._ordered is None:
             self._ordered = ProcessNode(self.config, self._backends)
         return self._ordered
 
     def backend(self, deadline: float | None = None) -> Backend:
-        """Return the hosted or attached node. Raises OperationalError if there is none, and Unavailable if it takes
-        too
-        long.
+        """Return the hosted or attached node.
+
+        Raises OperationalError if the node cannot be opened, and Unavailable if the deadline passes first.
         """
         return self._backends.current(deadline)
 
@@ -96,7 +97,6 @@ class ProcessNode:
         definitions: int | None = None,
         fences: Sequence[Fence] = (),
     ) -> Result:
-        """See Node."""
         encode = self.request_sender.encoder(
             (statement,), None, pragmas, solo=solo, definitions=definitions, fences=fences
         )
@@ -114,7 +114,6 @@ class ProcessNode:
         definitions: int | None,
         fences: Sequence[Fence] = (),
     ) -> list[list[Answer]]:
-        """See Node."""
         encode = self.request_sender.encoder(
             statements, None, {}, solo=False, definitions=definitions, groups=groups, fences=fences
         )
@@ -124,7 +123,6 @@ class ProcessNode:
         return outcome.groups
 
     def request_lock(self, request: LockRequest, *, timeout: float, claim: bytes | None = None) -> tuple[int, str]:
-        """See Node."""
         sent, deadline = SentLockRequest(request), monotonic() + timeout
         outcome = self.request_sender.settle(lambda _id, _low_water: sent, solo=False, deadline=deadline, lease=claim)
         assert outcome.result is not None
@@ -141,7 +139,6 @@ class ProcessNode:
         allowance: Allowance = UNLIMITED,
         author: Author = NOBODY,
     ) -> Session:
-        """See Node."""
         deadline = monotonic() + timeout
 
         def begin(backend: Backend, left: float) -> BackendSession:
@@ -161,14 +158,14 @@ class ProcessNode:
         nowait: bool,
     ) -> Session:
         if nowait and not self.origin.opened:
-            # To open it may take as long as the lease is another's, which is to be told at once. And COMMIT could not
-            # open it: that waits for the lease to end.
+            # Opening the origin may block as long as another transaction holds the lease, which nowait must report at
+            # once. COMMIT could not open the origin either, because opening waits for the lease to end.
             self._backends.call_idempotent(begin, deadline).rollback()
         self.request_sender.need_origin(deadline)
         return Session(self._backends, self.request_sender, self._backends.call_idempotent(begin, deadline), pragmas)
 
     def require_content(self) -> None:
-        """See Backend. A process that has read need not ask."""
+        """Call :meth:`~.api.Backend.require_content`, unless this process has already been permitted to read."""
         if self._backends.may_read:
             return
         deadline = monotonic() + self.config.timeout
@@ -178,49 +175,49 @@ class ProcessNode:
         except Unavailable:
             raise
         except OperationalError:
-            pass  # the host has ended, or is of a release that lacks the call; the read itself will ask again
+            pass  # the host has ended, or its release lacks this call; the read itself checks again
 
     def read_barrier(self, *, timeout: float) -> None:
-        """See Node."""
         self._backends.call_idempotent(
             lambda backend, left: backend.read_barrier(timeout=left), monotonic() + timeout
         )
 
     def limit_staleness(self, limit: float, *, timeout: float) -> None:
-        """See Node. The backend's last answer is kept, so that most reads ask nobody."""
-        asked = boottime()
-        if asked - self._as_of > limit * REFRESH_SHARE:
+        """Implement :meth:`~.api.Node.limit_staleness`. The last answer is cached, so most reads skip the backend."""
+        now = boottime()
+        if now - self._as_of > limit * REFRESH_SHARE:
             deadline = monotonic() + timeout
             age = self._backends.call_idempotent(
                 lambda backend, left: backend.staleness(limit, timeout=left), deadline
             )
-            self._as_of = max(self._as_of, asked - age)
+            self._as_of = max(self._as_of, now - age)
 
     def reach(self, lineage: bytes, version: int, *, timeout: float) -> bool:
-        """See Node."""
         deadline = monotonic() + timeout
         return self._backends.call_idempotent(
             lambda backend, left: backend.reach(lineage, version, timeout=left), deadline
         )
 
     def wait_for_entry(self, index: int, *, timeout: float) -> int:
-        """See Backend."""
+        """Return the newest applied log index as soon as it is above ``index``, or when the timeout expires."""
         deadline = monotonic() + timeout
         return self._backends.call_idempotent(
             lambda backend, left: backend.wait_for_entry(index, timeout=left), deadline
         )
 
     def claim_backup(self, name: bytes, *, timeout: float) -> None:
-        """See Backend."""
+        """Wait until the backup ``name`` is recorded in the database; see :meth:`~.api.Backend.claim_backup`."""
         deadline = monotonic() + timeout
         self._backends.call_idempotent(lambda backend, left: backend.claim_backup(name, timeout=left), deadline)
 
     def restore(self, path: Path, *, timeout: float, told: Callable[[int], object] = lambda _: None) -> bytes:
-        """Put the content of a file that :func:`~..sqlite.replay.restoring.prepare` made in the place of the whole group's.
+        """Replace the whole cluster's content with a file that :func:`~..sqlite.replay.restoring.prepare` made.
 
-        Returns when that is applied here: the lineage that began with it. Every part of the file may take ``timeout``
-        seconds; ``told`` hears how many bytes were sent. Until all are, nothing has changed. Raises Unavailable,
-        LeaseTimeout (surely not restored), OperationalError (not fit to be restored), CommitOutcomeUnknown, OSError.
+        Return the new lineage once the restore is applied on this node. Each part of the file may take ``timeout``
+        seconds, and ``told`` is called with the number of bytes sent. Nothing changes until all parts are sent.
+
+        Raises Unavailable or LeaseTimeout (certainly not restored), OperationalError (the file is not fit to be
+        restored), CommitOutcomeUnknown, and OSError.
         """
         lineage = os.urandom(16)
         sent = send_file(path, lineage, told)
@@ -231,20 +228,21 @@ class ProcessNode:
         return lineage
 
     def status(self) -> NodeStatus:
-        """See Node; with the process ids that are attached."""
+        """Return the node's status, including the ids of the attached processes."""
         return self._backends.status(self.config.timeout)
 
     def log_time(self, *, writes: bool = False) -> int:
-        """What `raftsqlite_time()` would give about now; see :class:`~.telemetry.clocks.LogTime`. Raises as status.
+        """Return about what `raftsqlite_time()` would return now; see :class:`~.telemetry.clocks.LogTime`.
 
-        ``writes``: not less than when this process first wrote. A node whose machine was restarted lags behind
-        the group's time until it hears from another member.
+        With ``writes``, the result is not earlier than this process's first write. That matters after a restart of
+        the machine, when the node's time lags behind the cluster's until another member reports. Raises the same
+        errors as :meth:`status`.
         """
         if writes:
             self.request_sender.need_origin(monotonic() + self.config.timeout)
         clock = self._log_time
         if clock is None:
-            begun = int(self.status().get("log_time", 0))  # a host of an older release does not tell it
+            begun = int(self.status().get("log_time", 0))  # a host of an older release omits the key
             clock = self._log_time = LogTime(lambda: max(begun, self._newest_time()))
         if (elapsed := uptime()) >= self._follow_at:
             self._follow_at = elapsed + FOLLOW_INTERVAL_MS
@@ -259,20 +257,20 @@ class ProcessNode:
             self.readers.release(reader)
 
     def figures(self) -> dict[str, Any]:
-        """See Node; this process's own counts are reported first."""
+        """Send this process's counts to the host, and return the node's figures."""
         self._backends.flush_notes()
         return self._backends.call_idempotent(
             lambda backend, _left: backend.figures(), monotonic() + self.config.timeout
         )
 
     def note(self, what: str, count: int = 1) -> None:
-        """See Node. The host gets it within seconds."""
+        """Count an event of this process. The count reaches the host within seconds."""
         self._backends.note(what, count)
 
     def close(self) -> None:
-        """Stop hosting, or detach; idempotent. In a forked child it does nothing.
+        """Stop hosting, or detach. Idempotent, and without effect in a forked child.
 
-        What is in ``before_close`` is called first, while everything still works.
+        The callbacks in ``before_close`` run first, while the node still works.
         """
         if self._backends.mine:
             while self.before_close:
@@ -287,7 +285,10 @@ class ProcessNode:
 
 
 class Session:
-    """A :class:`~django_raftsqlite.node.api.WriteSession`: a backend's, whose COMMIT survives that backend."""
+    """A :class:`~django_raftsqlite.node.api.WriteSession` that wraps a backend's session.
+
+    The COMMIT is resent through the next backend if the host is lost.
+    """
 
     def __init__(
         self, backends: Backends, request_sender: RequestSender, session: BackendSession, pragmas: Mapping[str, int]
@@ -299,41 +300,32 @@ class Session:
 
     @property
     def base(self) -> Base:
-        """See WriteSession."""
         return self._session.base
 
     @property
     def claim(self) -> bytes:
-        """See WriteSession."""
         return self._session.claim
 
     def execute(self, statement: Statement) -> Result:
-        """See WriteSession."""
         return self._session.execute(statement)
 
     def repeat(self, statements: Sequence[Statement]) -> list[Result | StatementError]:
-        """See WriteSession."""
         return self._session.repeat(statements)
 
     def resume(self) -> None:
-        """See WriteSession."""
         self._session.resume()
 
     def allow(self, allowance: Allowance) -> None:
-        """See WriteSession."""
         self._session.allow(allowance)
 
     def step_aside(self) -> None:
-        """See WriteSession."""
         self._session.step_aside()
 
     @property
     def in_transaction(self) -> bool:
-        """See WriteSession."""
         return self._session.in_transaction
 
     def commit(self, statements: Sequence[Statement], *, timeout: float, fences: Sequence[Fence] = ()) -> None:
-        """See WriteSession."""
         session, pragmas = self._session, self._pragmas
         solo = pragmas.get("foreign_keys", 1) == 0
         encode = self._request_sender.encoder(statements, session.base, pragmas, solo=solo, fences=fences)
@@ -342,10 +334,9 @@ class Session:
         except (StatementError, Moved):
             raise
         except BaseException:
-            session.rollback()  # it is over, also where it was never asked to commit
+            session.rollback()  # ends the session, even if the COMMIT never reached it
             raise
 
     def rollback(self) -> None:
-        """See WriteSession."""
         if self._backends.mine:
             self._session.rollback()
