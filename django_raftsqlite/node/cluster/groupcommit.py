@@ -1,4 +1,4 @@
-"""COMMITs of one node that leave together, so that they share a log entry."""
+"""Group commit: a node sends several COMMITs together, so that they share a log entry."""
 
 from __future__ import annotations
 
@@ -12,22 +12,24 @@ from .leader_client import LeaderClient
 from .lease import LeaseQueue
 
 LINGER_SECONDS = 0.008
-"""Seconds for which the COMMITs that are held wait for the next one."""
+"""The longest time, in seconds, that held COMMITs wait for a further COMMIT."""
 
 MAX_HOLD_SECONDS = 0.020
-"""Seconds for which a COMMIT is held at most, however many follow it."""
+"""The longest time, in seconds, that a COMMIT is held, however many COMMITs follow."""
 
 MAX_COMMITS = 16
-"""COMMITs that leave together; more would all be run again by the next transaction of the node, were they to wait."""
+"""The most COMMITs in one group. The limit exists because the node's next transaction must replay every held COMMIT.
+"""
 
 
 class GroupCommit:
-    """Holds COMMITs back for a moment while more transactions of this node wait for their turn.
+    """A buffer that holds COMMITs briefly while more transactions of this node wait for their turn.
 
-    An additional entry costs every node more than another transaction in the same one: each flushes its log for it,
-    and scratch is built again. A group leaves when no COMMIT has joined it for :data:`LINGER_SECONDS` seconds, or after
-    :data:`MAX_HOLD_SECONDS`. If nobody waits for a turn, a COMMIT leaves at once, so a single client never waits. They
-    leave in order, and before whatever follows a :meth:`flush`. Any thread.
+    An additional log entry costs every node more than an additional transaction in the same entry: each node syncs
+    its log once more, and scratch is rebuilt. A group of COMMITs is sent when no COMMIT has been added for
+    :data:`LINGER_SECONDS`, or after :data:`MAX_HOLD_SECONDS`. If no transaction waits for a turn, a COMMIT is sent at
+    once, so a single client is never delayed. COMMITs are sent in order, and before any message that follows a
+    :meth:`flush`. Any thread may call the methods.
     """
 
     def __init__(self, driver: RaftDriver, leader_client: LeaderClient, lease_queue: LeaseQueue) -> None:
@@ -39,9 +41,10 @@ class GroupCommit:
         self._until = self._latest = 0.0
 
     def send(self, attempt: PendingRequest, sent: Callable[[], None]) -> None:
-        """Send it, alone or in company; ``sent`` is called when it has its place before those that follow.
+        """Send a COMMIT, alone or in a group. ``sent`` is called once no later COMMIT can overtake this one.
 
-        For its author's thread, which sees to it that the first of a group is sent in time.
+        Call this on the author's thread. The thread whose COMMIT is the first of a group waits here until the group
+        is due, and then sends the group.
         """
         first = self.add(attempt)
         try:
@@ -53,8 +56,10 @@ class GroupCommit:
                 self.end(attempt)
 
     def add(self, attempt: PendingRequest) -> bool:
-        """Send it, or hold it back; true for the first that is held: its author calls :meth:`end` when
-        its time is over."""
+        """Add a COMMIT to the group, and send the group unless more COMMITs are worth waiting for.
+
+        Return True if this COMMIT is the first one held. The caller must then call :meth:`end` when the group is due.
+        """
         with self._mutex:
             now = monotonic()
             if not self._held:
@@ -67,18 +72,18 @@ class GroupCommit:
             return False
 
     def _left(self, first: PendingRequest) -> float:
-        """Return the seconds until the group that began with it is due; none if it has left."""
+        """Return the seconds until the group that began with ``first`` is due, or 0 if that group has been sent."""
         with self._mutex:
             return self._until - monotonic() if self._held and self._held[0] is first else 0.0
 
     def end(self, first: PendingRequest) -> None:
-        """Send the group that began with it, unless that has left: the next one's time is its own."""
+        """Send the group that began with ``first``, if still held. A later group keeps its own deadline."""
         with self._mutex:
             if self._held and self._held[0] is first:
                 self._leave()
 
     def flush(self) -> None:
-        """Send what is held back."""
+        """Send all held COMMITs."""
         with self._mutex:
             self._leave()
 

@@ -1,8 +1,8 @@
-"""The leader's decisions: in what order writes enter the log, and who holds the write lease.
+"""The leader's decisions on the order in which writes enter the log, and on which node holds the write lease.
 
-Pure: no threads, sockets or clock of its own; the caller tells the time (seconds, monotonic). Safety does not
-depend on anything here: a transaction's base is checked by every apply. The sequencer only keeps
-transactions from colliding, and serves them in order of arrival.
+This module has no threads, sockets or clock; the caller passes the time in monotonic seconds. Safety does not depend
+on this module, because every node checks a transaction's base when applying the transaction. The sequencer only
+prevents conflicts between transactions, and serves requests in order of arrival.
 """
 
 from __future__ import annotations
@@ -19,18 +19,21 @@ MAX_BATCH_ITEMS = 512
 MAX_BATCH_BYTES = 512 * 1024
 
 RUN_SECONDS = 0.05
-"""Seconds for which one node's transactions may follow each other while others wait for the lease."""
+"""The time, in seconds, for which a node may begin further transactions while other requests wait for the lease."""
 
 LOCK_TICK = b"lock tick"
-"""Names the item that lets the time of locks pass. It queues like a renewal, so it costs no transaction its turn."""
+"""The request id of the item that advances the locks' clock.
+
+The item is queued like a lock renewal, so no transaction loses its turn to the item.
+"""
 
 
 @dataclass(slots=True)
 class Write:
-    """An item that waits for its place in the log.
+    """An item that is waiting to enter the log.
 
-    ``request`` (bytes) names it, so that a re-sent copy is not queued twice; ``source`` is the address of the
-    member it came from; ``deadline`` (seconds) is when it must be refused if it is still not in the log.
+    ``request`` is the request id, which keeps a resent copy from being queued twice. ``source`` is the address of the
+    member that sent the item. ``deadline`` is the time, in seconds, at which the write is refused if still queued.
     """
 
     request: bytes
@@ -44,13 +47,18 @@ class Write:
 class Lease:
     """A node's claim on the write lease, waiting or granted.
 
-    A node holds it for a run of its own transactions, and keeps it until others want it. ``active`` (seconds) is
-    when the holder was last heard of; ``who`` describes the transaction at work for messages ("node
-    127.0.0.1:7101, process 4711, for 0.2 s: UPDATE ..."); ``asked`` is true once its node was told that others wait,
-    ``spare`` that it is to give the lease back as soon as nothing is at work, for the sake of locks; ``arrived`` is
-    its place in the order of arrival. ``held`` says that a transaction is at work under it already, since an earlier
-    leader, or this one in an earlier session, granted it from that log index on. ``claimed`` (seconds) is when it
-    arrived, and ``lags`` says that it was passed over because its node had not acknowledged the log.
+    A node holds the lease for a run of transactions, and keeps the lease until another request needs it. Times are in
+    seconds.
+
+    - ``who`` describes the running transaction, for messages:
+      "node 127.0.0.1:7101, process 4711, for 0.2 s: UPDATE ...".
+    - ``active`` is the time when the leader last heard from the holder.
+    - ``asked`` means that the holder has been notified of waiting writes or claims.
+    - ``spare`` means that the holder must release the lease once idle, for the sake of waiting lock requests.
+    - ``arrived`` is the claim's position in the order of arrival, and ``claimed`` the time of arrival.
+    - ``held`` is set if a transaction is already running under the claim. The value is the log index from which an
+      earlier leader, or this leader in an earlier session, granted the lease.
+    - ``lags`` means that the claim was skipped because the claiming node had not acknowledged enough of the log.
     """
 
     id: bytes
@@ -67,13 +75,13 @@ class Lease:
     lags: bool = False
 
     def run(self, now: float) -> float:
-        """Seconds for which the holder may begin further transactions while others wait."""
+        """Return the seconds for which the holder may still begin transactions; infinity unless ``asked`` is set."""
         return max(self.granted + RUN_SECONDS - now, 0.0) if self.asked else inf
 
 
 @dataclass(slots=True)
 class Refusal:
-    """Something that was taken out of the queue without ever entering the log."""
+    """The rejection of a write that never entered the log, or of a lease claim, with the reason for the sender."""
 
     source: str
     subject: bytes
@@ -82,17 +90,21 @@ class Refusal:
 
 
 class Sequencer:
-    """Order of arrival, one lease at a time.
+    """The leader's queue of writes and lease claims, served in order of arrival with one lease holder at a time.
 
-    Invariants: while a node holds the lease nothing but its COMMITs leaves the queue; COMMITs never queue behind
-    those who wait for them, and nobody behind a node that has yet to apply up to the lease; a request id is in the
-    queue or in flight at most once; what was refused was never in the log on this leader's word.
+    Invariants:
 
-    What is asked of locks (:mod:`~...sqlite.replay.locks`) changes nothing that a transaction sees, but each entry that is
-    applied interrupts the one at work. So it never waits for others but that one, and goes before its COMMIT: the log
-    does not live on without the renewals that wait.
+    - While a node holds the lease, ordinary writes and other claims stay in the queue.
+    - A COMMIT never queues behind requests that wait for that COMMIT.
+    - No request queues behind a node that has yet to apply the log up to the index of its lease.
+    - A request id is queued or in flight at most once.
+    - This leader has never put a refused request into the log.
 
-    Owned by the thread that runs the node's loop.
+    Lock requests (:mod:`~...sqlite.replay.locks`) change nothing that a transaction sees, but every applied entry
+    interrupts the running transaction. So a lock request waits only for the running transaction, and enters the log
+    just before that transaction's COMMIT. The log therefore never advances without the waiting renewals.
+
+    Owned by the loop thread.
     """
 
     def __init__(self) -> None:
@@ -100,7 +112,7 @@ class Sequencer:
         self._commits: deque[Write] = deque()
         self._locks: deque[Write] = deque()
         self.known: dict[bytes, int] = {}  # the sizes of the requests that are queued or in flight
-        self._behind: list[Lease] = []  # their nodes have not applied what they were offered
+        self._behind: list[Lease] = []  # deferred claims, whose nodes are behind the log
         self._arrivals = 0
         self.holder: Lease | None = None
 
@@ -108,7 +120,7 @@ class Sequencer:
         return len(self._queue) + len(self._commits) + len(self._locks) + len(self._behind)
 
     def submit(self, write: Write) -> None:
-        """Queue an autocommit write; a copy of one that is queued or in flight is dropped."""
+        """Queue an autocommit write, unless the same request is already queued or in flight."""
         if write.request not in self.known:
             self.known[write.request] = len(write.item.payload)
             if write.item.kind is ItemKind.LOCK or write.request == LOCK_TICK:
@@ -117,10 +129,11 @@ class Sequencer:
                 self._queue.append(write)
 
     def commit(self, lease: bytes, write: Write, *, again: bool = False) -> Refusal | None:
-        """Queue a transaction's COMMIT, ahead of the queue.
+        """Queue a transaction's COMMIT ahead of the other writes, or return a refusal.
 
-        Refused early only when another node holds the lease: then its base is surely gone or about to be. Not when
-        it was sent before (``again``): an earlier leader may have put it into the log, and apply alone can tell.
+        The COMMIT is refused here only if another node holds the lease, since the transaction's base is then outdated
+        or about to be. A resent COMMIT (``again``) is never refused: an earlier leader may have put the COMMIT into
+        the log, and only applying the log reveals that.
         """
         if write.request in self.known:
             return None
@@ -131,11 +144,12 @@ class Sequencer:
         return None
 
     def request_lease(self, lease: Lease) -> Refusal | None:
-        """Queue a claim. A claim that its node sends again keeps its place, and one that was deferred is ready.
+        """Queue a claim, or return a refusal. A resent claim keeps its position, even if deferred.
 
-        A claim with a transaction at work goes before those that have not begun, since what that one has read under
-        the lease would change otherwise. One with ``nowait`` is refused if others already wait. Otherwise the
-        holder's node is asked: it may have nothing at work, and answers with :meth:`busy` if it has.
+        A claim with a running transaction precedes claims without one, since the rows that the transaction has read
+        under the lease could otherwise change. A ``nowait`` claim is refused if other requests already wait.
+        Otherwise the holder is notified: an idle holder releases the lease, and the answer of a busy holder leads to
+        :meth:`busy`.
         """
         if self.holder is not None and self.holder.id == lease.id:
             return None
@@ -157,14 +171,17 @@ class Sequencer:
         return None
 
     def defer(self, lease: bytes) -> None:
-        """Let those behind use the lease: the holder's node has not applied up to it, and will ask again."""
+        """Set the holder's claim aside and free the lease, because the holder has not applied the lease's index.
+
+        The holder's node sends the claim again after catching up.
+        """
         if self.holder is not None and self.holder.id == lease:
             self.holder.asked = self.holder.spare = False
             self._behind.append(self.holder)
             self.holder = None
 
     def pass_over(self, lags: Callable[[Lease], bool]) -> None:
-        """Let others pass the claims whose nodes lag. A claim gets its place back when its node has caught up."""
+        """Set aside the claims of lagging nodes, and restore the position of each claim whose node has caught up."""
         for ready in [claim for claim in self._behind if claim.lags and not lags(claim)]:
             self._put_back(ready.id)
         while self.lease_is_next and isinstance(first := self._queue[0], Lease) and lags(first):
@@ -173,42 +190,42 @@ class Sequencer:
             self._behind.append(first)
 
     def touch(self, lease: bytes, who: str, now: float) -> bool:
-        """The holder's node is alive, and ``who`` is at work; False when it holds the lease no longer."""
+        """Record that the holder is alive and runs the transaction ``who``. Return False if ``lease`` is not held."""
         if self.holder is None or self.holder.id != lease:
             return False
         self.holder.who, self.holder.active = who, now
         return True
 
     def busy(self) -> list[Refusal]:
-        """The holder has a transaction at work: who would not wait is refused."""
+        """Remove the waiting ``nowait`` claims, because the holder is running a transaction. Return the refusals."""
         refused = [waiting for waiting in self.waiting() if waiting.nowait]
         for lease in refused:
             self.release(lease.id)
         return [self._nowait(lease) for lease in refused]
 
     def wanted(self, now: float) -> Lease | None:
-        """The holder, when others wait and its node was not told so yet."""
+        """Return the holder if it has yet to be notified of waiting requests, and mark the holder as notified."""
         holder = self.holder
         if holder is None or holder.asked or not (self._queue or (self._locks and not holder.spare)):
             return None
         if not holder.spare:
-            holder.active = now  # it was not asked to say anything before
+            holder.active = now  # until now, the holder had no reason to send anything
         holder.asked, holder.spare = bool(self._queue), True
         return holder
 
     def waiting(self) -> Iterator[Lease]:
-        """The claims that wait."""
+        """Return the queued claims, in order."""
         return (waiting for waiting in self._queue if isinstance(waiting, Lease))
 
     def release(self, lease: bytes) -> None:
-        """The node gives the lease back, or no longer waits for it."""
+        """Free the lease if the claim ``lease`` is the holder; otherwise remove that claim from the queue."""
         if self.holder is not None and self.holder.id == lease:
             self.holder = None
         else:
             self._drop(lambda waiting: waiting.id == lease)
 
     def settled(self, request: bytes) -> None:
-        """The request is committed, so that its id may be forgotten: from here on apply knows it."""
+        """Forget the id of a committed request. From now on, the state machine recognizes duplicates."""
         self.known.pop(request, None)
 
     @property
@@ -218,9 +235,9 @@ class Sequencer:
         return first and bool(self._queue) and isinstance(self._queue[0], Lease)
 
     def next_grant(self, now: float) -> Lease | None:
-        """Give the lease to the next claim and return it; None if there is none.
+        """Grant the lease to the next claim and return that claim, or None if no claim is due.
 
-        The grant is valid from the last index in the log on; the caller sends that index with it.
+        The grant is valid from the last index in the log; the caller sends that index with the grant.
         """
         if self.lease_is_next:
             lease = self._queue.popleft()
@@ -231,9 +248,10 @@ class Sequencer:
         return None
 
     def next_batch(self, *, commits_alone: bool = False) -> tuple[list[Write], bool]:
-        """The writes of the next entry, and whether it is a solo one; empty when nothing may go.
+        """Dequeue the writes for the next entry, and return them with a flag that says whether the entry is solo.
 
-        ``commits_alone``: only COMMITs may.
+        The list is empty if no write may enter the log. With ``commits_alone``, only COMMITs are taken, together with
+        any lock requests that precede a COMMIT.
         """
         source: deque[Write] | deque[Write | Lease]
         batch: list[Write] = []
@@ -256,9 +274,9 @@ class Sequencer:
         return batch, False
 
     def expire(self, now: float, blocked: Callable[[], str | None] = lambda: None) -> Iterator[Refusal]:
-        """Refuse the writes whose deadline has passed.
+        """Remove the writes whose deadline has passed, and yield a refusal for each.
 
-        ``blocked()`` says why nobody's writes enter the log, whoever holds the lease.
+        ``blocked()`` returns the reason, if any, why no write can enter the log regardless of the lease.
         """
         late = [
             waiting
@@ -271,7 +289,7 @@ class Sequencer:
             yield self._locked(write, blocked())
 
     def revoke(self, now: float, silence: float) -> Refusal | None:
-        """Take the lease from a node that has not been heard for ``silence`` seconds, if others wait for it."""
+        """Revoke the lease if the holder has been silent for ``silence`` seconds and other requests are waiting."""
         holder = self.holder
         if holder is None or not (self._queue or self._locks) or now - holder.active < silence:
             return None
@@ -280,13 +298,13 @@ class Sequencer:
         return Refusal(holder.source, holder.id, "revoked", why)
 
     def forget_source(self, source: str) -> None:
-        """A member's session ended: its lease and its claims are gone; its writes keep their place."""
+        """Drop the lease and the claims of a member whose session has ended. The member's writes stay queued."""
         if self.holder is not None and self.holder.source == source:
             self.holder = None
         self._drop(lambda waiting: waiting.source == source)
 
     def clear(self) -> None:
-        """Leadership is lost: everything waits with its own node, which sends it to the next leader."""
+        """Drop all state after the loss of leadership. Each node resends its own requests to the next leader."""
         self._queue.clear()
         self._commits.clear()
         self._locks.clear()
@@ -295,12 +313,15 @@ class Sequencer:
         self.holder = None
 
     def _reclaim(self, lease: Lease, held: int) -> None:
-        """Of two that say that they hold it, the one that was granted it later is right."""
+        """Put a previously granted claim at the front of the queue. Of two such claims, the later grant wins."""
         later = takewhile(lambda i: isinstance(i, Lease) and i.held is not None and i.held >= held, self._queue)
         self._queue.insert(sum(1 for _ in later), lease)
 
     def _put_back(self, lease: bytes) -> None:
-        """It was the first when it was deferred, so only those that were deferred as well may be before it."""
+        """Return a deferred claim to the front of the queue.
+
+        The claim was first in line when deferred, so only claims that were also deferred can precede it.
+        """
         ready = next(behind for behind in self._behind if behind.id == lease)
         self._behind.remove(ready)
         ready.lags = False

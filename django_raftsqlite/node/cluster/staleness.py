@@ -1,4 +1,4 @@
-"""How old this node's state is at most, by the leader's word and this node's own clock."""
+"""An upper bound on the age of this node's state, from the leader's commit index and this node's own clock."""
 
 from __future__ import annotations
 
@@ -11,18 +11,20 @@ from ..threads import Applied
 
 KEPT = 64
 REFRESH_SHARE = 0.5
-"""The share of what a reader allows at which the leader is asked again, ahead of need."""
+"""The fraction of a reader's allowed staleness at which the node requests the commit index again, in advance."""
 
 
 class Staleness:
-    """At which of this node's own moments all that was committed anywhere is applied here by now.
+    """A record of the latest local time at which every entry then committed has since been applied on this node.
 
-    The node notes when it asks the leader what is committed (ReadIndex). Once it has applied the answer, its state is
-    as new as that question: whatever was acknowledged before it is there. No other machine's clock is looked at.
+    The node records the time at which it requests the leader's commit index (ReadIndex). Once the node has applied
+    that index, the state contains every write that was acknowledged before the request. No other machine's clock is
+    used.
 
-    One question is under way at a time. :meth:`request_sent` and :meth:`answered` are for the loop thread, :meth:`age` for
-    any. Invariant: of the answers not applied yet, a later one was asked later and has a higher index; at most
-    ``KEPT`` of them are kept, since a node that applies slowly may be asked about its age for long.
+    One request is in flight at a time. Only the loop thread calls :meth:`request_sent` and :meth:`answered`; any
+    thread may call :meth:`age`. Invariant: among the answers not yet applied, a later answer belongs to a later
+    request and has a higher index. At most ``KEPT`` answers are stored, since a node that applies slowly may keep
+    sending requests for a long time.
     """
 
     def __init__(self, applied: Applied) -> None:
@@ -33,11 +35,11 @@ class Staleness:
         self._as_of = -inf
 
     def request_sent(self) -> None:
-        """The question is about to be sent."""
+        """Record the time of a request for the commit index. Call this just before the request is sent."""
         self._question = boottime()
 
     def answered(self, index: int) -> None:
-        """The leader was confirmed as such after the question, and had committed up to ``index`` then."""
+        """Record the answer: a quorum confirmed the leader after the request, and the commit index was ``index``."""
         with self._mutex:
             answers = self._answers
             while answers and answers[-1][0] >= index:
@@ -47,7 +49,7 @@ class Staleness:
             answers.append((index, self._question))
 
     def age(self) -> float:
-        """Seconds: this node lacks nothing that was committed longer ago. Infinite while that is not known."""
+        """Return an age in seconds such that this node has every write committed longer ago; infinity if unknown."""
         with self._mutex:
             applied = self._applied.index
             while self._answers and self._answers[0][0] <= applied:
