@@ -1,1 +1,14 @@
-"""Everything that uses SQLite's one writer: committed entries first, transactions at work next, then checkpoints."""
+"""The users of SQLite's single writer, by priority: committed entries, open transactions, and checkpoints.
+
+- ``applier`` applies committed entries in order, and owns the apply thread.
+- ``stuck`` describes an entry that cannot be applied, and times the retries.
+- ``attempts`` records the entry that is being applied, so that the next process can detect a crash loop.
+- ``reserve`` sets disk space aside, so that a node with a full disk can still start and abort a request.
+- ``installer`` installs another node's copy of the database between two entries.
+- ``file_guard`` handles a database file that is damaged, or was changed by another program.
+- ``speculation`` shares the writer between the applier and transactions on the scratch connection.
+- ``session`` runs an interactive transaction on the scratch connection.
+- ``overtime`` limits the duration of a statement on the scratch connection.
+- ``checkpoints`` keeps the WAL below the size limit.
+- ``old_readers`` ends or logs long-running reads that prevent a reset of the WAL.
+"""

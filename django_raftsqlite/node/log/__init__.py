@@ -1,4 +1,12 @@
-"""How long the Raft log is kept (``compaction`` says when it is cut), and what stands in for entries that are gone.
+"""Truncation of the Raft log, and the two substitutes for truncated entries: snapshots and the archive.
 
-That is a copy of the database, for a member that lags, and the archive.
+- ``retention`` coordinates truncation and the transfer of snapshots.
+- ``compaction`` decides when the log is truncated, and up to which index.
+- ``snapshot_source`` copies the database, and sends the copy to members that need a snapshot.
+- ``snapshot_target`` receives and verifies such a copy.
+- ``archive`` uploads committed entries to the archive's storage, for point-in-time recovery.
+- ``archive_segments`` defines the names and the format of the archive's files.
+- ``archive_fetch`` fetches unarchived entries from other members when the leader's log lacks the entries.
+- ``archive_history`` finds the index at which an archive diverges from this node's log.
+- ``archive_watch`` checks that all members share the storage, and reads the outcomes of restore drills.
 """

@@ -1,1 +1,13 @@
-"""start"""
+"""The checks and files with which a node starts, and the recovery of a cluster that cannot continue.
+
+- ``lock`` decides which process hosts the node.
+- ``greenlets`` detects gevent and eventlet, which prevent a process from hosting a node.
+- ``ownership`` explains permission errors on the node's files.
+- ``startup`` opens and checks the database file, and builds the Raft configuration.
+- ``adoption`` lets a single-node cluster continue with a database file that was edited or replaced.
+- ``members_file`` stores the list of members in a file beside the log.
+- ``clock_file`` carries the log time over from one hosting process to the next.
+- ``facts`` describes this node's software and machine for the handshake.
+- ``agreement`` compares two members' facts, and decides whether the members may work together.
+- ``recovery`` starts a new cluster from a stopped node, and changes the members' addresses offline.
+"""
