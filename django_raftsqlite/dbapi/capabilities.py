@@ -1,4 +1,4 @@
-"""Refuses writes that another member would compute differently: with its C library, or in its time zone."""
+"""A check that refuses writes which another member would compute differently, due to its C library or time zone."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ from ..node.status_types import NodeStatus
 from ..sqlite.determinism.capabilities import LOCAL_TIME
 
 CONNECT_TIMEOUT_SECONDS: Final = 2.0
-"""Seconds that a running member may need to connect."""
+"""Seconds to wait for running members to connect before the first check."""
 _POLL_SECONDS: Final = 0.05
 _VALID_SECONDS: Final = 1.0
-"""Seconds for which a comparison with all members holds for what the schema computes."""
+"""Seconds for which a successful comparison with all members stays valid for functions that the schema uses."""
 
-# Any thread. Where threads race for an entry, the loser only compares once more.
+# Any thread may use this mapping. A race for an entry only causes one more comparison.
 _valid_until: weakref.WeakKeyDictionary[Node, float] = weakref.WeakKeyDictionary()
 
 
 def refuse_if_members_differ(node: Node, names: frozenset[str], timeout: float, *, in_schema: bool = False) -> None:
-    """Raise NotSupportedError if a member computes one of these names differently than this node.
+    """Raise NotSupportedError if a member computes one of the functions in ``names`` differently than this node.
 
-    ``in_schema`` says that the names are in the definitions of a statement's tables, not in its text. Members compare
-    when they connect, so the first check of a process waits for them. A member that connects after the write is
-    refused by the others.
+    ``in_schema`` means that the names occur in the definitions of the statement's tables, not in the statement's
+    text. Members compare their results when they connect, so the first check in a process waits for the connections.
+    A differing member that connects only after the write is refused by the other members.
     """
     if not names:
         return
@@ -38,10 +38,10 @@ def refuse_if_members_differ(node: Node, names: frozenset[str], timeout: float, 
     unlike = status.get("unlike") or {}
     _valid_until[node] = monotonic() + (_VALID_SECONDS if not unlike and _all_connected(status) else 0.0)
     for name in sorted(names & unlike.keys()):
-        what = "'localtime'" if name == LOCAL_TIME else f"{name}()"
+        label = "'localtime'" if name == LOCAL_TIME else f"{name}()"
         where = " (the schema uses it for this write)" if in_schema else ""
         raise NotSupportedError(
-            f"{what} gives a different result on the node {unlike[name]} than here, so no write can use it{where}: "
+            f"{label} gives a different result on the node {unlike[name]} than here, so no write can use it{where}: "
             "compute the value in Python, or run all nodes on the same base image, kind of processor and time zone."
         )
 
@@ -49,7 +49,7 @@ def refuse_if_members_differ(node: Node, names: frozenset[str], timeout: float, 
 def _status_when_connected(node: Node, timeout: float) -> NodeStatus:
     status = node.status()
     if not _all_connected(status):
-        node.read_barrier(timeout=timeout)  # without a majority, the write would wait as well
+        node.read_barrier(timeout=timeout)  # Without a majority, the write would have to wait as well.
         deadline = monotonic() + min(CONNECT_TIMEOUT_SECONDS, timeout)
         while not _all_connected(status := node.status()) and monotonic() < deadline:
             time.sleep(_POLL_SECONDS)

@@ -1,4 +1,4 @@
-"""BEGIN CONCURRENT: a transaction that lets others pass while it is idle, and keeps the ids that it was given."""
+"""BEGIN CONCURRENT: a transaction that lets other writers run while it is idle, and keeps the ids of its new rows."""
 
 from __future__ import annotations
 
@@ -21,20 +21,24 @@ from .script import Step
 from .transaction import Transaction
 
 FIRST_PAUSE_SECONDS = 0.003
-"""How long a transaction is idle before it steps aside for the first time."""
+"""Seconds that a transaction may be idle before it steps aside for the first time."""
 
 LONGEST_PAUSE_SECONDS = 0.05
-"""That time doubles with each return, up to this. The host lengthens it for a script that is slow to replay."""
+"""The limit of the idle time before a transaction steps aside, which doubles after each step aside.
+
+The host process allows a longer pause to a transaction whose script is slow to replay.
+"""
 
 
 class ConcurrentTransaction(Transaction):
-    """A transaction that gives its turn up when it is idle while others wait. Its next statement rebases it.
+    """A transaction that steps aside (releases its turn to write) when idle while other writers wait.
 
-    Before it steps aside, it reserves the ids that its INSERTs have returned: it commits the raised counters as that
-    turn's COMMIT, and writes the ids into its script. It becomes an ordinary transaction once it asks for a lock,
-    changes the schema, or has something that cannot be repeated, and if ``must_stay()`` is true.
+    The next statement rebases the transaction. Before stepping aside, the transaction reserves the ids that its
+    INSERTs have returned: the raised AUTOINCREMENT counters become that turn's COMMIT, and the ids are written into
+    the script. The transaction no longer steps aside once it requests a lock, changes the schema or runs a statement
+    that cannot be repeated, or once ``must_stay()`` is true.
 
-    :meth:`step_aside` runs in a thread of the node's watcher. Like all other methods, it holds the Connection's lock.
+    :meth:`step_aside` runs in a thread of the node's watcher. All methods run under the Connection's lock.
     """
 
     def __init__(
@@ -61,7 +65,7 @@ class ConcurrentTransaction(Transaction):
             self._unpinned.append((step, list(result.rows)))
 
     def _saw_the_newest(self) -> bool:
-        # The base of a session that was given up is its reservation's, not the script's.
+        # After a step aside, the session's base belongs to the reservation of ids, not to the script.
         return (self.session is None or self.session is not self._given_up_session) and super()._saw_the_newest()
 
     def _leave(self, *, undo: bool) -> None:
@@ -69,7 +73,7 @@ class ConcurrentTransaction(Transaction):
         super()._leave(undo=undo)
 
     def step_aside(self) -> None:
-        """Give the turn up, unless a statement is running. Any failure shows at the next statement, if it matters."""
+        """Release the turn, unless a statement is running. A failure that matters surfaces at the next statement."""
         lock = self._readers.lock
         if not lock.acquire(blocking=False):
             return
@@ -97,17 +101,20 @@ class ConcurrentTransaction(Transaction):
             session.rollback()
 
     def _pins(self) -> dict[Step, Pin] | None:
-        """Return the INSERTs that have returned new ids, or None if the transaction has to keep its turn."""
+        """Return a Pin for each INSERT that has returned new ids, or None if the transaction must keep its turn."""
         if self._allowance.step_aside == inf or self.defines or not self._script.repeatable or self._must_stay():
             return None
         key_of = cache(partial(read_key, self._readers.idle().connection))
         try:
-            return {step: found for step, rows in self._unpinned if (found := pin(step.statement, rows, key_of))}
+            return {step: pinned for step, rows in self._unpinned if (pinned := pin(step.statement, rows, key_of))}
         except CannotPin:
             return None
 
     def _reserve(self, session: WriteSession, pins: list[Pin]) -> bool:
-        """Undo the transaction on scratch, and commit the counters instead. Return whether that is certainly done."""
+        """Undo the transaction on scratch, and commit only the raised AUTOINCREMENT counters.
+
+        Return whether the counters were certainly committed.
+        """
         highest = {each.table: each.highest for each in sorted(pins, key=lambda each: each.highest)}
         statements = [Statement(*each, *self._moment()) for item in highest.items() for each in reservation(*item)]
         base, deadline = session.base, monotonic() + self._timeout
@@ -115,7 +122,7 @@ class ConcurrentTransaction(Transaction):
             try:
                 session.resume()
                 if session.base != base:
-                    return False  # somebody else may have had these ids
+                    return False  # Another transaction may have used the same ids.
                 results = session.repeat(statements)
                 if not all(isinstance(result, Result) for result in results):
                     return False
@@ -132,11 +139,11 @@ class ConcurrentTransaction(Transaction):
         return False
 
     def _rewrite(self, pins: dict[Step, Pin]) -> None:
-        """Put the pinned statements into the script, and among those that COMMIT sends."""
+        """Replace each INSERT by its pinned form, both in the script and in the statements that COMMIT sends."""
         originals = {id(step.statement): step for step in pins}
         sent = [(place, originals.get(id(write.statement))) for place, write in enumerate(self._net)] if pins else []
-        for step, found in pins.items():
-            step.statement = step.statement._replace(sql=found.sql)
+        for step, pinned in pins.items():
+            step.statement = step.statement._replace(sql=pinned.sql)
         for place, original in sent:
             if original is not None:
                 self._net[place] = self._net[place]._replace(statement=original.statement)

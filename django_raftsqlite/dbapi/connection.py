@@ -1,4 +1,4 @@
-"""PEP 249's Connection: decides for each statement what is read here and what is written through the node."""
+"""PEP 249's Connection, which reads from the local file and writes through the node."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _connections: weakref.WeakSet[Connection] = weakref.WeakSet()
 
 
 def _after_fork() -> None:
-    """In a forked child: the parent's SQLite handles and its node are not to be touched, not even to close them."""
+    """Abandon all connections in a forked child, which must neither use nor close the parent's handles and node."""
     for connection in list(_connections):
         connection._abandon_after_fork()
     _connections.clear()
@@ -42,15 +42,17 @@ os.register_at_fork(after_in_child=_after_fork)
 class Connection:
     """A connection to the database of one node.
 
-    Threads may share it (``lock`` is held while a statement runs), but have one transaction between them.
-    ``unusable`` is the error that every use raises once it is closed or was inherited by a fork. Invariants:
-    a connection that is closed or collected gives its write lease back; in a forked child it touches nothing.
+    Threads may share a connection (``lock`` is held while a statement runs), but then also share one transaction.
+    ``unusable`` is the error that every use raises once the connection is closed or was inherited through a fork. A
+    connection that is closed or garbage collected releases the write lease. In a forked child, a connection touches
+    none of the parent's resources.
 
-    ``timeout`` (seconds) bounds each wait for the group. ``reads`` is asked what is demanded of each autocommit read
-    and of each transaction's snapshot; it is also called before a read in a transaction that has written, which sees
-    the newest state anyway. ``transaction_mode`` is that of a transaction that is begun implicitly (see
-    ``isolation_level``). ``committed`` is called whenever something was, or may have been, committed: by the thread
-    that did it, under the lock; it must not raise. What takes longer than ``slow_statement`` (seconds) is logged.
+    ``timeout`` (seconds) limits each wait for the cluster. ``reads`` returns the freshness required of each
+    autocommit read and of each transaction's snapshot. ``reads`` is also called before a read in a transaction that
+    has written, although such a read always sees the newest state. ``transaction_mode`` is the mode of transactions
+    that begin implicitly (see ``isolation_level``). ``committed`` is called after each write that was, or may have
+    been, committed. The callback runs in the committing thread, under the lock, and must not raise. Statements that
+    take longer than ``slow_statement`` (seconds) are logged.
     """
 
     def __init__(
@@ -76,18 +78,21 @@ class Connection:
             committed=committed,
         )
         self.lock = self._readers.lock
-        self.unusable: Exception | None = None  # from here on; what was made in part closes nothing
+        self.unusable: Exception | None = None  # Set late: a half-built object must close nothing.
         self.run = self._executor.run
         self.run_many = self._executor.run_many
         self.batchable_statement = self._executor.batchable_statement
-        self.write_observers = self._executor.write_observers  # each is called with the SQL of every write
+        self.write_observers = self._executor.write_observers  # Each is called with the SQL of every write.
         self.schema = self._readers.schema
         self.forget_schema = self._readers.forget_schema
         self.isolation_level = isolation_level
         _connections.add(self)
 
     def defer(self, statements: Sequence[str]) -> None:
-        """Run statements that set the connection up before the first one of its user, and again until they pass."""
+        """Schedule setup statements to run before the application's first statement.
+
+        If a setup statement fails, the whole setup runs again before the next statement.
+        """
         executor = self._executor
 
         def after_setup(run: Callable[..., _Result], *arguments: Any) -> _Result:
@@ -101,7 +106,7 @@ class Connection:
     # ---- PEP 249
 
     def cursor(self, factory: Callable[[Connection], _Cursor] | None = None) -> Any:
-        """A new cursor: ``factory(connection)``, by default :class:`Cursor`."""
+        """Return a new cursor: ``factory(connection)``, or by default a :class:`Cursor`."""
         self.check()
         return Cursor(self) if factory is None else factory(self)
 
@@ -113,14 +118,14 @@ class Connection:
                 self._executor.finish(self._executor.transaction.commit)
 
     def rollback(self) -> None:
-        """Roll the open transaction back, if there is one. Never fails on a usable connection."""
+        """Roll back the open transaction, if there is one. This never fails on a usable connection."""
         self.check()
         with self.lock:
             if self._executor.transaction is not None:
                 self._executor.finish(self._executor.transaction.rollback)
 
     def close(self) -> None:
-        """Roll back, give the reader and the write lease back. The connection cannot be used again."""
+        """Roll back, and release the readers and the write lease. The connection cannot be used again."""
         if self.unusable is not None:
             return
         with self.lock:
@@ -137,8 +142,8 @@ class Connection:
                 self.close()
 
     def _abandon_after_fork(self) -> None:
-        """Close nothing, not even when this is collected, which would close the handles."""
-        # Not an InterfaceError: Django's atomic() closes the connection after a DatabaseError at COMMIT only.
+        """Make the connection unusable, and keep it alive so that garbage collection cannot close the handles."""
+        # Not an InterfaceError: when COMMIT fails, Django's atomic() closes the connection only for a DatabaseError.
         self.unusable = OperationalError(
             "This connection was opened before the process forked; close it and open another one."
         )
@@ -167,47 +172,54 @@ class Connection:
         return Cursor(self).execute(sql, parameters)
 
     def executemany(self, sql: str, parameters: Iterable[Any], /) -> Cursor:
-        """:meth:`Cursor.executemany` on a new cursor."""
+        """Call :meth:`Cursor.executemany` on a new cursor."""
         return Cursor(self).executemany(sql, parameters)
 
     def executescript(self, sql_script: str, /) -> Cursor:
-        """:meth:`Cursor.executescript` on a new cursor."""
+        """Call :meth:`Cursor.executescript` on a new cursor."""
         return Cursor(self).executescript(sql_script)
 
     @property
     def in_transaction(self) -> bool:
-        """Whether a transaction is open, also one that was lost and waits for its ROLLBACK."""
+        """Whether a transaction is open, including a lost transaction that still needs a ROLLBACK."""
         return self._executor.transaction is not None
 
     @property
     def lost(self) -> bool:
-        """Whether a transaction is open of which nothing is left: all but its ROLLBACK raises TransactionConflict."""
+        """Whether the open transaction was already rolled back because of a failure.
+
+        Every statement except ROLLBACK then raises TransactionConflict, or another OperationalError if the
+        transaction was ended from outside.
+        """
         transaction = self._executor.transaction
         return transaction is not None and transaction.lost is not None
 
     @property
     def claim(self) -> bytes | None:
-        """What names the open transaction's hold on the write lease; None if it has not written."""
+        """The identifier of the open transaction's hold on the write lease, or None if there is no such hold."""
         session = None if self._executor.transaction is None else self._executor.transaction.session
         return None if session is None else session.claim
 
     def keep_turn(self) -> None:
-        """Let the open transaction, if there is one, take the write lease at its next statement and never lose it."""
+        """Make the open transaction, if any, take the write lease at the next statement and keep it to the end."""
         if self._executor.transaction is not None:
             self._executor.transaction.keep_turn()
 
     def keep_turn_while(self, condition: Callable[[], bool]) -> None:
-        """Have concurrent transactions keep their turn if ``condition()`` is true. Another thread calls it."""
+        """Make concurrent transactions keep their turn to write if ``condition()`` is true.
+
+        ``condition`` is called from another thread.
+        """
         self._executor.must_stay = condition
 
     @property
     def has_read(self) -> bool:
-        """Whether a transaction is open that has read something."""
+        """Whether a transaction is open and has read from a snapshot."""
         return self._executor.transaction is not None and self._executor.transaction.base is not None
 
     @property
     def fences(self) -> Sequence[Fence]:
-        """The locks that must be held whenever a transaction is committed that begins from now on."""
+        """The locks that must still be held at COMMIT. A new value applies to transactions that begin afterwards."""
         return self._executor.fences
 
     @fences.setter
@@ -216,7 +228,7 @@ class Connection:
 
     @property
     def timeout(self) -> float:
-        """Seconds that each wait for the group may take."""
+        """The timeout of each wait for the cluster, in seconds."""
         return self._executor.timeout
 
     @timeout.setter
@@ -225,14 +237,14 @@ class Connection:
 
     @property
     def total_changes(self) -> int:
-        """The sum of the rowcounts of this connection's writes, without what triggers and cascades changed."""
+        """The total number of rows that this connection has written, excluding changes by triggers and cascades."""
         return self._executor.counting.total
 
     @property
     def isolation_level(self) -> str | None:
-        """None: autocommit. Otherwise a transaction begins automatically before INSERT, UPDATE, DELETE and REPLACE.
+        """None for autocommit. Otherwise, a transaction begins implicitly before INSERT, UPDATE, DELETE and REPLACE.
 
-        Setting None commits an open transaction, as in :mod:`sqlite3`.
+        Assigning None commits an open transaction, as in :mod:`sqlite3`.
         """
         return self._executor.isolation_level
 
@@ -247,7 +259,7 @@ class Connection:
 
     @property
     def text_factory(self) -> type[str]:
-        """Text comes as str; nothing else is supported."""
+        """The type in which text is returned. Only str is supported."""
         return str
 
     @text_factory.setter
@@ -258,26 +270,26 @@ class Connection:
     def create_function(
         self, name: str, narg: int, func: Callable[..., Any] | None, /, *, deterministic: bool = False
     ) -> None:
-        """A SQL function for the *reads* of this connection.
+        """Register a SQL function for the *reads* of this connection.
 
-        A write that uses it raises NotSupportedError, since other nodes could not repeat it, and so does a read under
-        the write lease. Register functions with ``OPTIONS["functions"]``, which is called on every connection of
-        every node.
+        A write that uses the function raises NotSupportedError, because other nodes could not replay the write. So
+        does a read under the write lease. To avoid both limits, register the function with ``OPTIONS["functions"]``,
+        which is called on every connection of every node.
         """
         self._create(name, narg, func, lambda on: on.create_function(name, narg, func, deterministic=deterministic))
 
     def create_aggregate(self, name: str, n_arg: int, aggregate_class: Callable[[], Any] | None, /) -> None:
-        """An aggregate for the *reads* of this connection; see :meth:`create_function`."""
+        """Register an aggregate for the *reads* of this connection; see :meth:`create_function`."""
         self._create(name, n_arg, aggregate_class, lambda on: on.create_aggregate(name, n_arg, aggregate_class))
 
     def create_window_function(self, name: str, num_params: int, aggregate_class: Any, /) -> None:
-        """A window function for the *reads* of this connection; see :meth:`create_function`."""
+        """Register a window function for the *reads* of this connection; see :meth:`create_function`."""
         self._create(
             name, num_params, aggregate_class, lambda on: on.create_window_function(name, num_params, aggregate_class)
         )
 
     def create_collation(self, name: str, callback: Callable[[str, str], int] | None, /) -> None:
-        """A collation for the *reads* of this connection; see :meth:`create_function`."""
+        """Register a collation for the *reads* of this connection; see :meth:`create_function`."""
         self._create(name, COLLATION, callback, lambda on: on.create_collation(name, callback))
 
     def _create(self, name: str, narg: int, code: object, register: Callable[[FunctionRegistry], None]) -> None:
@@ -286,7 +298,7 @@ class Connection:
             self._executor.functions.create(name, narg, code, register)
 
     def enable_load_extension(self, enabled: bool, /) -> None:
-        """Whether :meth:`load_extension` may be called; off at first."""
+        """Allow or forbid :meth:`load_extension`. Loading is forbidden by default."""
         self.check()
         with self.lock:
             self._executor.functions.enable_loading(enabled=enabled)
@@ -301,13 +313,13 @@ class Connection:
             self._executor.functions.load(Library(os.fspath(path), entrypoint))
 
     def getlimit(self, category: int, /) -> int:
-        """One of SQLite's limits (``SQLITE_LIMIT_*``) on this connection's readers."""
+        """Return one of SQLite's limits (``SQLITE_LIMIT_*``) for the reads of this connection."""
         self.check()
         with self.lock:
             return self._readers.current().connection.limit(category)
 
     def setlimit(self, category: int, limit: int, /) -> int:
-        """Change a limit on this connection's readers; returns the old one. Other connections keep theirs."""
+        """Set a limit for the reads of this connection only, and return the old value."""
         self.check()
         with self.lock:
             before = self.getlimit(category)
@@ -315,17 +327,17 @@ class Connection:
             return before
 
     def set_trace_callback(self, callback: Callable[[str], object] | None, /) -> None:
-        """Call ``callback(sql)`` before each statement of this connection; None ends it."""
+        """Call ``callback(sql)`` before each statement of this connection. None removes the callback."""
         self.check()
         self._executor.trace = callback
 
     def interrupt(self) -> None:
-        """Make a read fail that runs now in another thread. A write continues: it may be committed already."""
+        """Abort a read that is running in another thread. A write continues, since it may already be committed."""
         self.check()
         self._readers.interrupt()
 
     def iterdump(self) -> Iterator[str]:
-        """The database as SQL statements, without the node's own tables."""
+        """Return an iterator over SQL statements that recreate the database, without the node's internal tables."""
         self.check()
         with self.lock:
             return iter(list(dump.dump(self._readers.idle().connection)))
@@ -333,10 +345,10 @@ class Connection:
     def backup(
         self, target: Any, *, pages: int = -1, progress: Any = None, name: str = "main", sleep: float = 0.25
     ) -> None:
-        """Copy the database, as it is at this moment on this node, into ``target``.
+        """Copy this node's current state of the database into ``target``.
 
-        ``target`` is an :class:`apsw.Connection` or a :class:`sqlite3.Connection`. Not one of ours: what is in a
-        replicated database comes through its log.
+        ``target`` is an :class:`apsw.Connection` or a :class:`sqlite3.Connection`. A connection of this driver raises
+        NotSupportedError, because a replicated database changes only through the Raft log.
         """
         self.check()
         if isinstance(target, Connection):
@@ -349,6 +361,6 @@ class Connection:
     # ---- for Cursor
 
     def check(self) -> None:
-        """Raises ProgrammingError when closed, OperationalError in a process forked after it was opened."""
+        """Raise ProgrammingError if the connection is closed, or OperationalError if it was opened before a fork."""
         if self.unusable is not None:
             raise type(self.unusable)(*self.unusable.args)

@@ -1,6 +1,6 @@
-"""Counts what a Connection has written, for `last_insert_rowid()`, `changes()` and `total_changes()`.
+"""The counters behind a Connection's ``last_insert_rowid()``, ``changes()`` and ``total_changes()``.
 
-Its statements run on many SQLite connections, none of which has seen all of them.
+SQLite's own counters are of no use here, because a Connection spreads its statements over many SQLite connections.
 """
 
 from __future__ import annotations
@@ -9,9 +9,9 @@ from ..sqlite.entry import Counts
 
 
 class Inserted:
-    """The rowid of a row that was inserted.
+    """The rowid of an inserted row.
 
-    A transaction that is run again may give another one to the row, as long as nobody has looked.
+    A rebase of the transaction may assign a different rowid, as long as the application has not read the first one.
     """
 
     __slots__ = ("_rowid", "_seen")
@@ -21,12 +21,15 @@ class Inserted:
         self._seen = False
 
     def observe(self) -> int:
-        """The rowid, which stays the same from now on, or the transaction fails."""
+        """Return the rowid and freeze it: from now on, a rebase that yields a different rowid fails."""
         self._seen = True
         return self._rowid
 
     def again(self, rowid: int | None) -> bool:
-        """The statement was run again, and inserted ``rowid``. Whether that contradicts nobody."""
+        """Record the ``rowid`` that a rerun of the statement inserted.
+
+        Return False if the rerun inserted no row, or if the application has already read a different rowid.
+        """
         if rowid is None or (self._seen and rowid != self._rowid):
             return False
         self._rowid = rowid
@@ -34,10 +37,10 @@ class Inserted:
 
 
 class Counting:
-    """Counts the writes of a Connection.
+    """The write counters of one Connection.
 
-    Like :attr:`sqlite3.Connection.total_changes`, but without the rows that triggers and foreign key actions changed.
-    Rows that were rolled back count, as in SQLite.
+    ``total`` resembles :attr:`sqlite3.Connection.total_changes`, but omits rows changed by triggers and foreign key
+    actions. Rows that were rolled back count, as in SQLite.
     """
 
     def __init__(self) -> None:
@@ -46,11 +49,11 @@ class Counting:
         self.total = 0
 
     def wrote(self, rowcount: int, inserted: Inserted | None) -> None:
-        """An INSERT, UPDATE or DELETE is over; with 0 rows where it failed."""
+        """Record a finished INSERT, UPDATE or DELETE. ``rowcount`` is 0 if the statement failed."""
         self.changes = rowcount
         self.total += rowcount
         self.inserted = inserted or self.inserted
 
     def counts(self) -> Counts:
-        """Return the numbers for a statement that asks now."""
+        """Return the current counters, for a statement that reads them. This freezes the last rowid."""
         return Counts(0 if self.inserted is None else self.inserted.observe(), self.changes, self.total)

@@ -18,14 +18,15 @@ if TYPE_CHECKING:
 
 
 class Cursor:
-    """One statement at a time and its rows.
+    """A cursor, which runs one statement at a time and returns the resulting rows.
 
-    Used by one thread at a time; several cursors of a Connection may be used by several threads. ``description``
-    stays until the next execute, even when there were no rows. ``rowcount`` is -1 unless the statement was an
-    INSERT, UPDATE, DELETE or REPLACE, and is known at once with RETURNING.
+    Only one thread may use a cursor at a time, but different threads may use different cursors of one Connection.
+    ``description`` stays valid until the next statement, even if there were no rows. ``rowcount`` is -1 unless the
+    statement was an INSERT, UPDATE, DELETE or REPLACE. With RETURNING, ``rowcount`` is known before any row is
+    fetched.
     """
 
-    # Defaults on the class: a cursor is made for nearly every statement.
+    # The defaults are class attributes for speed: nearly every statement creates a cursor.
     arraysize = 1
     description: Description | None = None
     rowcount = -1
@@ -46,7 +47,7 @@ class Cursor:
     def execute(self, sql: str, parameters: Any = (), /) -> Cursor:
         """Run one statement, with qmark or named parameters.
 
-        Raises ProgrammingError for more than one statement in ``sql``.
+        Raise ProgrammingError if ``sql`` contains more than one statement.
         """
         connection = self.connection
         if connection.unusable is not None or self._closed:
@@ -71,7 +72,8 @@ class Cursor:
     def executemany(self, sql: str, parameters: Iterable[Any], /) -> Cursor:
         """Run an INSERT, UPDATE, DELETE or REPLACE once for each item of ``parameters``.
 
-        In autocommit each run is a transaction of its own. ``rowcount`` is the sum; ``lastrowid`` stays.
+        In autocommit mode, each execution is a separate transaction. ``rowcount`` is the sum over all executions, and
+        ``lastrowid`` does not change.
         """
         connection = self.connection
         if connection.unusable is not None or self._closed:
@@ -82,9 +84,9 @@ class Cursor:
         return self
 
     def executescript(self, sql_script: str, /) -> Cursor:
-        """Commit an open transaction, then run each statement of the script on its own.
+        """Commit any open transaction, then run the statements of the script one by one.
 
-        Each is complete before the next begins; rows are dropped.
+        Each statement finishes before the next begins. Result rows are discarded.
         """
         if self.connection.unusable is not None or self._closed:
             self._refuse()
@@ -102,19 +104,19 @@ class Cursor:
         return self
 
     def fetchone(self) -> Any:
-        """The next row, or None."""
+        """Return the next row, or None if no rows remain."""
         if self.connection.unusable is not None or self._closed:
             self._refuse()
         return next(self._rows, None)
 
     def fetchmany(self, size: int | None = None) -> list[Any]:
-        """The next ``size`` rows (default: ``arraysize``), fewer at the end."""
+        """Return the next ``size`` rows (default: ``arraysize``), or fewer at the end of the result."""
         if self.connection.unusable is not None or self._closed:
             self._refuse()
         return list(islice(self._rows, self.arraysize if size is None else size))
 
     def fetchall(self) -> list[Any]:
-        """All remaining rows."""
+        """Return all remaining rows."""
         if self.connection.unusable is not None or self._closed:
             self._refuse()
         return list(self._rows)
@@ -128,7 +130,7 @@ class Cursor:
         return next(self._rows)
 
     def close(self) -> None:
-        """Drop the rows not read yet; the cursor cannot be used again."""
+        """Discard the unread rows. The cursor cannot be used again."""
         if self._stream is not None and self.connection.unusable is None:
             with self.connection.lock:
                 self._reset()
@@ -136,10 +138,10 @@ class Cursor:
         self._closed = True
 
     def setinputsizes(self, sizes: Any, /) -> None:
-        """Nothing, as PEP 249 allows."""
+        """Do nothing, as PEP 249 allows."""
 
     def setoutputsize(self, size: Any, column: Any = None, /) -> None:
-        """Nothing, as PEP 249 allows."""
+        """Do nothing, as PEP 249 allows."""
 
     def _reset(self) -> None:
         stream, self._stream = self._stream, None

@@ -1,4 +1,4 @@
-"""Copies of the database: as SQL text, and into another connection."""
+"""Functions that copy the database, either as SQL text or into another connection."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ from ..sqlite.text import statements
 
 
 def dump(source: apsw.Connection) -> Iterator[str]:
-    """The statements of `.dump` for all tables but the node's own, taken at once, so that they are one state."""
+    """Yield the statements of ``.dump`` for all but the node's internal tables.
+
+    The whole dump is taken at once, so the statements describe one consistent state.
+    """
     from apsw.shell import Shell  # noqa: PLC0415 - it would slow the start of every process
 
     written = io.StringIO()
@@ -34,30 +37,31 @@ def dump(source: apsw.Connection) -> Iterator[str]:
 
 
 _LEADING_COMMENTS = re.compile(r"\A(?:--[^\n]*\n\s*)+")
-# Our own tables, and what the shell writes so that its output can be loaded over what is there.
+# Omit the node's internal tables, and the statements that the shell adds for loading over an existing database.
 _LEFT_OUT = re.compile(rf"PRAGMA page_size|DROP TABLE IF EXISTS|(?:CREATE TABLE|INSERT INTO) [\"\[`]?{PREFIX}")
 
 
 def backup(source: apsw.Connection, target: object, *, pages: int, progress: Any, name: str, sleep: float) -> None:
-    """Copy ``source``, in one state, with SQLite's backup API; parameters as of sqlite3's ``backup``."""
+    """Copy one consistent state of ``source`` with SQLite's backup API. The options match sqlite3's backup()."""
     if isinstance(target, apsw.Connection):
         _copy(source, name, target)
         return
     if not isinstance(target, sqlite3.Connection):
         raise NotSupportedError(f"backup() cannot write to {type(target).__name__}")
-    # The two SQLite libraries of this process must never have one file open together, so: a file in between.
-    room = best_place(Path(source.filename)).folder
-    with tempfile.TemporaryDirectory(prefix="raftsqlite-backup-", dir=room) as folder:
-        between = str(Path(folder) / "copy.db")
-        with contextlib.closing(UnhookedConnection(between)) as copy:
+    # The two SQLite libraries in this process must never have the same file open at once, so copy through a temporary
+    # file.
+    parent = best_place(Path(source.filename)).folder
+    with tempfile.TemporaryDirectory(prefix="raftsqlite-backup-", dir=parent) as folder:
+        temporary = str(Path(folder) / "copy.db")
+        with contextlib.closing(UnhookedConnection(temporary)) as copy:
             _copy(source, name, copy)
             copy.pragma("journal_mode", "delete")
-        with contextlib.closing(sqlite3.connect(between)) as reopened:
+        with contextlib.closing(sqlite3.connect(temporary)) as reopened:
             reopened.backup(target, pages=pages, progress=progress, sleep=sleep)
 
 
 def _copy(source: apsw.Connection, name: str, target: apsw.Connection) -> None:
-    # Under a read transaction: a commit in between would make SQLite begin again.
+    # Copy within a read transaction, because a concurrent commit would make SQLite restart the backup.
     own = not source.in_transaction
     if own:
         source.execute("BEGIN")

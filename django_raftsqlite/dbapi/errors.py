@@ -1,4 +1,4 @@
-"""Turns errors of SQLite and the node into PEP 249's exceptions, class by class as CPython's sqlite3 does."""
+"""The conversion of SQLite's and the node's errors to the PEP 249 exceptions that CPython's sqlite3 would raise."""
 
 from __future__ import annotations
 
@@ -55,25 +55,25 @@ _BY_KIND: dict[str, type[Error]] = {
 
 
 def code_name(code: int) -> str:
-    """SQLite's own name of a result code, extended or primary."""
+    """Return SQLite's name for an extended or primary result code."""
     name = apsw.mapping_extended_result_codes.get(code) or apsw.mapping_result_codes.get(code)
     return name if isinstance(name, str) else "SQLITE_ERROR"
 
 
 def coded(error: Error, code: int) -> Error:
-    """The error with SQLite's code and name on it."""
+    """Set SQLite's result code and the code's name on ``error``, and return ``error``."""
     error.sqlite_errorcode = code
     error.sqlite_errorname = code_name(code)
     return error
 
 
 def operational(message: str) -> Error:
-    """An error that SQLite would have reported with SQLITE_ERROR."""
+    """Return an OperationalError with the code SQLITE_ERROR, as if SQLite had reported it."""
     return coded(OperationalError(message), apsw.SQLITE_ERROR)
 
 
 def from_statement(error: StatementError) -> Exception:
-    """The exception that a statement's own error is raised as."""
+    """Return the exception to raise to the application for a StatementError."""
     if error.code:
         primary = error.code & 0xFF
         if primary == apsw.SQLITE_NOMEM:
@@ -85,10 +85,10 @@ def from_statement(error: StatementError) -> Exception:
 
 
 def from_reader(error: Exception) -> Exception:
-    """The exception for what APSW raised while a statement was prepared, bound or stepped.
+    """Return the exception to raise for an error from APSW while a statement was prepared, bound or stepped.
 
-    An integer beyond 64 bits and a lone surrogate raise Python's own errors when they are bound, as on
-    :mod:`sqlite3`; raised by a Python function in the SQL they are that function's failure.
+    Binding an integer beyond 64 bits or a lone surrogate raises Python's own error, as with :mod:`sqlite3`. The same
+    errors count as a failure of the function if a Python function in the SQL raised them.
     """
     if isinstance(error, Error | MemoryError | RecursionError):
         return error
@@ -100,7 +100,10 @@ def from_reader(error: Exception) -> Exception:
 
 @contextmanager
 def borrowed(pool: ReaderPool) -> Iterator[Connection]:
-    """Lend a reader for a block, whose APSW errors become PEP 249's. What the block has begun is rolled back."""
+    """Lend a reader to a ``with`` block, and convert the block's APSW errors to PEP 249's exceptions.
+
+    A transaction that the block leaves open is rolled back.
+    """
     try:
         reader = pool.acquire()
         try:

@@ -1,4 +1,4 @@
-"""Decides for each statement what is read here, what waits for a transaction, and what goes through the node."""
+"""The routing of each statement: to a local reader, to the open transaction, or through the node."""
 
 from __future__ import annotations
 
@@ -42,11 +42,11 @@ from .types import adapt_all
 
 
 class Executor:
-    """Runs the statements of one Connection, whose lock the caller holds.
+    """The executor of one Connection's statements. The caller holds the Connection's lock.
 
-    All state that changes what a statement means (state pragmas, open savepoints, the transaction) is kept here and
-    not on a SQLite connection, because each statement may run on another one. ``functions`` knows which of them
-    have a function, a collation or a module.
+    Each statement may run on a different SQLite connection. The executor therefore keeps all state that affects a
+    statement's meaning: state pragmas, open savepoints and the transaction. ``functions`` tracks which SQLite
+    connections have a given function, collation or module.
     """
 
     def __init__(
@@ -77,7 +77,7 @@ class Executor:
         self._pragmas: dict[str, int] = {}
 
     def finish(self, action: Callable[[], None]) -> None:
-        """Run what may end the transaction, and forget the transaction if it did."""
+        """Run an action that may end the transaction. Forget an ended transaction, and report a commit."""
         transaction = self._opened
         try:
             action()
@@ -93,7 +93,7 @@ class Executor:
                 self._committed()
 
     def _note_unknown(self, error: BaseException) -> None:
-        # What is not an error of the driver's own interrupted it: KeyboardInterrupt, a timeout's signal.
+        # An interruption (KeyboardInterrupt, a timeout's signal) also leaves the outcome unknown.
         if isinstance(error, CommitOutcomeUnknown) or not isinstance(error, Error):
             self._committed()
 
@@ -109,7 +109,8 @@ class Executor:
         if self.trace is not None:
             self.trace(sql)
         if self.transaction is None and classified.for_update:
-            # A lock that ended with its own statement would be none; sqlite3 has no such statement to begin at.
+            # A lock that ends with the statement is useless, so begin a transaction unless in autocommit mode.
+            # sqlite3 has no locking read, and so no such rule.
             if self.isolation_level is None:
                 return self._read_locked(sql, parameters, classified)
             self._begin(self.isolation_level or self._transaction_mode)
@@ -124,7 +125,7 @@ class Executor:
         return _RUN[classified.kind](self, sql, parameters, classified)
 
     def _read_alone(self, reader: Reader, sql: str, parameters: Any, classified: Classified) -> Answer:
-        """A read in autocommit."""
+        """Run a read in autocommit mode."""
         self._read_throttle.give_way()
         self._freshen()
         if reader.open or not self._readers.serves(reader):
@@ -132,12 +133,12 @@ class Executor:
         if classified.counting:
             reader.connection.counters.continue_from(self.counting.counts())
         answer = self.functions.select(reader, sql, parameters)
-        if "defer_foreign_keys" in self._pragmas and has_from(sql):  # without a table, nothing was begun
+        if "defer_foreign_keys" in self._pragmas and has_from(sql):  # Only a read of a table starts a transaction.
             self._end_deferral()
         return answer
 
     def run_many(self, sql: str, sets: Iterable[Any]) -> int:
-        """Run a DML statement for each set of parameters; returns the sum of rowcounts."""
+        """Run a DML statement once for each set of parameters, and return the sum of the rowcounts."""
         if not isinstance(sql, str):
             raise TypeError(f"executemany() argument 1 must be str, not {type(sql).__name__}")
         if traits(sql).verb not in DML:
@@ -149,27 +150,30 @@ class Executor:
         return total
 
     def batchable_statement(self, sql: str, parameters: Any, schema: Schema) -> Statement | None:
-        """Return an INSERT, UPDATE, DELETE or REPLACE that may share a log entry's transaction; None for all else."""
+        """Return the bound statement if it may share a log entry's transaction with other writes, or else None.
+
+        Only a direct INSERT, UPDATE, DELETE or REPLACE qualifies.
+        """
         if type(parameters) in (tuple, list) and len(parameters) > MOST:
             sql, parameters = with_literals(sql, parameters)
         reader = self._readers.current()
         try:
-            found = classify(reader.connection, sql)
+            classified = classify(reader.connection, sql)
             self.functions.check_write(sql)
-            plain = (
-                found.kind is Kind.WRITE
-                and found.dml
-                and not found.counting
+            eligible = (
+                classified.kind is Kind.WRITE
+                and classified.dml
+                and not classified.counting
                 and not c_functions_of_statement(sql, parameters)
             )
             if (
-                plain
+                eligible
                 and schema.definitions is not None
-                and not schema.c_functions_for(found)
-                and schema.is_direct(sql, found, parameters)
+                and not schema.c_functions_for(classified)
+                and schema.is_direct(sql, classified, parameters)
             ):
                 return Statement(sql, bind(reader, sql, parameters), *moment())
-        except Exception:  # noqa: S110 - whoever runs it alone finds that out, and says it
+        except Exception:  # noqa: S110 - the error is raised when the caller runs the statement alone
             pass
         return None
 
@@ -189,7 +193,7 @@ class Executor:
             transaction.write(self._pragmas, reason=sql, nowait=classified.nowait)
         if transaction.session is not None:
             if self._reads is not None:
-                self._reads()  # scratch is as new as any level demands, but the caller is to know of the read
+                self._reads()  # Scratch satisfies every read level, but the callback must still see the read.
             return _answer(self._execute_in(transaction, sql, parameters, classified, writes=False))
         return self._read_snapshot(transaction, sql, parameters, classified)
 
@@ -218,31 +222,35 @@ class Executor:
     def _lock_unless_empty(
         self, transaction: Transaction, sql: str, parameters: Any, classified: Classified
     ) -> Answer | None:
-        """Take the write lease for a SELECT with SKIP LOCKED if it returns rows; otherwise return its empty answer.
+        """Take the write lease for a SELECT with SKIP LOCKED, but only if the SELECT returns rows.
 
-        A worker that polls a queue must cost the group nothing, and must not conflict with another worker that took
-        the same row. So this look is not part of the transaction: it runs beside it, on this node's newest state, and
-        again when the turn has come. If the turn does not come in time, the rows are locked by others.
+        Return None if the lease was taken, or else the empty result.
+
+        A worker that polls an empty queue must cost the cluster nothing, and must not conflict with another worker
+        that took the same row. So a probe runs outside the transaction, on this node's newest state, and again once
+        the transaction has the turn. If the wait for the turn times out, the rows count as locked by other
+        transactions.
         """
         self._freshen()
         reader, counts = self._readers.idle(), self._counts(classified, writes=False)
         if counts is not None:
             reader.connection.counters.continue_from(counts)
-        found = self.functions.select(reader, sql, parameters)
-        if found.stream is not None:
-            found.stream.close()
-        elif not found.rows:
-            return found
+        probe = self.functions.select(reader, sql, parameters)
+        if probe.stream is not None:
+            probe.stream.close()
+        elif not probe.rows:
+            return probe
         again = Statement(sql, self._adapted(sql, parameters), *moment(), counts=counts)
         try:
             transaction.write(self._pragmas, reason=sql, unless_empty=again)
         except LeaseTimeout:
-            return Answer(found.columns)
-        return Answer(found.columns) if transaction.session is None else None
+            return Answer(probe.columns)
+        return Answer(probe.columns) if transaction.session is None else None
 
     def _read_locked(self, sql: str, parameters: Any, classified: Classified) -> Answer:
-        """A locking read in autocommit: it waits for the lock (or with NOWAIT does not), and gives it back."""
-        # SKIP LOCKED is for transactions that go on with other rows. Without one a lock is an error, as on sqlite3.
+        """Run a locking read in autocommit mode: wait for the lock (unless NOWAIT is given), read, and release."""
+        # SKIP LOCKED lets a transaction continue with other rows. Outside a transaction, a held lock is an error, as
+        # with sqlite3.
         classified = replace(classified, skip_locked=False)
         self._begin()
         transaction = self._opened
@@ -273,7 +281,10 @@ class Executor:
         return self._written(result, classified, transaction.inserted)
 
     def _submit(self, sql: str, parameters: Any, classified: Classified) -> Answer:
-        """A write in autocommit. It cannot conflict, so it is run again until it is known what became of it."""
+        """Run a write in autocommit mode.
+
+        Such a write depends on no earlier read, so a conflict or a lost lease only causes a retry, until the timeout.
+        """
         pragmas, changes = dict(self._pragmas), self.counting.changes
         self._end_deferral()
         deadline = monotonic() + self.timeout
@@ -300,7 +311,7 @@ class Executor:
     def _send(
         self, sql: str, parameters: Any, classified: Classified, pragmas: dict[str, int], definitions: int | None
     ) -> Result:
-        """Replicate a plain write. Raises LeaseLost where the schema has another number than ``definitions`` now."""
+        """Replicate a direct write. Raise LeaseLost if the schema's version is no longer ``definitions``."""
         try:
             bound = bind(self._readers.current(), sql, parameters)
         except OperationalError as error:
@@ -323,9 +334,9 @@ class Executor:
         return result
 
     def _try(self, sql: str, parameters: Any, classified: Classified, pragmas: dict[str, int]) -> Result:
-        """Run a write here before it goes into the log: what fails, or has no end, is to do so at its author alone.
+        """Try a write on scratch, then commit, so that a failing or endless statement affects only this node.
 
-        Raises TransactionConflict where it is to be run again.
+        Raise TransactionConflict if the caller should run the write again.
         """
         allowance = Allowance(self.timeout, self.timeout + self._node.config.apply_timeout)
         transaction = Transaction(self._node, self._readers, self.timeout, allowance=allowance, fences=self.fences)
@@ -351,7 +362,10 @@ class Executor:
         return result
 
     def _counts(self, classified: Classified, *, writes: bool) -> Counts | None:
-        """Return the counts that a statement asks for. Others have none: older versions do not know them."""
+        """Return the connection's counters if the statement may read them, or else None.
+
+        Other statements carry no counters, because older protocol versions do not support the field.
+        """
         if not (classified.counting or (writes and self._readers.schema().counting)):
             return None
         if writes and read_protocol(self._readers.current().connection) < COUNTS_SINCE:
@@ -410,13 +424,13 @@ class Executor:
         on = pragmas.boolean(value) or 0
         if transaction is not None:
             if name == "foreign_keys":
-                return Answer()  # a no-op within a transaction: https://sqlite.org/pragma.html#pragma_foreign_keys
+                return Answer()  # A no-op in a transaction: https://sqlite.org/pragma.html#pragma_foreign_keys
             if transaction.session is not None:
                 self._execute_in(transaction, f"PRAGMA {name} = {on}", None, classified, writes=True, undone=False)
         if deferring and transaction is not None:
             transaction.defer_foreign_keys = bool(on)
             return Answer()
-        # None of them changes what a read gives, so readers are not told.
+        # No state pragma affects the result of a read, so the readers need no update.
         if on == pragmas.STATE[name]:
             self._pragmas.pop(name, None)
         else:
@@ -441,7 +455,7 @@ class Executor:
         self.transaction = transaction
 
     def _end_deferral(self) -> None:
-        """Outside of a transaction, SQLite switches `defer_foreign_keys` off after the next statement."""
+        """Switch ``defer_foreign_keys`` off, as SQLite does after the next statement outside a transaction."""
         self._pragmas.pop("defer_foreign_keys", None)
 
     def _commit_statement(self, _sql: str, _parameters: Any, _classified: Classified) -> Answer:
@@ -508,16 +522,16 @@ class Executor:
                 self.transaction = None
 
     def _explain(self, error: Exception) -> None:
-        """Raise NotSupportedError for what the session lacks because only this connection has it."""
+        """Raise NotSupportedError if ``error`` is due to a table, function or collation local to this connection."""
         text = str(error)
         if self._readers.current().private and "no such table" in text:
-            what = "temporary and attached tables exist"
+            missing = "temporary and attached tables exist"
         elif self.functions.any_local and ("no such function" in text or "no such collation" in text):
-            what = "functions and collations that are not registered with OPTIONS['functions'] exist"
+            missing = "functions and collations that are not registered with OPTIONS['functions'] exist"
         else:
             return
         raise NotSupportedError(
-            f"{text}; {what} on this connection only and cannot be used after the first write of a transaction"
+            f"{text}; {missing} on this connection only and cannot be used after the first write of a transaction"
         ) from error
 
     def _adapted(self, sql: str, parameters: Any) -> Parameters:
@@ -525,7 +539,8 @@ class Executor:
             try:
                 bound: Parameters = bind(self._readers.current(), sql, parameters)
             except Exception as error:
-                # The transaction may have made the table that the reader does not know; whoever runs it will say.
+                # The transaction may have created a table that the reader lacks. Running the statement reports any
+                # real error.
                 if not isinstance(error.__cause__, apsw.SQLError):
                     raise
             else:
@@ -543,8 +558,10 @@ class Executor:
         return reader
 
     def _catch_up_after(self, error: BaseException | None, sql: str) -> bool:
-        """Wait for everything that is committed, if a write in autocommit may have failed to prepare because this
-        node has yet to apply a migration. Returns whether to prepare it again."""
+        """Wait for all committed entries if ``error`` may mean that this node has yet to apply a migration.
+
+        This applies only to an autocommit write that failed to prepare. Return whether to prepare the write again.
+        """
         if self.transaction is not None or not isinstance(error, apsw.SQLError) or "syntax error" in str(error):
             return False
         if traits(sql).verb not in DML | DEFINING:
@@ -564,10 +581,10 @@ class Executor:
         return self._classified_by_text(sql, error)
 
     def _classified_by_text(self, sql: Any, error: Exception) -> Classified:
-        """The class of a statement that this node's committed state cannot prepare.
+        """Classify a statement by its text, after preparing failed on this node's committed state.
 
-        Within a transaction the session has the last word: its schema may be another one, and an error that was
-        found in a snapshot would be an answer that is missing in the script.
+        Outside a transaction, raise the error. Within a transaction, leave the error to the execution: the session
+        may have a different schema, and an error raised here would be a result that is missing from the script.
         """
         if not isinstance(sql, str):
             raise TypeError(f"execute() argument 1 must be str, not {type(sql).__name__}") from error

@@ -1,4 +1,4 @@
-"""How new the state that is read must be, and the wait for it."""
+"""The read levels, which set how recent the data of a read must be, and the wait that each level requires."""
 
 from __future__ import annotations
 
@@ -16,11 +16,12 @@ MIN_WAIT_SECONDS = 0.05
 
 
 class SeenState:
-    """A state of the database that somebody has seen, on whatever node: at or before ``version`` of ``lineage``.
+    """A database state that a client has seen on any node, at or before ``version`` of ``lineage``.
 
-    ``reached``: True once this machine's node is known to have applied it; False once it is known that the group
-    never had it, so that nobody needs to wait for it; None before. ``missed``: a read gave up waiting for it. Once
-    decided, it stays so: a node's state never goes back.
+    ``reached`` is True once the local node is known to have applied the state. ``reached`` is False once the cluster
+    is known never to have had the state, so that no read needs to wait. Until then, the value is None. A decided
+    value never changes, because a node's state never goes back. ``missed`` is True if a read gave up waiting for the
+    state.
     """
 
     __slots__ = ("lineage", "missed", "reached", "version")
@@ -36,14 +37,14 @@ class SeenState:
 
 
 class Freshness(NamedTuple):
-    """How new the state must be that a read uses.
+    """The requirement on how recent the data of a read must be.
 
     ``level``
-        "local": this node's state, whatever its lag. "bounded": everything committed more than ``max_staleness``
-        seconds ago. "leader": everything committed before the read (linearizable). "session": only what ``seen``
-        requires.
+        "local" reads this node's state, regardless of lag. "bounded" includes everything committed more than
+        ``max_staleness`` seconds ago. "leader" includes everything committed before the read (linearizable).
+        "session" requires only ``seen``.
     ``seen``
-        The state must not be older than this, at every level except "local".
+        The oldest state that the read may use, at every level except "local".
     """
 
     level: Level
@@ -55,9 +56,9 @@ LOCAL = Freshness("local")
 
 
 def ensure(freshness: Freshness, node: Node, readers: Readers, timeout: float) -> None:
-    """Return when a read that begins now gets what ``freshness`` demands; ``timeout`` seconds at most.
+    """Wait until a new read would satisfy ``freshness``, for at most ``timeout`` seconds.
 
-    Raises Unavailable and HostLost, and then nothing may be read.
+    If this raises Unavailable or HostLost, the caller must not read.
     """
     level, max_staleness, seen = freshness
     if level == "local":

@@ -1,8 +1,9 @@
-"""Gives a function, collation or module one meaning in all statements of a connection, or refuses the statement.
+"""Checks that each function, collation and module means the same in all statements of a connection.
 
-A statement runs on one of three SQLite connections. A reader has all names. Scratch, which runs the reads of a
-transaction that holds the write lease, lacks those that the application registered on its own connection. The other
-members' apply connections may also lack extensions that are not meant for writes, or compute them differently.
+A statement runs on one of three kinds of SQLite connection. A reader has all names. Scratch, which runs the reads of
+a transaction that holds the write lease, lacks the names that the application registered on its own connection. The
+other members' apply connections may also lack extensions that are not meant for writes, or compute different results.
+A statement whose meaning would depend on the kind of connection is refused.
 """
 
 from __future__ import annotations
@@ -40,29 +41,30 @@ _TEMP: Final = "Create an extension's virtual tables in the schema temp."
 
 
 class Functions:
-    """The functions, collations and modules of one Connection, whose lock the caller holds.
+    """The functions, collations and modules of one Connection. The caller holds the Connection's lock.
 
-    ``_local`` are the names that only this Connection's readers have, or have in a meaning of their own. ``_impure``
-    are those of them that may register more when they are called. The rest is known to each reader's ``registry``.
+    ``_local`` holds the names that only this Connection's readers define, or that the readers define differently.
+    ``_impure`` holds the local names that may register further names when called. Each reader's ``registry`` tracks
+    all other names.
     """
 
     def __init__(self, readers: Readers) -> None:
         self._readers = readers
         self._local: Names = frozenset()
         self._impure: Names = frozenset()
-        self._shared: Names = frozenset()  # what a reader had before the first local name
+        self._shared: Names = frozenset()  # The names that a reader had before the first local name was added.
         self._loading = self._readers_load = False
         self._uses: tuple[object, SchemaUses] | None = None
 
     @property
     def any_local(self) -> bool:
-        """Whether the application has registered anything on this Connection, or may have through SQL."""
+        """Whether the application has registered a name on this Connection, or may have done so through SQL."""
         return bool(self._local or self._impure)
 
     # ---- registering
 
     def create(self, name: str, narg: int, code: object, register: Callable[[FunctionRegistry], None]) -> None:
-        """Register a Python function or collation on all readers, unless every connection has that very ``code``."""
+        """Register a Python function or collation on all readers, unless every connection has the same ``code``."""
         shared = code is not None and self._registry.registered(name, narg) == code
         name = collation(name) if narg == COLLATION else function(name)
         if shared and name not in self._local:
@@ -79,13 +81,16 @@ class Functions:
         self._impure |= {_LOAD}
 
     def _apply_loading(self) -> None:
-        """Tell the readers whether they may load. Until one has to, they can still return to the pool."""
+        """Apply the permission to load extensions to the readers.
+
+        Callers delay this step until a load needs it, because an altered reader cannot return to the pool.
+        """
         if (enabled := self._loading) != self._readers_load:
             self._readers.alter(lambda connection: connection.enable_load_extension(enabled))
             self._readers_load = enabled
 
     def load(self, library: Library) -> None:
-        """Load an extension on all readers, unless every connection has it. Raises OperationalError."""
+        """Load an extension on all readers, unless every connection has it. Raise OperationalError on failure."""
         if self._registry.has_loaded(library):
             return
         self._note_shared()
@@ -95,9 +100,9 @@ class Functions:
         except apsw.Error as error:
             raise operational(str(error)) from error
 
-    def _add(self, found: frozenset[Registration]) -> None:
-        self._local |= names_of(found)
-        self._impure |= impure(found)
+    def _add(self, added: frozenset[Registration]) -> None:
+        self._local |= names_of(added)
+        self._impure |= impure(added)
 
     def _note_shared(self) -> None:
         self._shared = self._shared or names_of(registrations(self._readers.current().connection))
@@ -109,7 +114,7 @@ class Functions:
     # ---- statements on a reader
 
     def select(self, reader: Reader, sql: str, parameters: Any, read: Read | None = None) -> Answer:
-        """Begin a statement on a reader, as :func:`.reading.select` does, and note whatever it registers."""
+        """Start a statement on a reader, like :func:`.reading.select`, and record any names that it registers."""
         registry = reader.connection.registry
         if not (self._local or self._impure or registry.impure):
             return select(reader, sql, parameters, self._readers, read)
@@ -118,7 +123,7 @@ class Functions:
         if text.names.isdisjoint(self._impure) and text.names.isdisjoint(registry.impure):
             return select(reader, sql, parameters, self._readers, read)
         done = registry.setup_result(wording(sql))
-        if done is not None:  # SQLite would refuse to register the same again
+        if done is not None:  # SQLite would refuse to register the same names again.
             if read is not None:
                 read.complete = True
                 read.add(done.rows)
@@ -135,19 +140,19 @@ class Functions:
                 self._repeat_on_others(reader, sql, parameters)
 
     def _repeat_on_others(self, reader: Reader, sql: str, parameters: Any) -> None:
-        """Have this Connection's other readers run a statement that has registered something on ``reader``."""
+        """Repeat a statement that registered names on ``reader`` on this Connection's other readers."""
         bound = bind(reader, sql, parameters)
 
         def repeat(connection: apsw.Connection) -> None:
             if connection is not reader.connection:
-                with suppress(apsw.Error):  # the statement that needs the name will report that it is missing
+                with suppress(apsw.Error):  # A statement that needs the missing name will report the error.
                     connection.execute(sql, bound).fetchall()
 
         reader.set_apart()
         self._readers.alter(repeat)
 
     def _check_indexes(self, text: Text) -> None:
-        """Refuse a read that could search an index by another meaning than the index was built with."""
+        """Refuse a read that could search an index with a function or collation redefined on this connection."""
         replaced = self._local & self._shared
         if not replaced:
             return
@@ -162,7 +167,7 @@ class Functions:
     # ---- statements on scratch, and in the log
 
     def reader_only(self, sql: str) -> str | None:
-        """Return why a read means something else on scratch, or None if it does not."""
+        """Return the reason why a read cannot run on scratch with the same meaning, or None if the read can."""
         registry = self._registry
         if not (self._local or registry.direct_only):
             return None
@@ -183,7 +188,7 @@ class Functions:
             )
 
     def check_write(self, sql: str) -> None:
-        """Raise NotSupportedError for a write that uses, itself or through the schema, what a member may lack."""
+        """Raise NotSupportedError if a write uses, directly or through the schema, a name that a member may lack."""
         unwritable = self._registry.unwritable
         if not (self._local or unwritable) or traits(sql).verb == "DROP":
             return
@@ -215,7 +220,10 @@ def _through(text: Text, uses: Mapping[str, Names]) -> Names:
 
 
 def _first(names: Names, text: Text, uses: Mapping[str, Names], *, named: bool = True) -> str | None:
-    """Return, for a message, one of the names that a statement uses through the schema, or has ``named`` itself."""
+    """Return one of ``names`` that a statement uses, worded for an error message, or None if there is none.
+
+    Uses through the schema always count. Uses in the statement's own text count only if ``named`` is true.
+    """
     if named and (used := names & text.names):
         return min(used)
     for table in sorted(uses.keys() & text.words):

@@ -1,4 +1,4 @@
-"""More parameters than SQLite takes: some of them are written into the statement's text."""
+"""Support for statements with more parameters than SQLite accepts: the surplus is inlined as SQL literals."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from ..sqlite.entry import SQLiteValue
 from .types import adapt_all
 
 MOST: Final = 32_766
-"""How many parameters SQLite takes, unless it was built otherwise (SQLITE_MAX_VARIABLE_NUMBER)."""
+"""The maximum number of parameters in a default build of SQLite (SQLITE_MAX_VARIABLE_NUMBER)."""
 
 _PLACEHOLDER = re.compile(
     r"""'(?:[^']|'')*' | "(?:[^"]|"")*" | `[^`]*` | \[[^\]]*\] | --[^\n]* | /\*.*?\*/ | \?""",
@@ -19,26 +19,27 @@ _PLACEHOLDER = re.compile(
 
 
 def with_literals(sql: str, parameters: Sequence[Any]) -> tuple[str, Sequence[SQLiteValue]]:
-    """The statement with as many parameters as SQLite takes, the first of the others as literals in their places.
+    """Return the SQL and the remaining parameters after inlining enough parameters to meet SQLite's limit.
 
-    Only values that are the same as literals: integers, NULL, and text that SQL can write. Where that is not enough,
-    or the placeholders are numbered, SQLite says what it says of too many.
+    Parameters are inlined from the left, and only if a literal has the very same value: integers, NULL, and text
+    without NUL characters. If too many parameters remain, or the placeholders are numbered, SQLite raises its usual
+    error.
     """
     adapted = adapt_all(parameters)
     assert isinstance(adapted, tuple)
     values = iter(adapted)
     surplus = len(adapted) - MOST
-    left: list[SQLiteValue] = []
+    remaining: list[SQLiteValue] = []
 
-    def replace(found: re.Match[str]) -> str:
+    def replace(match: re.Match[str]) -> str:
         nonlocal surplus
-        text = found[0]
+        text = match[0]
         if text != "?":
             return text
         value = next(values)
         literal = _literal(value) if surplus > 0 else None
         if literal is None:
-            left.append(value)
+            remaining.append(value)
             return text
         surplus -= 1
         return literal
@@ -47,16 +48,16 @@ def with_literals(sql: str, parameters: Sequence[Any]) -> tuple[str, Sequence[SQ
         return sql, adapted
     try:
         text = _PLACEHOLDER.sub(replace, sql)
-    except StopIteration:  # more placeholders than values
+    except StopIteration:  # There are more placeholders than values.
         return sql, adapted
-    return text, (*left, *values)
+    return text, (*remaining, *values)
 
 
 def _literal(value: SQLiteValue) -> str | None:
     if value is None:
         return "NULL"
     if isinstance(value, int):
-        # The least one is not a literal: SQLite reads "-" and a number that is too large for an integer.
+        # The smallest integer has no literal: SQLite parses "-" and then a number too large for an integer.
         return f"{int(value):d}" if value > -(2**63) else None
     if isinstance(value, str) and "\0" not in value:
         return "'" + value.replace("'", "''") + "'"

@@ -1,4 +1,4 @@
-"""Writes the ids that an INSERT has returned into its text, so that it returns the same ids when it runs again."""
+"""Pinning: writing the ids that an INSERT returned into its SQL, so that a rerun returns the same ids."""
 
 from __future__ import annotations
 
@@ -21,11 +21,14 @@ AND NOT EXISTS (SELECT 1 FROM pragma_index_list(t.name) WHERE origin = 'pk')
 
 
 class CannotPin(Exception):
-    """An INSERT may have returned new ids, and they cannot be reserved."""
+    """An INSERT may have returned new ids that cannot be reserved."""
 
 
 class Key(NamedTuple):
-    """A table's INTEGER PRIMARY KEY. It is ``reservable`` with AUTOINCREMENT and without a conflict clause."""
+    """A table's INTEGER PRIMARY KEY.
+
+    ``reservable`` is true if the table has AUTOINCREMENT and no ON CONFLICT clause.
+    """
 
     table: str
     column: str
@@ -33,7 +36,7 @@ class Key(NamedTuple):
 
 
 class Pin(NamedTuple):
-    """An INSERT with explicit ids, which are safe once the counter of ``table`` has reached ``highest``."""
+    """An INSERT rewritten with explicit ids, which are safe once the counter of ``table`` has reached ``highest``."""
 
     sql: str
     table: str
@@ -41,7 +44,7 @@ class Pin(NamedTuple):
 
 
 class _Value(NamedTuple):
-    """An item of a list: its tokens, where its text begins, and how many ``?`` stand before it."""
+    """An item of a parenthesized SQL list: the tokens, the offset in the text, and the number of preceding ``?``."""
 
     tokens: list[Token]
     start: int
@@ -58,9 +61,9 @@ class _Insert(NamedTuple):
 
 
 def read_key(connection: apsw.Connection, table: str) -> Key | None:
-    """Return the column of a table that stands for its rowid, if there is one."""
-    found: Any = connection.execute(_KEY, (table,)).fetchall()
-    return next((Key(name, column, _is_reservable(sql)) for name, column, sql in found), None)
+    """Return the column that is an alias for the table's rowid, or None if there is none."""
+    rows: Any = connection.execute(_KEY, (table,)).fetchall()
+    return next((Key(name, column, _is_reservable(sql)) for name, column, sql in rows), None)
 
 
 @lru_cache(maxsize=256)
@@ -70,10 +73,11 @@ def _is_reservable(definition: str) -> bool:
 
 
 def pin(statement: Statement, rows: Sequence[Row], key_of: Callable[[str], Key | None]) -> Pin | None:
-    """Pin an INSERT that has returned ``rows``. Return None if there is no new id among them. Raises CannotPin.
+    """Rewrite an INSERT that returned ``rows`` to use explicit ids. Return None if the rows contain no new id.
 
-    Only the plain form is pinned. With OR REPLACE or an upsert, an id whose reservation was lost could overwrite
-    another transaction's row, and give the same answer.
+    Raise CannotPin if the ids cannot be pinned. Only a simple INSERT ... VALUES ... RETURNING is supported. With OR
+    REPLACE or an upsert, an id whose reservation was lost could overwrite another transaction's row and still give
+    the same result.
     """
     insert = _parse(statement.sql)
     key = key_of(insert.table)
@@ -97,7 +101,10 @@ def pin(statement: Statement, rows: Sequence[Row], key_of: Callable[[str], Key |
 
 
 def reservation(table: str, highest: int) -> list[tuple[str, tuple[str, int]]]:
-    """Return the statements that raise a table's counter. ``sqlite_sequence`` has no key, and at first no row."""
+    """Return the statements that raise a table's AUTOINCREMENT counter to ``highest``.
+
+    Two statements are needed because ``sqlite_sequence`` has no key, and initially no row for the table.
+    """
     absent = "NOT EXISTS (SELECT 1 FROM sqlite_sequence WHERE name = ?1)"
     return [
         ("UPDATE sqlite_sequence SET seq = max(seq, ?2) WHERE name = ?1", (table, highest)),
@@ -118,7 +125,7 @@ def _is_explicit(value: _Value, statement: Statement) -> bool:
 
 
 def _edited(sql: str, edits: list[tuple[int, int, str]]) -> str:
-    """Apply edits, which are in order. Each has a position, the length that it replaces, and its text."""
+    """Apply edits, sorted by position, to ``sql``. Each edit is (position, replaced length, new text)."""
     parts, done = [], 0
     for start, length, text in edits:
         parts += [sql[done:start], text]
@@ -127,14 +134,14 @@ def _edited(sql: str, edits: list[tuple[int, int, str]]) -> str:
 
 
 def _parse(sql: str) -> _Insert:
-    """Raises CannotPin for any other form of statement. SQLite has already accepted the text."""
+    """Parse a simple INSERT that SQLite has already accepted. Raise CannotPin for any other form of statement."""
     outer: list[Token] = []
     lists: list[list[_Value]] = []
     depth = parameters = 0
     before = Token("other", "")
     for start, token in located_tokens(sql):
         if token.text in {":", "@", "$"} or (before.text == "?" and token.text.isdecimal()):
-            raise CannotPin  # parameters are counted by their positions
+            raise CannotPin  # Only unnumbered ? parameters can be counted by position.
         depth -= token.text == ")"
         if depth == 0:
             outer.append(token)
@@ -155,7 +162,7 @@ def _parse(sql: str) -> _Insert:
 
 
 def _names(clause: list[Token]) -> list[str]:
-    """Return the columns of a RETURNING clause in lower case. Raises CannotPin if it has anything else."""
+    """Return the columns of a RETURNING clause in lower case. Raise CannotPin if an item is not a column name."""
     names = []
     for token, following in pairwise([*(each for each in clause if each.text != ";"), Token("other", ",")]):
         is_name = token.kind in {"word", "quoted"}

@@ -1,4 +1,4 @@
-"""Reads on this node's own file: one Connection's readers, and the rows of a SELECT that are still to come."""
+"""Reads on this node's own file: the readers of one Connection, and streams for the unread rows of a SELECT."""
 
 from __future__ import annotations
 
@@ -29,16 +29,16 @@ from .types import Columns, adapt_all, bindable, convert_binding, named
 _T = TypeVar("_T")
 
 EAGER = 256
-"""Rows read at once. A SELECT with fewer, which nearly all are, is over when execute() returns."""
+"""The number of rows fetched at once. Most SELECTs have fewer, and so are finished when execute() returns."""
 
 DRAIN_LIMIT = 100_000
-"""Rows of one half-read SELECT that are read into memory when its reader is needed for something else."""
+"""The maximum number of rows of a half-read SELECT that are buffered in memory to free the reader."""
 
 
 def moment() -> tuple[int, int]:
-    """The wall clock (ms since the epoch) and 63 random bits of a statement that begins now.
+    """Return the wall clock (ms since the epoch) and a random 63-bit seed for a new statement.
 
-    From the system's randomness: after a fork, two processes would draw the same from a generator's state.
+    The seed comes from the operating system, because a generator would yield the same values in two forked processes.
     """
     return time.time_ns() // 1_000_000, secrets.randbits(63)
 
@@ -46,10 +46,10 @@ def moment() -> tuple[int, int]:
 class Reader:
     """A read-only connection to this node's file, held by one Connection.
 
-    ``spare`` is a cursor that is not in use. ``open`` counts the SELECTs that are half read on it, and the
-    transaction whose snapshot it holds. While there is one, an autocommit statement must not run here: it would see
-    the old state and miss the connection's own writes. ``reusable`` is false once the connection was altered
-    (functions, limits, temporary or attached tables), so that nobody else gets it.
+    ``spare`` is an unused cursor. ``open`` counts the half-read SELECTs on the reader, plus the transaction whose
+    snapshot the reader holds. While ``open`` is not zero, an autocommit statement must not run here: the statement
+    would see the old state and miss the Connection's own writes. ``reusable`` is false once the SQLite connection was
+    altered (functions, limits, temporary or attached tables), so that the pool never lends it again.
     """
 
     __slots__ = ("connection", "open", "reusable", "spare")
@@ -63,27 +63,30 @@ class Reader:
 
     @property
     def private(self) -> bool:
-        """Whether it has temporary or attached tables, which no other connection has."""
+        """Whether the reader has temporary or attached tables, which no other connection has."""
         return self.connection.private
 
     def set_apart(self) -> None:
-        """Keep this reader out of the pool, and its classifications to itself: it may prepare what others cannot."""
+        """Keep this reader out of the pool, and stop sharing its cache of classified statements.
+
+        An altered reader may prepare statements that other readers cannot.
+        """
         if self.reusable:
             self.reusable = False
             self.connection.classified = dict(self.connection.classified)
 
     def reads(self, what: str) -> None:
-        """A statement or a transaction begins to read; the first one has the snapshot of all that follow."""
+        """Record that a statement or transaction starts to read. Overlapping reads share the first one's snapshot."""
         if not self.open:
             self.connection.snapshot = Snapshot(monotonic(), what)
 
     def ended(self) -> None:
-        """A statement or a transaction has ended; ``open`` is right."""
+        """Clear the record of the snapshot if no read remains open. The caller has already updated ``open``."""
         if not self.open:
             self.connection.snapshot = None
 
     def detach(self) -> apsw.Connection:
-        """The connection as the pool had it."""
+        """Undo this object's setup of the SQLite connection, and return the connection for release to the pool."""
         if self.spare is not None:
             self.spare.close(True)
             self.spare = None
@@ -92,7 +95,7 @@ class Reader:
 
 
 class Answer:
-    """The result of a statement: ``rows`` is complete unless ``stream`` is set, which then has all of them."""
+    """The result of a statement. The rows are all in ``stream`` if that is set, or else all in ``rows``."""
 
     __slots__ = ("columns", "inserted", "rowcount", "rows", "stream")
 
@@ -112,8 +115,10 @@ class Answer:
 
 
 class Owner(Protocol):
-    """The user of readers: ``lock`` is the Connection's, and ``finished(reader)`` is called when a stream no longer
-    needs one.
+    """The owner of the readers that streams use.
+
+    ``lock`` is the Connection's lock. A stream calls ``began()`` when created, and ``finished()`` when the reader is
+    no longer needed.
     """
 
     @property
@@ -125,10 +130,10 @@ class Owner(Protocol):
 
 
 class Stream:
-    """A SELECT that was not read to its end when execute() returned.
+    """A SELECT that still had unread rows when execute() returned.
 
-    Used under its owner's lock. Invariant: ``reader.open`` counts this stream exactly as long as its statement can
-    still be stepped. ``failure`` is raised when the rows before it were given out, as sqlite3 does.
+    A stream is used under the owner's lock. Invariant: ``reader.open`` counts the stream exactly as long as the
+    statement can still be stepped. ``failure`` is raised after the preceding rows have been fetched, as in sqlite3.
     """
 
     def __init__(
@@ -154,7 +159,7 @@ class Stream:
             self._end()
 
     def __iter__(self) -> Iterator[list[Row]]:
-        """The remaining rows, in batches."""
+        """Yield the remaining rows, a list at a time."""
         while rows := self._take():
             yield rows
 
@@ -184,7 +189,7 @@ class Stream:
             if read is not None:
                 read.failed(error)
         except BaseException:
-            # Interrupted: rows between those and the next ones may be lost.
+            # After an interruption, rows may have been lost, so the stream must not continue.
             self._end()
             raise
         finally:
@@ -199,11 +204,11 @@ class Stream:
             self._end()
 
     def drain(self) -> None:
-        """Read what is left into memory, so that the reader is free. Raises OperationalError over the limit."""
+        """Buffer the remaining rows to free the reader. Raise OperationalError if they exceed DRAIN_LIMIT."""
         if self._raw is None:
             return
-        room = DRAIN_LIMIT - len(self._waiting)
-        self._step(max(room, 1))
+        capacity = DRAIN_LIMIT - len(self._waiting)
+        self._step(max(capacity, 1))
         if self._raw is not None:
             raise operational(
                 f"a SELECT is still open with more than {DRAIN_LIMIT} rows to read; read it to its end, or close its"
@@ -212,15 +217,15 @@ class Stream:
 
     @property
     def autocommit(self) -> bool:
-        """Whether its snapshot is its own, and not an open transaction's."""
+        """Whether the stream has a snapshot of its own, rather than the snapshot of an open transaction."""
         return not self.reader.connection.in_transaction
 
     def hurry(self) -> None:
-        """Read the rest into memory at the next fetch, so that the snapshot is free."""
+        """Make the next fetch buffer all remaining rows, so that the snapshot is released."""
         self._hurried = True
 
     def end(self, why: str) -> None:
-        """Give the snapshot up: once the rows that are here were given out, fetching raises OperationalError."""
+        """Release the snapshot. After the buffered rows, fetching raises OperationalError with the text ``why``."""
         if self._raw is not None:
             self._failure = operational(why)
             self._end()
@@ -234,7 +239,7 @@ class Stream:
         )
 
     def close(self) -> None:
-        """Forget the rows not read yet."""
+        """Discard the unread rows, and release the reader."""
         self._waiting = []
         self._failure = None
         self._end()
@@ -243,7 +248,8 @@ class Stream:
         if forking.inherited():
             forking.keep_for_ever(self)
             return
-        # The cursor was dropped half read. Without the callback: collection may happen anywhere, under any lock.
+        # The cursor was dropped half read. Skip the owner's callback, because garbage collection may run anywhere,
+        # under any lock.
         raw, self._raw = self._raw, None
         if raw is not None:
             with suppress(apsw.Error):
@@ -261,11 +267,12 @@ class Stream:
 
 
 def select(reader: Reader, sql: str, parameters: Any, owner: Owner, read: Read | None = None) -> Answer:
-    """Begin a read on ``reader`` and, with a few rows, end it. ``read`` records it in a transaction's script.
+    """Start a read on ``reader``, and finish at once if there are few rows.
 
-    Raises PEP 249's exceptions, and what binding raises.
+    If given, ``read`` records the result in a transaction's script. Raise PEP 249's exceptions, or the errors of
+    binding the parameters.
     """
-    # Taken out while in use: a Python function in the SQL may run statements of its own.
+    # Take the spare cursor away while in use, because a Python function in the SQL may run nested statements.
     raw, reader.spare = reader.spare or reader.connection.cursor(), None
     rows: list[Row] = []
     failure: Exception | None = None
@@ -282,7 +289,7 @@ def select(reader: Reader, sql: str, parameters: Any, owner: Owner, read: Read |
         begun = True
         try:
             columns = raw.get_description()
-        except apsw.ExecutionCompleteError:  # APSW forgets the columns of a SELECT that had no row
+        except apsw.ExecutionCompleteError:  # APSW forgets the columns of a SELECT that had no row.
             columns = describe(reader.connection, sql, bound)
         else:
             rows.extend(islice(raw, EAGER))
@@ -295,7 +302,7 @@ def select(reader: Reader, sql: str, parameters: Any, owner: Owner, read: Read |
             reader.ended()
             raise failure from error
     except BaseException:
-        # Interrupted: as long as anybody keeps the traceback, the statement would keep the reader's snapshot.
+        # After an interruption, close the statement. Otherwise a kept traceback would hold the reader's snapshot.
         raw.close(True)
         raise
     finally:
@@ -313,10 +320,10 @@ def select(reader: Reader, sql: str, parameters: Any, owner: Owner, read: Read |
 
 
 def bind(reader: Reader, sql: str, parameters: Any) -> Any:
-    """Prepare and bind a statement exactly as every node will, without running it; return what it was bound to.
+    """Prepare and bind a statement exactly as every node will, without executing. Return the bound parameters.
 
-    Of a mapping, only the names that the statement uses are kept. Raises PEP 249's exceptions, and what binding
-    raises.
+    From a mapping, only the names that the statement uses are kept. Raise PEP 249's exceptions, or the errors of
+    binding the parameters.
     """
     adapted = adapt_all(parameters)
     names: tuple[str | None, ...] = ()
@@ -340,7 +347,7 @@ def bind(reader: Reader, sql: str, parameters: Any) -> Any:
             except Exception as error:
                 raise from_reader(error) from error
             else:
-                break  # nothing but white space and comments
+                break  # The SQL has only white space and comments.
     finally:
         raw.close(True)
     if isinstance(adapted, dict):
@@ -349,20 +356,21 @@ def bind(reader: Reader, sql: str, parameters: Any) -> Any:
 
 
 class Holder(Protocol):
-    """A transaction that reads, by the snapshot of ``reader``."""
+    """A transaction that holds a read snapshot on ``reader``."""
 
     @property
     def reader(self) -> Reader | None: ...
 
     def give_up(self, why: str) -> None:
-        """Let go of the snapshot; what would be read in it from now on fails, and says why."""
+        """Release the snapshot. Later reads in the transaction fail with the reason ``why``."""
 
 
 class Readers:
-    """Lends readers from the node's pool to one Connection, whose lock (``lock``) the caller holds.
+    """The readers that one Connection has borrowed from the node's pool. The caller holds ``lock``.
 
-    ``home`` is where the next statement runs. Invariant: an autocommit read never runs where a SELECT is half
-    read (:meth:`idle`), because it would share that SELECT's old snapshot and miss what was written since.
+    The class implements Owner and the pool's Borrower protocol. ``lock`` is the Connection's lock, and ``home`` is
+    the reader for the next statement. Invariant: an autocommit read never runs on a reader with a half-read SELECT
+    (:meth:`idle`), because the read would share that SELECT's old snapshot and miss later writes.
     """
 
     def __init__(self, pool: ReaderPool) -> None:
@@ -375,7 +383,7 @@ class Readers:
         pool.join(self)
 
     def current(self) -> Reader:
-        """The reader for the next statement, busy or not."""
+        """Return the reader for the next statement, even if that reader has an open read."""
         if self.home is None:
             reader = Reader(self._pool.acquire())
             for alteration in self._alterations:
@@ -385,12 +393,14 @@ class Readers:
         return self.home
 
     def serves(self, reader: Reader) -> bool:
-        """Whether it is on the node's present file, which a resync replaces. Raises Unavailable while the node must
-        not be read."""
+        """Return whether ``reader`` is open on the node's current file, which a resync replaces.
+
+        Raise Unavailable while the node must not be read.
+        """
         return reader.connection.generation == self._pool.permit()
 
     def idle(self) -> Reader:
-        """A reader on which no SELECT is half read, so that it sees what was written last."""
+        """Return a reader without an open read, which therefore sees the latest writes."""
         reader = self.current()
         if not self.serves(reader):
             outdated, reader = reader, self._another()
@@ -400,22 +410,23 @@ class Readers:
             if reader.private:
                 self.drain()
             else:
-                # The SELECTs that are half read keep it; the last of them gives it back.
+                # The half-read SELECTs keep the old reader, and the last one to finish releases the reader.
                 reader = self._another()
         return reader
 
     def schema(self) -> Schema:
-        """Return which writes the node's schema makes plain, as far as this process knows it."""
+        """Return this process's cached view of the schema, which determines the writes that can be direct."""
         return self._pool.schema.get(lambda: self.idle().connection)
 
     def forget_schema(self) -> None:
-        """It was changed."""
+        """Discard the cached view of the schema, after the schema has changed."""
         self._pool.schema.forget()
 
     def _another(self) -> Reader:
-        """Return another reader. If none is available, keep the old one: statements that read nothing, such as
-        ROLLBACK
-        TO, must not fail.
+        """Switch to a new reader, and return that reader.
+
+        If none is available, keep the old reader and raise: later statements that read nothing, such as ROLLBACK TO,
+        must not fail.
         """
         old, self.home = self.home, None
         try:
@@ -425,25 +436,30 @@ class Readers:
             raise
 
     def began(self, stream: Stream) -> None:
-        """A SELECT stays half read."""
+        """Track a half-read SELECT."""
         self._streams.add(stream)
 
     def finished(self, reader: Reader) -> None:
-        """A half-read SELECT or a snapshot came to its end, or was closed."""
+        """Handle the end of a half-read SELECT or a snapshot: release ``reader`` unless it is current or in use."""
         if reader is not self.home and not reader.open:
             self._release(reader)
 
     def drain(self) -> None:
-        """Read all half-read SELECTs to their end. Raises OperationalError where one has too many rows."""
+        """Buffer the remaining rows of all half-read SELECTs. Raise OperationalError if one has too many rows."""
         for stream in list(self._streams):
             stream.drain()
 
     def holds(self, transaction: Holder | None) -> None:
-        """A transaction has opened a snapshot, or with None closed it."""
+        """Record the transaction that has opened a snapshot, or None when the snapshot is closed."""
         self._holder = None if transaction is None else weakref.ref(transaction)
 
     def free_snapshots(self, *, drain_before: float, end_before: float, far_above: bool) -> list[Snapshot]:
-        """See Borrower. Called by another thread, without the lock; where that is taken, a statement is at work."""
+        """End or hurry the old reads that prevent a reset of the WAL, and return the snapshots that were ended.
+
+        Autocommit SELECTs that began before ``end_before`` are ended, and others that began before ``drain_before``
+        are hurried. A transaction's snapshot is ended only if the WAL is ``far_above`` the limit. Another thread
+        calls this method, without the lock. If the lock is taken, a statement is running, and nothing is ended.
+        """
         if not self.lock.acquire(blocking=False):
             return []
         try:
@@ -453,8 +469,8 @@ class Readers:
             self.lock.release()
 
     def _end_selects(self, drain_before: float, end_before: float) -> list[Snapshot]:
-        # In a function of its own: its references end before the lock is given back, so that no stream that its
-        # owner dropped meanwhile is collected, and closed, beside a statement of the owner's.
+        # This is a separate function so that the references to streams die before the lock is released. Otherwise a
+        # stream that the owner has dropped could be collected, and closed, while the owner runs a statement.
         ended = []
         for stream in list(self._streams):
             snapshot = stream.reader.connection.snapshot
@@ -474,7 +490,7 @@ class Readers:
     def _end_transaction(self, end_before: float) -> list[Snapshot]:
         transaction = None if self._holder is None else self._holder()
         if transaction is None or (reader := transaction.reader) is None or reader.private:
-            return []  # what was written to tables of its own would be undone
+            return []  # Ending the snapshot would undo writes to temporary or attached tables.
         snapshot = reader.connection.snapshot
         if snapshot is None or snapshot.since >= end_before:
             return []
@@ -489,7 +505,10 @@ class Readers:
         return [snapshot]
 
     def release_idle_reader(self) -> None:
-        """See Borrower. The next statement gets another reader."""
+        """Return the current reader to the pool, if idle and not private. The next statement gets another reader.
+
+        Any thread may call this method, which never waits for the lock.
+        """
         if not self.lock.acquire(blocking=False):
             return
         try:
@@ -501,7 +520,7 @@ class Readers:
             self.lock.release()
 
     def alter(self, alteration: Callable[[apsw.Connection], _T]) -> _T:
-        """Change all readers of this Connection from now on, and return the result for the current one."""
+        """Apply ``alteration`` to this Connection's current and future readers, and return the first result."""
         reader = self.current()
         reader.set_apart()
         result = alteration(reader.connection)
@@ -509,7 +528,7 @@ class Readers:
         return result
 
     def close(self) -> None:
-        """Give all readers back."""
+        """Close all streams, and return all readers to the pool."""
         for stream in list(self._streams):
             stream.close()
         home, self.home = self.home, None
@@ -517,13 +536,13 @@ class Readers:
             self._release(home)
 
     def interrupt(self) -> None:
-        """Make what runs now fail, from another thread, without the lock."""
+        """Abort the running reads. Another thread calls this method, without the lock."""
         for reader in {self.home, *(stream.reader for stream in list(self._streams))}:
             if reader is not None:
                 reader.connection.interrupt()
 
     def inherited(self) -> list[object]:
-        """Everything that must not be touched in a forked child."""
+        """Return the objects that a forked child must neither use nor close."""
         return [self.home, *self._streams]
 
     def _release(self, reader: Reader) -> None:

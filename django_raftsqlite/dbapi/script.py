@@ -1,4 +1,4 @@
-"""Everything that a transaction's application has seen, kept so that it can be run again and compared."""
+"""A transaction's script: the record of statements and results that a rebase runs again and compares."""
 
 from __future__ import annotations
 
@@ -12,25 +12,25 @@ from ..sqlite.errors import StatementError, convert_error
 from .counting import Inserted
 
 LIMIT = 64 * 1024 * 1024
-"""Bytes, roughly, of a transaction's statements that are remembered; one that goes beyond cannot be run again."""
+"""The approximate limit, in bytes, on a script's statements. A larger transaction cannot be rebased."""
 
 KEPT_ROWS = 256
-"""Rows of one read that are remembered as they are; more are folded into a digest at once."""
+"""The number of rows from which a read's result is kept only as a digest."""
 
 KEPT_READS = 1000
-"""Reads whose rows may be remembered as they are; those of later ones are folded into a digest at once."""
+"""The number of items in a script after which the results of all further reads are kept only as digests."""
 
 _TOGETHER = 100
 _OVERHEAD = 500
 
 
 class Read:
-    """One read and its answer.
+    """One read in a script, with its result.
 
-    Its statement's clock and seed make it repeatable. ``count`` rows were read, all when ``complete``. ``code`` and
-    ``kind`` are the StatementError's that it ended with, or 0 and "". The rows of a small answer are kept, since
-    the application holds them anyway and most transactions never compare; a large one is a running digest, so
-    that memory stays bounded.
+    The clock and seed in ``statement`` make the read repeatable. ``count`` is the number of rows read, and
+    ``complete`` is true if the read ran to the end. ``code`` and ``kind`` come from the StatementError that ended the
+    read, or are 0 and "". The rows of a small result are kept, since the application holds the rows anyway and most
+    transactions are never rebased. A large result is kept as a running digest, so that memory stays bounded.
     """
 
     __slots__ = ("_digest", "_kept", "code", "complete", "count", "kind", "statement")
@@ -45,7 +45,7 @@ class Read:
         self._digest: Any = None if keep else _new()
 
     def add(self, rows: list[Row]) -> None:
-        """More rows were read."""
+        """Record further rows of the result."""
         self.count += len(rows)
         if self._kept is None and self._digest is None and self.count < KEPT_ROWS:
             self._kept = rows
@@ -58,29 +58,29 @@ class Read:
         _fold(self._digest, rows)
 
     def failed(self, error: Exception) -> None:
-        """It ended with an error."""
+        """Record the error that ended the read."""
         converted = convert_error(error)
         self.code, self.kind = converted.code, converted.kind
         self.complete = True
 
     def end(self, result: Result | None, error: StatementError | None) -> None:
-        """It was run to its end at once."""
+        """Record the whole outcome of a read that ran to the end in one step."""
         if result is not None:
             self.add(result.rows)
         if error is not None:
             self.code, self.kind = error.code, error.kind
         self.complete = True
 
-    def same(self, found: Result | StatementError) -> bool:
-        """Whether a second run gave the same as far as it was seen."""
-        return self.same_failure(found) if isinstance(found, StatementError) else self.same_rows(found.rows)
+    def same(self, outcome: Result | StatementError) -> bool:
+        """Return whether the outcome of a rerun matches the part of the original outcome that was read."""
+        return self.same_failure(outcome) if isinstance(outcome, StatementError) else self.same_rows(outcome.rows)
 
     def same_failure(self, error: StatementError) -> bool:
-        """Whether it ended with this error at its first row, then as now."""
+        """Return whether the original read raised ``error`` before any row."""
         return (self.count, self.code, self.kind) == (0, error.code, error.kind)
 
     def same_rows(self, rows: list[Row]) -> bool:
-        """Whether a second run, which gave ``rows``, gave what the first one did as far as that was read."""
+        """Return whether ``rows``, from a rerun, match the original result as far as that result was read."""
         if self.kind or len(rows) < self.count or (self.complete and len(rows) != self.count):
             return False
         again = _new()
@@ -97,7 +97,7 @@ class Read:
 
 
 class Step:
-    """A write and the digest of its answer, and what it inserted, if anything."""
+    """One write in a script: the statement with the digest of its result, and the inserted rowid, if any."""
 
     __slots__ = ("inserted", "statement")
 
@@ -105,21 +105,22 @@ class Step:
         self.statement = statement
         self.inserted = inserted
 
-    def same(self, found: Result | StatementError) -> bool:
-        """Whether a second run gave the same."""
-        if isinstance(found, StatementError):
-            return result_digest(found.applied_code, None) == self.statement.expect
+    def same(self, outcome: Result | StatementError) -> bool:
+        """Return whether the outcome of a rerun matches the original. An unread rowid is updated, not compared."""
+        if isinstance(outcome, StatementError):
+            return result_digest(outcome.applied_code, None) == self.statement.expect
         if self.inserted is None:
-            return found.lastrowid is None and result_digest(0, found) == self.statement.expect
-        return result_digest(0, found) == self.statement.expect and self.inserted.again(found.lastrowid)
+            return outcome.lastrowid is None and result_digest(0, outcome) == self.statement.expect
+        return result_digest(0, outcome) == self.statement.expect and self.inserted.again(outcome.lastrowid)
 
 
 class Script:
-    """Everything that a transaction's application saw, in order: reads, writes, errors and savepoint commands.
+    """The ordered record of a transaction as the application saw it: reads, writes, errors and savepoint commands.
 
-    Nothing is ever dropped from it: an error within a savepoint that was rolled back may have chosen what came next.
-    It lives in the process that runs the transaction, so that the end of the host does not end it. Its memory is
-    bounded by :data:`LIMIT`; what goes beyond is forgotten, and the transaction can no longer be run again.
+    A rollback to a savepoint removes no item, because an error within the savepoint may have decided the
+    application's next step. The script lives in the process that runs the transaction, and so survives the exit of
+    the host process. :data:`LIMIT` bounds the memory: a larger script is discarded, and the transaction can no longer
+    be rebased.
     """
 
     def __init__(self) -> None:
@@ -128,13 +129,13 @@ class Script:
         self._unrepeatable: tuple[str, str] | None = None
 
     def read(self, statement: Statement) -> Read:
-        """The next read, whose answer is yet to come."""
+        """Append and return a read whose result the caller will record."""
         read = Read(statement, keep=len(self._items) < KEPT_READS)
         self._add(read)
         return read
 
     def step(self, statement: Statement, inserted: Inserted | None) -> Step:
-        """The next write; ``expect`` is what it gave."""
+        """Append and return a write. ``statement.expect`` is the digest of the write's result."""
         step = Step(statement, inserted)
         self._add(step)
         return step
@@ -145,19 +146,22 @@ class Script:
         return self._unrepeatable is None
 
     def unrepeatable(self, sql: str, why: str) -> None:
-        """A statement that cannot be run again elsewhere."""
+        """Mark the script as unrepeatable, because ``sql`` cannot be run again on another connection."""
         self._unrepeatable = self._unrepeatable or (sql, why)
 
     def check(self, session: WriteSession) -> None:
-        """Run all of it again and compare. Raises TransactionConflict naming what changed; or Moved, LeaseLost,
-        HostLost."""
+        """Run the whole script again on ``session``, and compare the results.
+
+        Raise TransactionConflict, naming the statement, if a result differs or the script is unrepeatable. The
+        session may raise Moved, LeaseLost or HostLost.
+        """
         if self._unrepeatable is not None:
             raise _conflict(*self._unrepeatable)
         for start in range(0, len(self._items), _TOGETHER):
             items = self._items[start : start + _TOGETHER]
-            found = session.repeat([item.statement for item in items])
+            outcomes = session.repeat([item.statement for item in items])
             for place, item in enumerate(items):
-                if place >= len(found) or not item.same(found[place]):
+                if place >= len(outcomes) or not item.same(outcomes[place]):
                     raise _conflict(item.statement.sql, "would now give a different result")
 
     def _add(self, item: Read | Step) -> None:
@@ -193,5 +197,5 @@ def _new() -> Any:
 
 
 def _fold(digest: Any, rows: list[Row]) -> None:
-    # Row by row, so that the digest does not depend on how the rows came in batches.
+    # Pack row by row, so that the digest does not depend on how many rows were fetched at a time.
     digest.update(b"".join(map(new_packer().pack, rows)))

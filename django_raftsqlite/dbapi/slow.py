@@ -1,4 +1,4 @@
-"""A log of slow statements, which says what each of them waited for. Connections without one pay nothing for it."""
+"""The log of slow statements, which shows where each statement waited. Connections without the log pay no cost."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from .reading import Answer, Readers, Stream
 logger = logging.getLogger("django_raftsqlite.statements")
 
 LONGEST = 1000
-"""Characters of a statement that are logged."""
+"""The maximum number of characters of a statement that are logged."""
 
 _NODE_WAITS = {
     "begin": "waiting for the write lease",
@@ -35,10 +35,10 @@ _shortened.maxstring = _shortened.maxother = 100
 
 
 class WatchedExecutor(Executor):
-    """An Executor that logs each statement, COMMIT included, that took longer than ``limit`` seconds.
+    """An Executor that logs each statement, including COMMIT, that takes longer than ``limit`` seconds.
 
-    The time in which rows are fetched counts, but not what the application does between two fetches. Parameters have
-    a line of their own, at the level DEBUG.
+    The time spent fetching rows counts, but the application's time between two fetches does not. Parameters are
+    logged on a separate line, at DEBUG level.
     """
 
     def __init__(self, limit: float, node: Node, readers: Readers, **options: Any) -> None:
@@ -47,8 +47,7 @@ class WatchedExecutor(Executor):
         super().__init__(cast("Node", _Waits(node, _NODE_WAITS, self._waited)), readers, **options)
 
     def run(self, sql: str, parameters: Any) -> Answer:
-        """See Executor."""
-        if self._watched is not None:  # a function of the statement at work runs one of its own
+        if self._watched is not None:  # A nested statement, run by a SQL function of the current statement.
             return super().run(sql, parameters)
         with self._watch(sql, parameters) as watched:
             answer = super().run(sql, parameters)
@@ -58,7 +57,6 @@ class WatchedExecutor(Executor):
         return answer
 
     def finish(self, action: Callable[[], None]) -> None:
-        """See Executor."""
         if self._watched is not None:
             super().finish(action)
             return
@@ -76,14 +74,14 @@ class WatchedExecutor(Executor):
             if not watched.goes_on:
                 self._log_if_slow(watched)
 
-    def _waited(self, what: str, seconds: float) -> None:
+    def _waited(self, label: str, seconds: float) -> None:
         if self._watched is not None:
-            self._watched.waits[what] += seconds
+            self._watched.waits[label] += seconds
 
     def _log_if_slow(self, watched: _Watched) -> None:
         if watched.seconds < self._limit:
             return
-        waits = [f"{seconds:.2f} s {what}" for what, seconds in watched.waits.items() if seconds >= 0.01]
+        waits = [f"{seconds:.2f} s {label}" for label, seconds in watched.waits.items() if seconds >= 0.01]
         sql = " ".join(str(watched.sql).split())
         logger.warning(
             "%.2f s%s: %s%s",
@@ -97,9 +95,10 @@ class WatchedExecutor(Executor):
 
 
 class _Watched:
-    """A statement, the seconds that it took until now, and those of them in which it waited, by what for.
+    """The timing of one statement.
 
-    ``goes_on``: it has rows that are yet to be read.
+    ``seconds`` is the time taken so far, and ``waits`` holds the seconds spent waiting, by reason. ``goes_on`` is
+    true while rows remain to be fetched.
     """
 
     def __init__(self, sql: str, parameters: Any) -> None:
@@ -119,7 +118,7 @@ class _Watched:
 
 
 class _Waits:
-    """A node, or a session of it, of which some methods are timed. ``waited`` is told what was waited for."""
+    """A proxy for a node or a write session that times ``methods``, and reports each wait to ``waited``."""
 
     def __init__(self, target: object, methods: Mapping[str, str], waited: Callable[[str, float], None]) -> None:
         self._target = target
@@ -127,29 +126,29 @@ class _Waits:
         self._waited = waited
 
     def __getattr__(self, name: str) -> Any:
-        found = getattr(self._target, name)
-        what = self._methods.get(name)
-        if what is None:
-            return found
+        attribute = getattr(self._target, name)
+        label = self._methods.get(name)
+        if label is None:
+            return attribute
 
         def timed(*arguments: Any, **options: Any) -> Any:
             began = monotonic()
             try:
-                result = found(*arguments, **options)
+                result = attribute(*arguments, **options)
             finally:
-                self._waited(what, monotonic() - began)
+                self._waited(label, monotonic() - began)
             return _Waits(result, _SESSION_WAITS, self._waited) if name == "begin" else result
 
         return timed
 
 
 class _Fetching:
-    """The rows of a statement that are still to be read; it is told when they were, or are not wanted any more."""
+    """A wrapper for a Stream that times the fetches, and logs a slow statement once the stream ends or is closed."""
 
-    def __init__(self, stream: Stream, watched: _Watched, tell: Callable[[_Watched], None]) -> None:
+    def __init__(self, stream: Stream, watched: _Watched, log_if_slow: Callable[[_Watched], None]) -> None:
         self._stream = stream
         self._watched = watched
-        self._log_if_slow = tell
+        self._log_if_slow = log_if_slow
 
     def __iter__(self) -> Iterator[list[Row]]:
         batches = iter(self._stream)
@@ -162,7 +161,7 @@ class _Fetching:
         self._end()
 
     def close(self) -> None:
-        """See Stream."""
+        """Close the stream, and log the statement if it was slow."""
         self._stream.close()
         self._end()
 

@@ -24,7 +24,7 @@ from .errors import from_statement, operational
 from .reading import Reader, Readers, moment
 from .script import Read, Script, Step
 
-_STEP = 0x1E3779B97F4A7C15  # odd, so that all 2**63 seeds come before one comes again
+_STEP = 0x1E3779B97F4A7C15  # The step is odd, so all 2**63 seeds occur before one repeats.
 _LARGEST_SEED = 2**63 - 1
 
 
@@ -36,32 +36,32 @@ class NetWrite(NamedTuple):
 
 
 class Savepoint(NamedTuple):
-    """An open savepoint: its name in lower case, and how many net writes there were when it was set."""
+    """An open savepoint: the name in lower case, and the number of net writes that precede the savepoint."""
 
     name: str
     mark: int
 
 
 class Transaction:
-    """One transaction of one Connection, used under its lock.
+    """One transaction of one Connection, used under the Connection's lock.
 
-    It goes from *nothing happened* to a read *snapshot* (``reader`` set, ``base`` its identity) to a *write session*
-    (``session`` set; ``reader`` no longer in a transaction), and may skip the second. If the session loses its place
-    (the state, the leader or the host changed, or the lease was recalled), the transaction is *rebased*: its script
-    is run again on the newest state, and if all answers are the same, it continues.
+    A transaction starts *empty*, may then hold a read *snapshot* (``reader`` is set, and ``base`` identifies the
+    state), and finally a *write session* (``session`` is set, and the snapshot is closed). If the session becomes
+    invalid (the state, the leader or the host changed, or the lease was recalled), the transaction is *rebased*: the
+    script runs again on the newest state, and the transaction continues if all results are the same.
 
-    Invariants: ``script`` holds everything that the application saw, in order. ``net`` holds what COMMIT sends, and
-    never a write that was rolled back. After ``lost`` was set, only a rollback is accepted. After ``over`` became
-    true, the Connection is in autocommit again and the lease is free. ``committed``: it changed the database;
-    ``defines``: it would change the schema.
+    Invariants: ``_script`` holds every result that the application saw, in order. ``_net`` holds the statements that
+    COMMIT sends, and never a write that was rolled back. Once ``lost`` is set, only a rollback is accepted. Once
+    ``over`` is true, the Connection is in autocommit mode again and the lease is released. ``committed`` is true if
+    the transaction has committed a change, and ``defines`` if the transaction has run a schema change.
 
-    A snapshot may be ended for its age. The next read then fails, a write is rebased, and COMMIT ends the transaction
-    normally.
+    The node may end a snapshot that is too old. The next read then fails, a write rebases the transaction, and COMMIT
+    ends the transaction normally.
 
-    ``implicit``: SAVEPOINT outside of a transaction began it, so the RELEASE of that savepoint commits it.
-    ``immediate``: its first read or write takes the lease (BEGIN IMMEDIATE and EXCLUSIVE). ``allowance`` limits how
-    long its session keeps others waiting. ``fences`` are the locks that must be held when it is committed. The
-    functions in ``at_end`` are called once it is committed or rolled back, and must not raise.
+    ``implicit`` means that a SAVEPOINT began the transaction, so the RELEASE of that savepoint commits. ``immediate``
+    means that the first read or write takes the lease (BEGIN IMMEDIATE and EXCLUSIVE). ``allowance`` limits how long
+    the session keeps other writers waiting. ``fences`` are the locks that must be held at COMMIT. The functions in
+    ``at_end`` are called after the commit or rollback, and must not raise.
     """
 
     def __init__(
@@ -106,12 +106,12 @@ class Transaction:
             self.lock()
 
     def _moment(self) -> tuple[int, int]:
-        """Clock and seed of the next statement; one draw of the system's randomness is enough for a transaction."""
+        """Return the clock and seed for the next statement. A transaction's seeds derive from one random draw."""
         self._seed = (self._seed + _STEP) & _LARGEST_SEED
         return time.time_ns() // 1_000_000, self._seed
 
     def check(self) -> None:
-        """Raises TransactionConflict when the transaction was lost earlier, Ended when somebody has ended it."""
+        """Raise TransactionConflict if the transaction was lost earlier, or Ended if it was ended from outside."""
         if isinstance(self.lost, Ended):
             raise Ended(str(self.lost)) from self.lost
         if self.lost is not None:
@@ -126,7 +126,7 @@ class Transaction:
         self._allow(Allowance(idle=inf))
 
     def lock(self) -> None:
-        """Keep the write lease through pauses, because the application has asked for a lock and will not retry."""
+        """Keep the write lease through pauses, because the application has requested a lock and will not retry."""
         config = self._node.config
         idle = 0.0 if config.fixed_lease_timeout else self._timeout + config.apply_timeout
         self._allow(self._allowance._replace(idle=max(idle, self._allowance.idle), step_aside=inf))
@@ -140,7 +140,7 @@ class Transaction:
         try:
             self.session.allow(allowance)
         except (LeaseLost, HostLost):
-            pass  # the next statement begins another session, with this allowance
+            pass  # The next statement begins another session, with this allowance.
         except BaseException as error:
             self._lose(error)
             raise
@@ -148,9 +148,9 @@ class Transaction:
     # ---- reads in the snapshot
 
     def open_snapshot(self, reader: Reader) -> None:
-        """Begin reading at this node's newest state, on a reader without open statements.
+        """Open a snapshot of this node's newest state, on a reader without open statements.
 
-        Raises TransactionConflict where the snapshot in which it read before was given up.
+        Raise TransactionConflict if the transaction's earlier snapshot was ended by :meth:`give_up`.
         """
         if self._given_up is not None:
             conflict = TransactionConflict(
@@ -160,7 +160,7 @@ class Transaction:
             raise conflict
         reader.reads("a transaction that has not written")
         reader.connection.execute("BEGIN")
-        # As a half-read SELECT does: what is not part of the transaction must run elsewhere.
+        # Count the snapshot like a half-read SELECT, so that statements outside the transaction use another reader.
         reader.open += 1
         self.reader = reader
         self._readers.holds(self)
@@ -168,12 +168,12 @@ class Transaction:
         self._lineage = self.base.lineage
 
     def give_up(self, why: str) -> None:
-        """See Holder."""
+        """Release the snapshot, so that the next read from a snapshot fails with the reason ``why``."""
         self._given_up = why
         self._close_snapshot(undo=True)
 
     def record(self, sql: str, parameters: Parameters, counts: Counts | None) -> Read:
-        """The next read of the snapshot, as an item of the script."""
+        """Append a read from the snapshot to the script, and return the script's item."""
         return self._script.read(Statement(sql, parameters, *self._moment(), counts=counts))
 
     def record_unrepeatable(self, sql: str, why: str) -> None:
@@ -185,7 +185,7 @@ class Transaction:
         if reader is None:
             return
         self._readers.holds(None)
-        # SQLite may have ended it already. COMMIT, not ROLLBACK: SELECTs that are still being read continue.
+        # SQLite may already have ended the transaction. COMMIT, unlike ROLLBACK, lets half-read SELECTs continue.
         if reader.connection.in_transaction:
             reader.connection.execute("ROLLBACK" if undo else "COMMIT")
         reader.open -= 1
@@ -202,13 +202,14 @@ class Transaction:
         nowait: bool = False,
         unless_empty: Statement | None = None,
     ) -> None:
-        """Take the write lease and continue, provided that everything read so far is still true.
+        """Take the write lease and begin a write session, provided that all earlier reads still give the same
+        results.
 
-        ``unless_empty`` is a SELECT: if it returns no rows when the turn comes, the lease is returned at once, and
-        the transaction stays as it was, without a session.
+        ``unless_empty`` is a SELECT. If that SELECT returns no rows once the turn comes, the lease is released at
+        once, and the transaction stays unchanged, without a session.
 
-        Raises TransactionConflict and Ended (the transaction is lost), or LeaseTimeout and Unavailable (it continues
-        as it was).
+        TransactionConflict and Ended mean that the transaction is lost. After LeaseTimeout and Unavailable, the
+        transaction continues unchanged.
         """
         if self.session is not None:
             return
@@ -218,10 +219,10 @@ class Transaction:
         if unless_empty is None:
             session = self._begin(deadline, nowait=nowait)
         else:
-            found = self._begin_unless_empty(unless_empty, deadline)
-            if found is None:
+            begun = self._begin_unless_empty(unless_empty, deadline)
+            if begun is None:
                 return
-            session = found
+            session = begun
         try:
             if self._lineage is None:
                 self._lineage = session.base.lineage
@@ -266,7 +267,7 @@ class Transaction:
         return Author(self._id, os.getpid(), threading.current_thread().name, monotonic() - self._began)
 
     def _begin_unless_empty(self, select: Statement, deadline: float) -> WriteSession | None:
-        """Begin a session, and keep it only if the SELECT gives rows there."""
+        """Begin a session, and return it if ``select`` returns rows there. Otherwise roll back and return None."""
         while True:
             session = self._begin(deadline)
             try:
@@ -289,9 +290,11 @@ class Transaction:
         return session
 
     def _run_again(self, session: WriteSession, deadline: float, cause: Exception | None = None) -> WriteSession:
-        """Run the script on the session, or on a new one if that has lost its place (``cause``).
+        """Run the script again, and return the session on which the script ran.
 
-        Raises TransactionConflict if the answers have changed, or if the lease does not come in time.
+        ``cause`` is the error that invalidated ``session``, if any: Moved resumes the session, and any other error
+        begins a new one. Raise TransactionConflict if the results have changed, or if the wait for the lease times
+        out.
         """
         self._node.note("rebases")
         while True:
@@ -317,7 +320,7 @@ class Transaction:
             return session
 
     def _check_lineage(self, base: Base) -> None:
-        """Refuse to continue across a restore, even if the answers look the same."""
+        """Refuse to continue across a restore, even if the script gives the same results."""
         if self._lineage not in (None, base.lineage):
             raise TransactionConflict(
                 "the transaction was rolled back: the database was restored while it was open; nothing of it was "
@@ -325,7 +328,7 @@ class Transaction:
             )
 
     def _rebase(self, cause: Exception) -> None:
-        """The session lost its place. Raises what ends the transaction."""
+        """Rebase after ``cause`` invalidated the session. Any exception marks the transaction as lost."""
         assert self.session is not None
         session, self.session = self.session, None
         try:
@@ -344,10 +347,10 @@ class Transaction:
         counts: Counts | None = None,
         skip_locked: bool = False,
     ) -> Result:
-        """Run a statement on the session. Raises PEP 249's exceptions; see ``over`` and ``lost`` afterwards, and
-        ``inserted``.
+        """Run a statement on the write session, and record the statement in the script.
 
-        ``skip_locked``: if it gives no rows, that need not be so when the transaction is run again.
+        Raise PEP 249's exceptions. The call updates ``inserted``, and may set ``over`` or ``lost``. With
+        ``skip_locked``, an empty result is not recorded, so a rebase does not require the result to stay empty.
         """
         statement = Statement(sql, parameters, *self._moment(), counts=counts)
         result: Result | None = None
@@ -370,7 +373,7 @@ class Transaction:
             assert self.session is not None
             failure = from_statement(error)
             if error.code & 0xFF == apsw.SQLITE_INTERRUPT:
-                self._lose(failure)  # what follows in the same block must not be committed without it
+                self._lose(failure)  # Later statements of the same block must not commit without this one.
             elif not self.session.in_transaction:
                 self._end()
             raise failure from error
@@ -389,8 +392,8 @@ class Transaction:
             except (Moved, LeaseLost, HostLost) as error:
                 self._rebase(error)
             except BaseException as error:
-                # It may or may not have been executed (KeyboardInterrupt, a timeout's signal): what COMMIT would send
-                # need not be what the application saw.
+                # After an interruption (KeyboardInterrupt, a timeout's signal), the statement may or may not have
+                # run. COMMIT could then send other writes than the application saw.
                 self._lose(error)
                 raise
 
@@ -402,12 +405,12 @@ class Transaction:
         return bool(self._savepoints)
 
     def savepoint(self, name: str) -> None:
-        """SAVEPOINT; virtual until there is a session."""
+        """Run SAVEPOINT. Until there is a write session, the savepoint is only recorded."""
         self._control(f"SAVEPOINT {quoted(name)}")
         self._savepoints.append(Savepoint(name.lower(), len(self._net)))
 
     def release(self, name: str) -> None:
-        """RELEASE: its writes become the enclosing one's, or are committed."""
+        """Run RELEASE: merge the savepoint's writes into the enclosing level, or commit an implicit transaction."""
         place = self._place(name)
         if self._implicit and place == 0:
             self.commit()
@@ -416,7 +419,7 @@ class Transaction:
         del self._savepoints[place:]
 
     def rollback_to(self, name: str) -> None:
-        """ROLLBACK TO: its net writes are dropped, its reads stay in the script; it remains open."""
+        """Run ROLLBACK TO: drop the savepoint's net writes, but keep the savepoint open and the script intact."""
         place = self._place(name)
         self._control(f"ROLLBACK TO {quoted(name)}")
         mark = self._savepoints[place].mark
@@ -439,7 +442,7 @@ class Transaction:
     # ---- the end
 
     def commit(self) -> None:
-        """COMMIT. The transaction is over, except after the IntegrityError of an open deferred foreign key."""
+        """Run COMMIT. This ends the transaction, unless a deferred foreign key violation raises IntegrityError."""
         self.check()
         changed = any(write.undone for write in self._net)
         try:
@@ -457,10 +460,10 @@ class Transaction:
         self._end()
 
     def _saw_the_newest(self) -> bool:
-        """Whether what it saw on scratch is committed, and still is all that is committed anywhere.
+        """Return whether the state that the transaction read on scratch is committed, and is still the newest.
 
-        What lay below it may be lost yet, and the lease of a node that was cut off may be another's by now: then it
-        has shown what may never be, or what is true no longer.
+        Uncommitted entries below the session may yet be lost, and a partitioned node may have lost the lease to
+        another node. The transaction would then have read data that is never committed, or that is out of date.
         """
         if self.session is None:
             return True
@@ -484,7 +487,7 @@ class Transaction:
                 return
 
     def rollback(self) -> None:
-        """ROLLBACK, which always works."""
+        """Run ROLLBACK, which always succeeds."""
         self._end(undo=True)
 
     def _lose(self, error: BaseException) -> None:
@@ -513,19 +516,19 @@ class Transaction:
 
 
 def _is_empty(session: WriteSession, select: Statement, deadline: float) -> bool:
-    """Tell whether a SELECT gives no rows; its error is left for when the transaction runs it.
+    """Return whether a SELECT returns no rows. Return False on a SQL error, which the transaction's own run raises.
 
-    Raises LeaseLost, HostLost and LeaseTimeout.
+    Raise LeaseLost, HostLost or LeaseTimeout.
     """
     while True:
         try:
-            (found,) = session.repeat([select])
+            (outcome,) = session.repeat([select])
         except Moved:
             if monotonic() >= deadline:
                 raise LeaseTimeout("database is locked: other transactions repeatedly committed first") from None
             session.resume()
         else:
-            return isinstance(found, Result) and not found.rows
+            return isinstance(outcome, Result) and not outcome.rows
 
 
 def _savepoint(name: str) -> Statement:

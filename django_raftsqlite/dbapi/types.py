@@ -1,4 +1,4 @@
-"""Values on their way in (adapters, the author's check of parameters) and out (converters by declared type)."""
+"""The conversion of values: adapters and checks for parameters, and converters for results by declared type."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ Columns = tuple[tuple[str, str | None], ...]
 Description = tuple[tuple[str, None, None, None, None, None, None], ...]
 RowsConverter = Callable[[list[Row]], Iterable[tuple[Any, ...]]]
 
-# PEP 249's constructors and type objects. SQLite's columns have no fixed type, so the objects are plain.
+# PEP 249's constructors and type objects. SQLite's columns have no fixed type, so ordinary Python types suffice.
 Date = datetime.date
 Time = datetime.time
 Timestamp = datetime.datetime
@@ -36,7 +36,7 @@ TimestampFromTicks = datetime.datetime.fromtimestamp
 
 
 def TimeFromTicks(ticks: float) -> datetime.time:
-    """The local time of day of ``ticks`` seconds since the epoch."""
+    """Return the local time of day at ``ticks`` seconds since the epoch."""
     return datetime.time(*time.localtime(ticks)[3:6])
 
 
@@ -52,29 +52,29 @@ _converters_known = len(sqlite3.converters)
 
 
 def register_adapter(type_: type, adapter: Adapter) -> None:
-    """Bind values of exactly this type as ``adapter(value)`` returns them.
+    """Register ``adapter`` to convert parameters of exactly this type before binding.
 
-    The table belongs to this driver: what :mod:`sqlite3` does elsewhere in the process changes nothing. Adapters
-    registered only with :mod:`sqlite3` count here as well.
+    This driver has its own registry, whose entries are unaffected by the use of :mod:`sqlite3` elsewhere in the
+    process. An adapter that is registered only with :mod:`sqlite3` applies here as well.
     """
     _adapters[type_] = adapter
 
 
 def register_converter(typename: str, converter: Converter) -> None:
-    """Give columns declared ``typename`` (first word, any case), or named ``"name [typename]"``, to ``converter``.
+    """Register ``converter`` for columns declared ``typename`` (first word, any case) or named ``"name [typename]"``.
 
-    Unlike :mod:`sqlite3`'s, a converter gets SQLite's own value (int, float, str or bytes), never NULL. Wrap a
-    parser of text in :func:`text_converter`.
+    Unlike in :mod:`sqlite3`, a converter receives SQLite's own value (int, float, str or bytes), and never NULL. Wrap
+    a text parser in :func:`text_converter`.
     """
     _converters[typename.casefold()] = converter
     _plans.clear()
 
 
 def text_converter(parse: Callable[[str], Any]) -> Converter:
-    """A converter from a parser of text that does not fail on the other storage classes.
+    """Return a converter that applies the text parser ``parse`` to a value of any storage class.
 
-    A number is parsed as its text, as :mod:`sqlite3` does; a blob that is not UTF-8 has no text and comes as
-    it is, since a column's declared type promises nothing in SQLite.
+    In SQLite, a column's declared type guarantees no storage class. A number is parsed from its text form, as in
+    :mod:`sqlite3`. A blob that is not UTF-8 is returned unchanged.
     """
 
     def convert(value: SQLiteValue) -> Any:
@@ -91,15 +91,15 @@ def text_converter(parse: Callable[[str], Any]) -> Converter:
 
 
 def adapt(value: Any) -> SQLiteValue:
-    """The SQLite value that ``value`` binds as, exactly: what is sent to all nodes binds on all nodes.
+    """Return the exact SQLite value to bind for ``value``, so that binding succeeds on every node.
 
-    Raises ProgrammingError (unsupported type), OverflowError (beyond 64 bits) and UnicodeEncodeError (lone
-    surrogates), as :mod:`sqlite3` does.
+    Raise ProgrammingError (unsupported type), OverflowError (beyond 64 bits) or UnicodeEncodeError (lone surrogates),
+    as :mod:`sqlite3` does.
     """
     kind = type(value)
     if kind not in _PLAIN:
         adapter = _adapters.get(kind)
-        # As sqlite3 asks: what was registered there, then the value's own __conform__.
+        # Fall back in sqlite3's order: the adapters registered there, then the value's own __conform__.
         value = adapter(value) if adapter is not None else sqlite3.adapt(value, sqlite3.PrepareProtocol, value)
         value = _native(value, kind)
         kind = type(value)
@@ -114,7 +114,7 @@ def adapt(value: Any) -> SQLiteValue:
 def _native(value: Any, kind: type) -> SQLiteValue:
     if value is None:
         return None
-    # The subclass's own __str__, __int__ or __float__ must not be asked: SQLite binds the value itself.
+    # Bypass a subclass's __str__, __int__ or __float__, because SQLite binds the underlying value.
     if isinstance(value, str):
         return str.__str__(value)
     if isinstance(value, int):
@@ -128,14 +128,14 @@ def _native(value: Any, kind: type) -> SQLiteValue:
 
 
 def adapt_all(parameters: Any) -> tuple[SQLiteValue, ...] | dict[str, SQLiteValue] | None:
-    """All parameters of a statement as SQLite values, in a container of our own.
+    """Return all parameters of a statement as SQLite values, in a new tuple or dict, or None for no parameters.
 
-    A value of a mapping that does not adapt is left out: only if the statement uses its name is it an error,
-    which :func:`named` then raises.
+    A value in a mapping that cannot be adapted is omitted. Such a value is an error only if the statement uses the
+    name, and :func:`named` then raises the error.
     """
     if parameters is None or parameters == ():
         return None
-    if type(parameters) in (tuple, list):  # what Django gives; the others take several times as long to tell apart
+    if type(parameters) in (tuple, list):  # Fast path for Django: the checks below take several times as long.
         return tuple(map(adapt, parameters))
     if isinstance(parameters, Mapping):
         adapted = {}
@@ -149,7 +149,10 @@ def adapt_all(parameters: Any) -> tuple[SQLiteValue, ...] | dict[str, SQLiteValu
 
 
 def named(parameters: Any, name: str) -> SQLiteValue:
-    """The value of the placeholder ``:name``; raises what :func:`adapt` raises for it."""
+    """Return the adapted value of the placeholder ``:name``. Raise the errors of :func:`adapt`.
+
+    Raise ProgrammingError if the value is missing.
+    """
     try:
         value = parameters[name]
     except LookupError:
@@ -158,9 +161,7 @@ def named(parameters: Any, name: str) -> SQLiteValue:
 
 
 def bindable(parameters: Any) -> Any:
-    """Return the parameters to give to APSW for a read: ``parameters`` itself if it binds them as :func:`adapt`
-    would.
-    """
+    """Return the parameters to pass to APSW for a read, unchanged if all values have SQLite's built-in types."""
     kind = type(parameters)
     if kind is tuple or kind is list:
         if _PLAIN.issuperset(map(type, parameters)):
@@ -171,19 +172,19 @@ def bindable(parameters: Any) -> Any:
 
 
 def convert_binding(_cursor: object, _number: int, value: Any) -> SQLiteValue:
-    """APSW's hook for types that it cannot bind."""
+    """Adapt a value that APSW cannot bind. APSW calls this hook."""
     return adapt(value)
 
 
 def plan(columns: Columns) -> tuple[Description | None, RowsConverter | None]:
-    """PEP 249's description of a result, and how a batch of its rows is converted (None: as they are).
+    """Return PEP 249's description of a result, and a function that converts a list of rows (None if unnecessary).
 
-    Computed once for all statements with these columns. A type in brackets after the name wins over the
-    declared one, and is not part of the name.
+    The pair is cached for all statements with the same columns. A type in brackets after a column's name overrides
+    the declared type, and is removed from the name.
     """
     global _converters_known  # noqa: PLW0603
     known = _plans.get(columns)
-    if len(sqlite3.converters) != _converters_known:  # one was registered since
+    if len(sqlite3.converters) != _converters_known:  # A converter was registered with sqlite3 in the meantime.
         _converters_known = len(sqlite3.converters)
         _plans.clear()
         known = None
@@ -206,30 +207,32 @@ def _plan(columns: Columns) -> tuple[Description | None, RowsConverter | None]:
         (name.split("[", 1)[0].removesuffix(" ") if "[" in name else name, None, None, None, None, None, None)
         for name, _ in columns
     )
-    chosen = [(index, found) for index, column in enumerate(columns) if (found := _converter(*column)) is not None]
+    chosen = [
+        (index, converter) for index, column in enumerate(columns) if (converter := _converter(*column)) is not None
+    ]
     return description, _rows_converter(chosen) if chosen else None
 
 
 def _converter(name: str, decltype: str | None) -> Converter | None:
     bracketed = _BRACKETED.search(name)
-    if bracketed is not None and (found := _converters.get(bracketed[1].casefold())) is not None:
-        return found
+    if bracketed is not None and (converter := _converters.get(bracketed[1].casefold())) is not None:
+        return converter
     first = _FIRST_WORD.match(decltype or "")
     assert first is not None
-    found = _converters.get(first[0].casefold())
-    if found is None and (registered := sqlite3.converters.get(first[0].upper())) is not None:
-        found = _of_bytes(registered)
-    return found
+    converter = _converters.get(first[0].casefold())
+    if converter is None and (registered := sqlite3.converters.get(first[0].upper())) is not None:
+        converter = _of_bytes(registered)
+    return converter
 
 
 def _of_bytes(convert: Callable[[bytes], Any]) -> Converter:
-    """A converter that was registered with :mod:`sqlite3`, which gives it the bytes of a value's text."""
+    """Wrap a converter that was registered with :mod:`sqlite3`, and so expects the value's text as bytes."""
     return lambda value: convert(value if isinstance(value, bytes) else str(value).encode())
 
 
 def _rows_converter(chosen: Sequence[tuple[int, Converter]]) -> RowsConverter:
     def convert(rows: list[Row]) -> Iterable[tuple[Any, ...]]:
-        # By column: all but the converters themselves then runs in C.
+        # Convert column by column, so that the transposing runs in C.
         columns: list[Any] = list(zip(*rows, strict=True))
         if columns:
             for index, converter in chosen:
