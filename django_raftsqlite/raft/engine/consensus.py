@@ -1,6 +1,6 @@
-"""pysyncobj's rules for elections and commits, with our own log, sending and applying.
+"""pysyncobj's rules for elections and commits, combined with this package's log, sending and applying.
 
-Only this module touches its private names.
+Only this module uses pysyncobj's private names.
 """
 
 from __future__ import annotations
@@ -26,26 +26,29 @@ from .progress import BATCH_BYTES, BATCH_ENTRIES, Pace, Progress
 logger = logging.getLogger("django_raftsqlite.raft")
 
 REGULAR, NO_OP = b"\x00", b"\x01"
-"""Type bytes of commands; pysyncobj's other types (membership, version) are treated as no-ops. See CONFIGURATION."""
+"""The type bytes of an application entry and of a no-op. See also CONFIGURATION.
+
+pysyncobj's other types (membership, version) are treated as no-ops.
+"""
 
 FOLLOWER, CANDIDATE, LEADER = library._RAFT_STATE.FOLLOWER, library._RAFT_STATE.CANDIDATE, library._RAFT_STATE.LEADER
 
 
 def payload_of(command: bytes) -> bytes:
-    """Return what was proposed, or carried as a motion; empty for an entry of Raft's own."""
+    """Return the payload of an application entry or a carried motion; empty for Raft's internal entries."""
     if command[:1] == REGULAR:
         return command[1:]
     return decode_motion(0, command).payload if command[0] == Step.CARRIED else b""
 
 
 APPLY_PER_TICK = 2048
-"""Entries handed to the state machine in one tick at most, so that a backlog costs no heartbeat (audit R15)."""
+"""The most entries passed to the state machine in one tick, so that a backlog delays no heartbeat (audit R15)."""
 
 
 _INSTALLING = "installing"
-"""Key of the log's note that the state machine is taking a snapshot: where it ends, as :func:`_place` has it."""
+"""The metadata key for the index and term of a snapshot that is being installed, encoded by :func:`_place`."""
 _INSTALLING_MEMBERS = "installing_members"
-"""Key of the members at that place: the index of their entry, a space, and themselves."""
+"""The metadata key for the configuration of a snapshot being installed: the index, a space, and the members."""
 
 
 def _place(index: int, term: int | None) -> bytes:
@@ -53,11 +56,11 @@ def _place(index: int, term: int | None) -> bytes:
 
 
 _NOBODY = MemberNode("")
-"""Makes pysyncobj's arithmetic right while this member is not a voter; see :meth:`Consensus._follow_members`."""
+"""A phantom voter that corrects pysyncobj's majority on a non-voter; see :meth:`Consensus._follow_members`."""
 
 
 def find_mismatch(log: RaftLog, applied: int, applied_term: int | None) -> str | None:
-    """Return why a database that has applied an entry does not belong to the log; None if it does."""
+    """Return why a database that has applied the entry ``applied`` does not match the log; None if both match."""
     if applied > log.last_index or (applied < log.first_index and (applied, log.first_index) != (0, 1)):
         return (
             f"the database has applied entries up to {applied}, but the Raft log {log.path} holds "
@@ -75,32 +78,33 @@ class Consensus(SyncObj):  # type: ignore[misc]
     """One member's elections, replication and commit counting.
 
     pysyncobj provides the handlers of votes and append_entries, the election timer, the counting of the commit index
-    and the step-down of a leader without a quorum. The rest is replaced (the letters are those of docs/consensus.md):
+    and the step-down of a leader without a quorum. This class replaces the rest (the codes refer to
+    docs/consensus.md):
 
     - the log
-    - sending: a peer that lags is not flooded (R17, R18, R20)
+    - sending: a lagging peer is not flooded (R17, R18, R20)
     - applying: each entry is passed to ``on_commit`` once, in order, with index and term, from ``applied + 1`` on,
       and nothing is unpickled (A1 to A4, T2)
     - the command queue, forwarding and compaction, which do not exist here (A5 to A9, S-3)
-    - the members: the newest configuration in the log counts (M1, M2), not what pysyncobj was created with
+    - the members: the newest configuration in the log counts (M1, M2), not the list given to pysyncobj's constructor
 
     ``on_commit(index, term, payload)``
-        Gets every index; the payload is empty for entries of Raft's own. It must not raise. If it does, nothing more
-        is handed over, ``apply_fault`` has the reason, and Raft continues.
+        Receives every index; the payload is empty for Raft's internal entries. The callback must not raise. After an
+        exception no more entries are delivered, ``apply_fault`` has the reason, and Raft continues.
     ``room()``
-        While it returns False, nothing is handed over.
+        Pauses the delivery of entries by returning False.
     ``may_campaign``
-        Decides whether an election may begin when its deadline has passed.
+        Whether an election may begin when the election deadline has passed.
     ``applied``, ``applied_term``
-        The last entry that the state machine's file contains. ``applied`` None: the file is not to be relied on, and
-        a snapshot has to be installed first. The term is None if the file never installed a snapshot.
+        The last entry that the state machine's file contains. If ``applied`` is None, the file is unreliable, and a
+        snapshot has to be installed first. The term is None if no snapshot was ever installed in the file.
     ``founders``
-        The configuration to begin with, if the log has none.
+        The initial configuration, for a log that has none.
     ``linger``
-        See :class:`~.progress.Pace`.
+        The longest delay of non-urgent messages; see :class:`~.progress.Pace`.
 
-    Used by one thread. Invariants: ``applied <= commit_index <= last_index``; the commit index counts this member
-    only for what is on its disk, because the caller syncs the log before every tick (R10).
+    Only one thread uses an instance. Invariants: ``applied <= commit_index <= last_index``; this member counts toward
+    a commit only for entries on its disk, because the caller syncs the log before every tick (R10).
     """
 
     def __init__(
@@ -125,10 +129,10 @@ class Consensus(SyncObj):  # type: ignore[misc]
         self.may_campaign = self._quiet_beat = False
         self.members = Members.none()
         self.nodes: dict[str, MemberNode] = {}
-        self._progress: dict[str, Progress] = {}  # of all members but this one
+        self._progress: dict[str, Progress] = {}  # One for every other member.
         self._outbox = outbox
         self._outlet = Outlet(outbox)
-        # With batches "on" the constructor makes no pipe (audit A9); they are off from then on, see below.
+        # With batching on, pysyncobj's constructor creates no pipe (audit A9). Batching is turned off below.
         least = config.election_timeout
         conf = SyncObjConf(
             autoTick=False,
@@ -164,18 +168,18 @@ class Consensus(SyncObj):  # type: ignore[misc]
         return node
 
     def _restore(self, applied: int | None, applied_term: int | None, founders: Members | None) -> None:
-        """Take the persistent state from the log instead of the memory journal of the constructor."""
+        """Load the persistent state from the log, replacing the in-memory journal that pysyncobj created."""
         log = self.log
         if len(log) == 0 and not applied:
             log.add(NO_OP, 1, 0)
         if founders is not None:
             log.found(founders)
         if applied is None:
-            # The log is only ever cut where it is committed.
+            # The log's first entry is committed, since only committed entries are truncated from the start.
             applied, applied_term = log.first_index, None
         installing = log.get_meta(_INSTALLING)
         if installing:
-            # The process ended while a snapshot was installed; the file is either as before or as after.
+            # The process ended during a snapshot installation. The file has either the old state or the new one.
             if installing == _place(applied, applied_term) and log.term_at(applied) != applied_term:
                 at, _, data = (log.get_meta(_INSTALLING_MEMBERS) or b"0 \x90").partition(b" ")
                 log.restart(applied, applied_term or 0, Members.decode(int(at), data))
@@ -187,12 +191,12 @@ class Consensus(SyncObj):  # type: ignore[misc]
         self._SyncObj__raftLog = log
         self._SyncObj__raftCurrentTerm = max(log.getCurrentTerm(), log[-1][2])
         self._SyncObj__votedForNodeId = log.getVotedForNodeId()
-        # What was applied is committed, and so is entry 1, which is the same everywhere; more than that is not known
-        # before a leader says so (audit R11).
+        # Applied entries are committed, and so is entry 1, which is the same on all members. Any higher commit index
+        # must come from a leader (audit R11).
         self._SyncObj__raftCommitIndex = max(1, applied)
         self._SyncObj__raftLastApplied = applied
 
-    # What the rest of the shell looks at
+    # State that the rest of the wrapper reads
 
     @property
     def term(self) -> int:
@@ -201,12 +205,12 @@ class Consensus(SyncObj):  # type: ignore[misc]
 
     @property
     def is_leader(self) -> bool:
-        """This member believes to lead; a later leader may exist."""
+        """Whether this member is in the leader state. A leader of a later term may exist."""
         return bool(self._SyncObj__raftState == LEADER)
 
     @property
     def is_candidate(self) -> bool:
-        """This member holds an election."""
+        """Whether this member is a candidate in an election."""
         return bool(self._SyncObj__raftState == CANDIDATE)
 
     @property
@@ -217,12 +221,12 @@ class Consensus(SyncObj):  # type: ignore[misc]
 
     @property
     def commit_index(self) -> int:
-        """Entries up to here are committed, as far as this member knows."""
+        """The highest index that this member knows to be committed."""
         return int(self._SyncObj__raftCommitIndex)
 
     @property
     def applied(self) -> int:
-        """Entries up to here were handed to ``on_commit``."""
+        """The last index that was passed to ``on_commit``."""
         return int(self._SyncObj__raftLastApplied)
 
     @property
@@ -231,38 +235,38 @@ class Consensus(SyncObj):  # type: ignore[misc]
         return self.log.last_index
 
     def term_at(self, index: int) -> int | None:
-        """The term of a log entry."""
+        """Return the term of the entry at ``index``, or None if the log lacks the entry."""
         return self.log.term_at(index)
 
     def match(self, peer: str) -> int:
-        """The last index known to be on a peer's disk; 0 on a member that does not lead."""
+        """Return the last index known to be on a peer's disk; 0 if this member does not lead."""
         return int(self._SyncObj__raftMatchIndex.get(self._node(peer), 0)) if self.is_leader else 0
 
     def behind(self, peer: str) -> bool:
-        """Leader only: the peer lacks entries that this log no longer holds."""
+        """Return whether this member leads and ``peer`` lacks entries that this log no longer holds."""
         return self.is_leader and peer in self._progress and self._progress[peer].behind
 
     @property
     def established(self) -> bool:
-        """This member leads, and an entry of its term is committed."""
+        """Whether this member leads and an entry of the current term is committed."""
         return self.is_leader and self.commit_index >= self._SyncObj__noopIDx
 
     @property
     def alone(self) -> bool:
-        """This member is the only voter."""
+        """Whether this member is the only voter."""
         return self.members.voters == {self._address}
 
     @property
     def is_voter(self) -> bool:
-        """This member is a voter of the newest configuration."""
+        """Whether this member is a voter in the newest configuration."""
         return self._address in self.members.voters
 
     @property
     def may_stand(self) -> bool:
-        """This member may be elected: it votes, with the disk that it was admitted with.
+        """Whether this member may stand for election, as a voter that still has the disk it was admitted with.
 
-        Also while a change that removes it is not known to be committed: perhaps nobody else has the entry and can
-        bring that to an end (Raft thesis section 4.2.2).
+        A voter may also stand while its removal is not known to be committed, because no other member may have the
+        entry and be able to commit the removal (Raft thesis section 4.2.2).
         """
         members = self.members
         if self._votes_in(members):
@@ -274,7 +278,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
 
     @property
     def election_deadline(self) -> float:
-        """When this member stops waiting for a leader, on the monotonic clock."""
+        """The monotonic time at which this member stops waiting for a leader."""
         return float(self._SyncObj__raftElectionDeadline)
 
     @election_deadline.setter
@@ -283,19 +287,19 @@ class Consensus(SyncObj):  # type: ignore[misc]
 
     @property
     def next_step(self) -> float:
-        """When this member acts on its own: a leader sends heartbeats, others stand for election."""
+        """The monotonic time of the next timer: a leader's next heartbeat, or otherwise the election deadline."""
         if not self.is_leader:
             return self.election_deadline
         return float(self._SyncObj__newAppendEntriesTime) if self._progress else inf
 
     @property
     def transfer_pending(self) -> bool:
-        """The leader asked this member to hold an election at once."""
+        """Whether the leader has requested that this member start an election at once."""
         return bool(self._SyncObj__transferInProgress)
 
     @property
     def least_timeout(self) -> float:
-        """The least election timeout, in seconds."""
+        """The minimum election timeout, in seconds."""
         return float(self.conf.raftMinTimeout)
 
     @least_timeout.setter
@@ -305,16 +309,16 @@ class Consensus(SyncObj):  # type: ignore[misc]
         self.conf.leaderFallbackTimeout = 4 * value
 
     def election_timeout(self) -> float:
-        """A random election timeout, in seconds."""
+        """Return a random election timeout, in seconds."""
         return float(self._SyncObj__generateRaftTimeout())
 
     def heard_since(self, moment: float) -> set[str]:
-        """Leader only: which peers were heard of since ``moment``, and itself."""
+        """Return the addresses of this member and of the peers that responded after ``moment``. Leader only."""
         heard = {str(node.id) for node, at in self._SyncObj__lastResponseTime.items() if at > moment}
         return heard | {self._address}
 
     def commit_may_advance(self) -> bool:
-        """Leader only: a tick would find something to commit."""
+        """Return whether this member leads and a majority has stored an entry beyond the commit index."""
         if not self.is_leader:
             return False
         on_disk = sorted(
@@ -322,53 +326,53 @@ class Consensus(SyncObj):  # type: ignore[misc]
         )
         return bool(on_disk) and on_disk[(len(on_disk) - 1) // 2] > self.commit_index
 
-    # What happens to it
+    # Events and commands
 
     def deliver(self, peer: str, message: dict[str, Any]) -> None:
-        """Hand a filtered message to pysyncobj."""
+        """Pass a filtered message to pysyncobj."""
         self._outlet._onMessageReceived(self._node(peer), message)
         self._follow_members()
 
     def forget_members(self) -> None:
-        """Drop the founders that this log began with: it was admitted to an existing group."""
+        """Discard the log's founding configuration, because this node was admitted to an existing cluster."""
         self.log.forget_members()
         self._follow_members()
 
     def found(self, members: Members) -> None:
-        """Begin a group with these, in a log that knows of none."""
+        """Found a cluster with ``members``, in a log that has no configuration yet."""
         self.log.found(members)
         self._follow_members()
 
     def link_up(self, peer: str) -> None:
-        """A session with a member began."""
+        """Handle a new session with a member. A leader resumes replication to that member."""
         self._outlet._onNodeConnected(self._node(peer))
         if self.is_leader:
             self._resume(peer)
             self._send_entries(peer)
 
     def link_down(self, peer: str) -> None:
-        """A session ended, and what was under way in it is lost."""
+        """Handle the end of a session, whose messages in flight are lost."""
         self._outlet._onNodeDisconnected(self._node(peer))
 
     def heard(self, peer: str, moment: float) -> None:
-        """Leader only: record that a member was alive at ``moment``."""
+        """Record that ``peer`` was alive at ``moment``. Leader only."""
         heard, node = self._SyncObj__lastResponseTime, self._node(peer)
         if node in heard:
             heard[node] = max(heard[node], moment)
 
     def extend_leadership(self, seconds: float) -> None:
-        """Do not step down for want of a quorum before ``seconds`` have passed."""
+        """Keep this leader from stepping down for lack of a quorum during the next ``seconds``."""
         moment = clock.now() - self.conf.leaderFallbackTimeout + seconds
         heard = self._SyncObj__lastResponseTime
         for node in heard:
             heard[node] = max(heard[node], moment)
 
     def lose_leader(self) -> None:
-        """Stop believing in the present leader, if any."""
+        """Forget the current leader, if any."""
         self._SyncObj__raftLeader = None
 
     def adopt_term(self, term: int) -> None:
-        """A peer knows a higher term: follow (Raft paper figure 2, all servers)."""
+        """Become a follower in a higher term that a peer has reported (Raft paper figure 2, all servers)."""
         assert term > self.term
         self._SyncObj__setCurrentTerm(term, None)
         self._SyncObj__setState(FOLLOWER)
@@ -376,22 +380,26 @@ class Consensus(SyncObj):  # type: ignore[misc]
         self.election_deadline = clock.now() + self.election_timeout()
 
     def append(self, payload: bytes) -> tuple[int, int] | None:
-        """Leader only: append a command and send it, before it is on the own disk; (index, term)."""
+        """Append an application entry and return its (index, term); return None if this member does not lead.
+
+        The entry is sent to the followers before this member's log is synced.
+        """
         if not self.is_leader:
             return None
         return self._append(REGULAR + payload)
 
     def append_members(self, members: Members) -> tuple[int, int] | None:
-        """Leader only: append another configuration, which is in force at once; (index, term).
+        """Append a configuration and return the entry's (index, term); return None if this member does not lead.
 
-        The caller has made sure that the one before is committed, and an entry of this term, too (audit M1, M3).
+        The configuration takes effect at once. The caller must ensure that the previous configuration and an entry of
+        the current term are committed (audit M1, M3).
         """
         if not self.is_leader:
             return None
         return self._append(CONFIGURATION + members.encode())
 
     def append_motion(self, step: Step, subject: int, payload: bytes) -> None:
-        """Leader only: append a motion about the entry ``subject``."""
+        """Append a motion about the entry ``subject``, if this member leads."""
         if self.is_leader:
             self._append(encode_motion(step, subject, payload))
 
@@ -404,7 +412,10 @@ class Consensus(SyncObj):  # type: ignore[misc]
         return index, term
 
     def awaited_by(self, peer: str) -> None:
-        """Leader only: somebody on this peer waits for the log up to its present end, so none of it may linger."""
+        """Send the log's current entries and their commit to ``peer`` without delay, as a caller waits there.
+
+        Only a leader sends anything.
+        """
         progress = self._progress.get(peer)
         if progress is not None:
             progress.awaited = self.log.last_index
@@ -412,9 +423,9 @@ class Consensus(SyncObj):  # type: ignore[misc]
             self.announce()
 
     def announce(self) -> float:
-        """Send the followers the entries and the commit index that are due. Returns in how many seconds more is.
+        """Send the followers the entries and the commit index that are due. Return the seconds until more is due.
 
-        No heartbeat: a message without entries wants no answer, and the time of the next heartbeat stays.
+        The messages are not heartbeats: one without entries requests no reply, and the heartbeat timer is unchanged.
         """
         if self._SyncObj__raftState != LEADER:
             return inf
@@ -430,20 +441,20 @@ class Consensus(SyncObj):  # type: ignore[misc]
         return soonest
 
     def replied(self, peer: str, message: dict[str, Any]) -> None:
-        """After pysyncobj handled a next_node_idx: keep what it forgets about what is under way."""
+        """Update the peer's flow control and send further entries, after pysyncobj has handled a next_node_idx."""
         if not self.is_leader:
             return
         node, progress, next_index = self._node(peer), self._progress[peer], self._SyncObj__raftNextIndex
         if message["reset"]:
             progress.restart()
-            known, progress.behind = progress.behind, 1 < self.log.first_index >= next_index[node]
-            # The beginning of the log is tried once, and then with each heartbeat.
-            if not (known and progress.behind):
+            was_behind, progress.behind = progress.behind, 1 < self.log.first_index >= next_index[node]
+            # A peer that is behind is offered the start of the log once, and afterwards only with each heartbeat.
+            if not (was_behind and progress.behind):
                 self._send_entries(peer)
         elif message["success"]:
             progress.behind = False
             progress.acknowledged(message["next_node_idx"] - 1)
-            # It takes an acknowledgement for the end of what was sent, and would send the rest again.
+            # pysyncobj assumes that an acknowledgement covers all sent entries, and would resend the rest.
             if progress.in_flight:
                 next_index[node] = max(next_index[node], progress.in_flight[-1][0] + 1)
             if message["next_node_idx"] - 1 > self._SyncObj__raftCommitIndex:
@@ -453,11 +464,11 @@ class Consensus(SyncObj):  # type: ignore[misc]
                 self._send_entries(peer)
 
     def begin_install(self, index: int, term: int, members: Members, *, least: int) -> bool:
-        """The state machine is about to take the state after entry ``index`` of ``term`` from a member; False when
-        that is before ``least``. ``members`` is the configuration there.
+        """Record in the log that a snapshot ending at ``index`` and ``term`` is about to be installed.
 
-        Durable after the next sync of the log, before which the file must not be touched. Nothing may be handed over
-        until :meth:`installed`.
+        Return False, and record nothing, if ``index`` is below ``least`` or this member leads. ``members`` is the
+        configuration at ``index``. The database file must not be touched before the next sync of the log makes the
+        record durable. No entry may be delivered until :meth:`installed`.
         """
         if index < least or self.is_leader:
             return False
@@ -466,7 +477,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         return True
 
     def installed(self, index: int, term: int) -> None:
-        """Continue the log behind this entry: the state after it is on the state machine's disk (audit R4, R6)."""
+        """Continue the log after a snapshot that is now on the state machine's disk (audit R4, R6)."""
         log = self.log
         held = log.term_at(index)
         if held != term:
@@ -484,10 +495,11 @@ class Consensus(SyncObj):  # type: ignore[misc]
         self._follow_members()
 
     def _follow_members(self) -> None:
-        """Ask, send to and count the members of the log's newest configuration, from the moment it is written.
+        """Make elections, replication and quorums use the log's newest configuration, committed or not.
 
-        pysyncobj always counts itself as a voter. If this member is not one (it is being removed) and the number of
-        other voters is even, add a phantom voter that never answers: pysyncobj's majority then equals the real one.
+        pysyncobj always counts the local member as a voter. If this member is not one (during its removal) and the
+        number of other voters is even, add a phantom voter that never answers: pysyncobj's majority then equals the
+        real one.
         """
         before, members = self.members, self.log.members
         if members is before:
@@ -506,7 +518,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         for address, member in others.items():
             known_as = before.get(address)
             if address not in self._progress or (known_as and known_as.id and known_as.id != member.id):
-                # What one disk had says nothing of another.
+                # The member is new or has a new disk, so any earlier progress is void.
                 node = self._node(address)
                 self._progress[address] = Progress()
                 next_index[node], match[node] = self.last_index + 1, 0
@@ -519,13 +531,16 @@ class Consensus(SyncObj):  # type: ignore[misc]
         self._SyncObj__otherNodes = voters
 
     def resign(self) -> None:
-        """Leader only: follow whoever is elected next."""
+        """Step down from leader to follower, and wait for the next election."""
         self._SyncObj__setState(FOLLOWER)
         self._SyncObj__raftLeader = None
         self.election_deadline = clock.now() + self.election_timeout()
 
     def transfer(self, peer: str | None = None) -> bool:
-        """Leader only: ask a peer, or the most caught-up one, to take over (Raft thesis section 3.10)."""
+        """Request that ``peer``, or the most up-to-date peer, take over leadership (Raft thesis section 3.10).
+
+        Return whether pysyncobj started the transfer. Leader only.
+        """
         outcome: list[int] = []
         node = None if peer is None else self._node(peer)
         self.transferLeadership(node, callback=lambda _, reason: outcome.append(reason))
@@ -534,7 +549,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
     # Overridden parts of pysyncobj
 
     def _SyncObj__connectedToAnyone(self) -> bool:  # noqa: N802, RUF100
-        """Asked only when the election deadline has passed: an election begins when the shell allows it."""
+        """Return whether an election may begin. pysyncobj calls this hook only after the election deadline."""
         return self.may_campaign
 
     def _SyncObj__onBecomeLeader(self) -> None:  # noqa: N802, RUF100
@@ -549,11 +564,11 @@ class Consensus(SyncObj):  # type: ignore[misc]
         heard.update((self._node(peer), now) for peer in self._progress)
         if _NOBODY in heard:
             heard[_NOBODY] = float("-inf")
-        # A group of one counts its commit index later in this same tick (audit R22).
+        # A cluster of one advances the commit index later in this same tick (audit R22).
         self.log.sync()
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802, RUF100
-        """Send heartbeats. In an idle group they come half as often, and only every other one wants an answer."""
+        """Send heartbeats. An idle cluster gets half as many, and only every second heartbeat requests a reply."""
         now = clock.now()
         idle = self._pace.idle(now) and all(map(self._is_current, self._progress))
         self._quiet_beat = idle and not self._quiet_beat
@@ -567,7 +582,10 @@ class Consensus(SyncObj):  # type: ignore[misc]
         return self.match(peer) == self.last_index and not self._progress[peer].probing
 
     def _resume(self, peer: str) -> None:
-        """Start again from what was on the peer's disk, which it has to confirm: people put old disks back."""
+        """Restart replication from the peer's match index, and require the peer to confirm that index.
+
+        An operator may have put an older disk back since the last session.
+        """
         self._progress[peer].restart()
         node = self._node(peer)
         if self.match(peer):
@@ -575,16 +593,16 @@ class Consensus(SyncObj):  # type: ignore[misc]
             self._SyncObj__raftMatchIndex[node] = 0
 
     def _send_entries(self, peer: str, *, quiet: bool = False) -> None:
-        """One append_entries at least, a heartbeat if there is nothing else; more while the window is open.
+        """Send append_entries to ``peer`` while the window is open, or one heartbeat if no entry can be sent.
 
-        ``quiet``: without entries it is to tell the commit index alone, and wants no answer.
+        With ``quiet``, a message without entries carries only the commit index and requests no reply.
         """
         node, progress = self._node(peer), self._progress[peer]
         if node not in self._SyncObj__connectedNodes or (quiet and progress.behind):
             return
         progress.sent_commit, progress.sent_at = self._SyncObj__raftCommitIndex, clock.now()
         while True:
-            # The log begins with an entry that is committed, so there is always an entry before.
+            # The log's first entry is committed and never sent, so a previous entry always exists.
             start = max(self._SyncObj__raftNextIndex[node], self.log.first_index + 1)
             wanted = progress.open and not progress.behind
             entries = self.log.batch(start, BATCH_BYTES, BATCH_ENTRIES) if wanted else []
@@ -611,13 +629,16 @@ class Consensus(SyncObj):  # type: ignore[misc]
                 return
 
     def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802, RUF100
-        """Hand over what is committed. False: the followers hear of it from :meth:`announce`, not within the tick."""
+        """Deliver committed entries to ``on_commit``.
+
+        Return False, so that :meth:`announce` notifies the followers instead of pysyncobj's tick.
+        """
         applied = self._SyncObj__raftLastApplied
         for index in range(applied + 1, min(self._SyncObj__raftCommitIndex, applied + APPLY_PER_TICK) + 1):
             if self.apply_fault is not None or not self._room():
                 break
             command, _, term = self.log.entry(index)
-            # First, so that nothing is handed over twice, whatever happens (audit A2).
+            # Advance first, so that no failure can cause a second delivery of the entry (audit A2).
             self._SyncObj__raftLastApplied = index
             self._SyncObj__doApplyCommand(index, term, command)
         return False
@@ -630,7 +651,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
             logger.exception("entry %d could not be handed over; no more are", index)
 
     def _SyncObj__tryLogCompaction(self) -> None:  # noqa: N802, RUF100
-        """Nothing: no compaction, no fork (audit S-2, S-3)."""
+        """Do nothing, so that pysyncobj neither compacts the log nor forks (audit S-2, S-3)."""
 
     def _checkCommandsToApply(self) -> None:  # noqa: N802, RUF100
         """Do nothing: there is no command queue (audit A8)."""

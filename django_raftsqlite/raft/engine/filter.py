@@ -1,12 +1,12 @@
-"""Which Raft messages may reach pysyncobj, and in which form; which may leave, and with which stamps.
+"""Validation and correction of the Raft messages that go to and come from pysyncobj.
 
-pysyncobj's handlers trust their input, and its replies do not say which question they answer. This filter makes both
-safe (Raft paper section 5.3, thesis 9.6). It is pure: it looks at the member's state and decides.
+pysyncobj's handlers trust any input, and the library's replies do not identify the request being answered. The filter
+makes both safe (Raft paper section 5.3, thesis 9.6). The filter does no I/O, and only reads the member's state.
 
-Every message except ``higher_term``, ``timeout_now`` and those about membership is either a question with a ``seq``,
-unique in the life of its sender, or an answer with the ``re`` of its question. Answers carry the term of their
-sender, except ``pong``, which only measures distance. A ``quiet`` append_entries carries only the commit index; only
-a member whose log does not match answers it.
+Except for ``higher_term``, ``timeout_now`` and the membership messages, every message is a request or a reply. A
+request has a ``seq`` that is unique in the sender's lifetime, and a reply repeats that number as ``re``. Replies
+carry the sender's term, except ``pong``, which only measures the round trip. A ``quiet`` append_entries carries only
+the commit index, and is answered only by a member whose log does not match.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ _INT64 = 2**63
 
 
 class ProtocolViolation(Exception):
-    """A peer sent what no correct peer sends; its connection is to be closed, and nothing else happens."""
+    """A peer sent a message that no correct peer sends. The only consequence is that the connection is closed."""
 
 
 class MemberState(Protocol):
-    """The state that the filter looks at; all of it belongs to the member that filters."""
+    """The local member's state, as far as the filter reads it."""
 
     @property
     def term(self) -> int: ...
@@ -35,29 +35,29 @@ class MemberState(Protocol):
     def is_leader(self) -> bool: ...
     @property
     def leader(self) -> str | None:
-        """The leader of the present term, if known."""
+        """The leader of the current term, if known."""
 
     @property
     def commit_index(self) -> int: ...
     @property
     def first_index(self) -> int:
-        """Where the log begins; what was before it is applied, and on the disk as such."""
+        """The index of the log's first entry. All earlier entries are durably applied to the state machine."""
 
     @property
     def last_index(self) -> int: ...
     @property
     def seq(self) -> int:
-        """The seq of the newest question sent to anybody."""
+        """The sequence number of the newest request sent to any peer."""
 
     @property
     def leader_alive(self) -> bool:
-        """A leader was heard of less than the least election timeout ago (for the leader itself: a quorum was)."""
+        """Whether the leader (on a leader: a quorum) was heard within the minimum election timeout."""
 
     def term_at(self, index: int) -> int | None:
-        """The term of a log entry, None when the log does not hold it."""
+        """Return the term of the entry at ``index``, or None if the log lacks the entry."""
 
     def match(self, peer: str) -> int:
-        """Leader only: the last index known to be on the peer's disk."""
+        """Return the last index known to be on the peer's disk. Leader only."""
 
 
 def _is_int(value: object) -> bool:
@@ -127,17 +127,17 @@ _FIELDS: Mapping[str, Mapping[str, _Check]] = {
 ANSWERS = frozenset(kind for kind, fields in _FIELDS.items() if "re" in fields)
 QUESTIONS = frozenset(kind for kind, fields in _FIELDS.items() if "seq" in fields)
 ADMISSION = frozenset({"join", "join_reply", "not_member"})
-"""About who is a member; all that is said to, or taken from, a node that may be of another group."""
+"""The message types about membership: the only ones exchanged with a node that may belong to another cluster."""
 PROMISES = frozenset({"next_node_idx", "request_vote", "response_vote"})
-"""What may leave only when all that the member has written so far is on its disk (audit R10)."""
+"""The message types that may be sent only after all of the member's log writes are on disk (audit R10)."""
 
 
 def validated(message: Mapping[str, Any]) -> Message:
-    """A copy of a message from the wire, with entries as tuples.
+    """Return a validated copy of a received message, with the entries as tuples.
 
-    Raises ProtocolViolation unless its type is known and its fields are exactly those of its type, of the right
-    types and sizes. So ``serialized``, ``transmission``, ``apply_command`` and whatever else pysyncobj would act
-    upon does not get in (audit R1, R17, A6, T2).
+    Raises ProtocolViolation unless the type is known and the message has exactly that type's fields, with the right
+    types and sizes. This keeps out ``serialized``, ``transmission``, ``apply_command`` and all other input that
+    pysyncobj would act on (audit R1, R17, A6, T2).
     """
     kind = message.get("type")
     fields = _FIELDS.get(kind) if isinstance(kind, str) else None
@@ -155,7 +155,7 @@ def validated(message: Mapping[str, Any]) -> Message:
 
 
 def _entries(message: Mapping[str, Any]) -> list[tuple[bytes, int, int]]:
-    """The entries of an append_entries, checked to be one piece of one possible log."""
+    """Return the entries of an append_entries. Raises ProtocolViolation unless they form a valid stretch of a log."""
     result: list[tuple[bytes, int, int]] = []
     index, term = message["prevLogIdx"], message["prevLogTerm"]
     if index < 1 or term > message["term"]:
@@ -178,9 +178,10 @@ def _entries(message: Mapping[str, Any]) -> list[tuple[bytes, int, int]]:
 
 
 class Filter:
-    """The rules for what comes in, one member's; they hold for validated messages of the peer's present session.
+    """One member's rules for messages to and from pysyncobj.
 
-    It remembers who voted in this term, and per peer the newest question its last reset answered.
+    Incoming messages must already be validated, and belong to the peer's current session. The filter remembers which
+    peers voted in this term and, for each peer, the newest request that had been sent at the peer's last reset.
     """
 
     def __init__(self) -> None:
@@ -189,14 +190,14 @@ class Filter:
         self._reset_floor: dict[str, int] = {}
 
     def incoming(self, peer: str, message: Message, state: MemberState) -> Message | None:
-        """The message as pysyncobj may see it, or None if it must not. Raises ProtocolViolation."""
+        """Return the message in a form that is safe for pysyncobj, or None to drop it. Raises ProtocolViolation."""
         match message["type"]:
             case "append_entries":
                 return self._append_entries(peer, message, state)
             case "next_node_idx":
                 return self._next_node_idx(peer, message, state)
             case "request_vote":
-                # Leader stickiness (Raft thesis 4.2.3; audit R14), unless the leader itself wants the election.
+                # Leader stickiness (Raft thesis 4.2.3; audit R14), unless the leader requested the election.
                 return None if state.leader_alive and not message["transfer"] else message
             case "response_vote":
                 return self._response_vote(peer, message, state)
@@ -209,29 +210,29 @@ class Filter:
         if message["term"] == state.term and (state.is_leader or state.leader not in (None, peer)):
             raise ProtocolViolation(f"append_entries: a second leader in term {state.term}")
         message = _without_what_is_held(message, state)
-        # What is committed here is what was verified here (audit R3).
+        # Commit only entries that this message has verified against the leader's log (audit R3).
         verified = message["prevLogIdx"] + len(message["entries"])
         message["commit_index"] = min(message["commit_index"], verified)
         return message
 
     def _next_node_idx(self, peer: str, message: Message, state: MemberState) -> Message | None:
         if not state.is_leader or message["term"] != state.term:
-            return None  # It answers an earlier leadership (audit R7).
+            return None  # The reply belongs to an earlier leadership (audit R7).
         if message["success"] and message["next_node_idx"] - 1 > state.last_index:
             raise ProtocolViolation(f"next_node_idx: acknowledges entry {message['next_node_idx'] - 1}, never sent")
         if message["reset"]:
             if message["re"] <= self._reset_floor.get(peer, 0):
-                message["reset"] = False  # It answers what was sent before an earlier reset was heeded.
+                message["reset"] = False  # The reply answers a request sent before the previous reset.
             else:
                 self._reset_floor[peer] = state.seq
-        # Never back behind what is on the peer's disk (audit R8), nor beyond the own log (audit R9).
+        # Keep the index above the entries on the peer's disk (audit R8), and within this log (audit R9).
         message["next_node_idx"] = max(
             min(message["next_node_idx"], state.last_index + 1), state.match(peer) + 1 if message["reset"] else 1
         )
         return message
 
     def _response_vote(self, peer: str, message: Message, state: MemberState) -> Message | None:
-        """One vote per peer and term (audit R12)."""
+        """Return the message if it is the peer's first vote in the current term, or else None (audit R12)."""
         if message["term"] != state.term:
             return None
         if self._voters_term != state.term:
@@ -242,13 +243,16 @@ class Filter:
         return message
 
     def outgoing(self, message: Message, state: MemberState, *, transfer: bool) -> Message:
-        """Stamp a message of pysyncobj's. ``transfer``: the leader asked for the election being held."""
+        """Add this package's fields to an outgoing message from pysyncobj, and return the message.
+
+        ``transfer`` means that the leader requested the current election.
+        """
         match message["type"]:
             case "next_node_idx":
                 message["term"] = state.term
                 if message["reset"] and message["next_node_idx"] <= state.last_index:
-                    # A conflict is above the commit index, so there the logs agree: one step instead of one
-                    # index per round trip.
+                    # The logs agree up to the commit index. Go back there in one step, instead of one index per round
+                    # trip.
                     message["next_node_idx"] = min(message["next_node_idx"], state.commit_index + 1)
             case "request_vote":
                 message["transfer"] = transfer
@@ -260,11 +264,11 @@ class Filter:
 
 
 def _without_what_is_held(message: Message, state: MemberState) -> Message:
-    """Move an append_entries forward over entries this log already holds.
+    """Return an append_entries without the leading entries that this log already holds.
 
-    If the entry before matches, equal index and term mean an equal entry and equal logs up to it (Log Matching,
-    Raft paper section 5.3); and all up to the commit index is in the log of whoever leads (Leader Completeness).
-    pysyncobj calls an overlap a truncation (audit R2).
+    pysyncobj would treat such an overlap as a reason to truncate (audit R2). Skipping is safe: if the previous entry
+    matches, equal index and term mean equal logs up to that entry (Log Matching, Raft paper section 5.3), and every
+    leader's log has all entries up to the commit index (Leader Completeness).
     """
     _without_what_was_compacted(message, state)
     prev, entries = message["prevLogIdx"], message["entries"]
@@ -285,10 +289,10 @@ def _without_what_is_held(message: Message, state: MemberState) -> Message:
 
 
 def _without_what_was_compacted(message: Message, state: MemberState) -> None:
-    """Move an append_entries that begins before this log does to its beginning, or behind what is committed.
+    """Advance an append_entries that starts before this log to the log's first entry, or else to the commit index.
 
-    What was compacted is committed, so it is in the log of whoever leads (Leader Completeness) and need not be
-    compared.
+    Compacted entries are committed, so every leader has the same ones (Leader Completeness), and no comparison is
+    needed.
     """
     first, prev, entries = state.first_index, message["prevLogIdx"], message["entries"]
     if prev >= first:

@@ -1,4 +1,4 @@
-"""Outgoing messages: numbered, stamped, and held back while they promise what is not on the disk yet."""
+"""The outbox, which numbers outgoing Raft messages and holds back promises until the log is synced."""
 
 from __future__ import annotations
 
@@ -11,14 +11,15 @@ from .peers import Peers
 
 
 class Outbox:
-    """The one way out for messages of Raft's.
+    """The single exit for all of a member's Raft messages.
 
-    Nothing that promises durability leaves before the log is synced: replies, votes and requests for votes are held
-    until the next :meth:`settle` (audit R10), and dropped with their session. Entries of a leader leave at once, so
-    that all disks write at the same time. Questions are numbered by ``seq``, and asked of recognised peers alone.
+    No message that promises durability is sent before the log is synced: acknowledgements, votes and vote requests
+    are held until the next :meth:`settle` (audit R10), and dropped if the session ends. A leader's entries are sent
+    at once, so that all disks write in parallel. Requests are numbered by ``seq``, and sent only to recognised peers.
 
-    While a question is handled, ``answering`` is its number, and ``quiet`` says that it wants no answer unless the
-    logs differ. ``transfer_term`` is the term of the election that the leader has asked this member to hold.
+    While an incoming request is handled, ``answering`` is the request's number, and ``quiet`` means that a reply is
+    needed only if the logs differ. ``transfer_term`` is the term of the election that the leader requested from this
+    member.
     """
 
     def __init__(
@@ -41,11 +42,13 @@ class Outbox:
         self.transfer_term: int | None = None
 
     def send(self, peer: str, message: Message) -> bool:
-        """Stamp a message and send it, or hold it if it promises what is not on the disk; whether a session took
-        it."""
+        """Number and send a message, or hold a promise until the log is synced.
+
+        Return False if the message could be neither sent nor held for the peer.
+        """
         kind = message["type"]
         if self.quiet and kind == "next_node_idx" and message["success"]:
-            return True  # It would tell the leader what it knows.
+            return True  # The reply would give the leader no new information.
         if kind in ("next_node_idx", "request_vote", "response_vote", "timeout_now"):
             transfer = self.transfer_term == message.get("term")
             message = self._filter.outgoing(message, self._state, transfer=transfer)
@@ -66,7 +69,7 @@ class Outbox:
         return self._transmit(peer, message)
 
     def settle(self) -> None:
-        """One fsync, then the messages that promise what it made durable."""
+        """Sync the log if necessary, and then send the messages that were held for the sync."""
         if self._log.dirty:
             self._log.sync()
         if self._held:
@@ -77,9 +80,9 @@ class Outbox:
                     self._transmit(peer, message)
 
     def disconnected(self, peer: str) -> None:
-        """Drop what a peer was to be sent: its session is over."""
+        """Drop the messages held for a peer whose session has ended."""
         self._held = [item for item in self._held if item[0] != peer]
 
     def clear(self) -> None:
-        """Nothing that was held is sent any more."""
+        """Drop all held messages."""
         self._held.clear()

@@ -1,4 +1,4 @@
-"""Who has a session with this member, and which of them count as members. Pure."""
+"""The record of which peers have a session with this member, and which count as members. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -8,22 +8,22 @@ from ..members import Members
 
 
 class Peers:
-    """The sessions of one member.
+    """The state of one member's sessions with peers.
 
     ``sessions``
-        The number of the first question that may be asked in each. Numbers only grow, so an answer to a lower one
-        belongs to an earlier session (audit T1).
+        For each connected peer, the first request number of the session. Numbers only grow, so a reply to a lower
+        number belongs to an earlier session (audit T1).
     ``strangers``
-        Those that are not known to be of this group.
+        The connected peers that are not known to belong to this cluster.
     ``recognised``
-        Members that still have the disk they were admitted with, as of the latest :meth:`review`. Only their answers
-        count (Raft thesis section 4.1): a voter with an empty disk would elect a leader that lacks committed entries.
-        Questions are accepted in any session, since an election or an entry may come from a member that this one has
-        not heard of yet.
+        The members that still have the disk they were admitted with, as of the latest :meth:`review`. Only replies
+        from such members count (Raft thesis section 4.1): a voter with an empty disk would elect a leader that lacks
+        committed entries. Requests are accepted in any session, since an election or an entry may come from a member
+        that is not yet in this member's configuration.
     ``answered``
-        The number of the question that each answered last, in its present session.
+        For each peer, the number of the last request answered in the current session.
     ``refusals``
-        Why there is no session with others.
+        For each peer whose session was refused, the reason.
     """
 
     def __init__(self, address: str) -> None:
@@ -36,7 +36,7 @@ class Peers:
         self._ids: dict[str, bytes] = {}
 
     def begin(self, peer: str, member_id: bytes, *, first_seq: int, same_group: bool) -> None:
-        """Begin a session with a peer that has no other; ``member_id`` is its log's id."""
+        """Record a new session with a peer that has no other session. ``member_id`` is the id of the peer's log."""
         self.sessions[peer] = first_seq
         self.refusals.pop(peer, None)
         self._ids[peer] = member_id
@@ -44,7 +44,7 @@ class Peers:
             self.strangers.add(peer)
 
     def end(self, peer: str) -> bool:
-        """Its session is over; whether there was one."""
+        """Forget the session with ``peer``, and return whether there was one."""
         if self.sessions.pop(peer, None) is None:
             return False
         self._ids.pop(peer, None)
@@ -53,12 +53,15 @@ class Peers:
         return True
 
     def clear(self) -> None:
-        """All sessions are over."""
+        """Forget all sessions."""
         self.sessions.clear()
         self.recognised = frozenset()
 
     def review(self, members: Members, *, waiting: bool) -> tuple[frozenset[str], frozenset[str]]:
-        """Determine again which peers are recognised. ``waiting``: this node is not a member itself yet."""
+        """Recompute the recognised peers, and return two sets: the peers that lost recognition and that gained it.
+
+        ``waiting`` means that this node is not a member yet, and so recognises no peer.
+        """
         known = frozenset(
             peer
             for peer in self.sessions
@@ -71,10 +74,10 @@ class Peers:
         return before - known, known - before
 
     def id_of(self, peer: str) -> bytes:
-        """The id that the log of a peer with a session was made with."""
+        """Return the member id of a connected peer."""
         return self._ids[peer]
 
     @property
     def bindable(self) -> Mapping[str, bytes]:
-        """The ids of those of this group, whether they are recognised or not."""
+        """The member ids of this cluster's connected peers, recognised or not, keyed by address."""
         return {peer: self._ids[peer] for peer in self.sessions if peer not in self.strangers}

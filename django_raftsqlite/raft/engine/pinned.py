@@ -1,4 +1,4 @@
-"""The pysyncobj that this package works with, and what stands in for those of its parts that are not used."""
+"""The check for the pinned version of pysyncobj, and stand-ins for the library's unused parts."""
 
 from __future__ import annotations
 
@@ -31,7 +31,10 @@ check_library(VERSION, Path(library.__file__).read_bytes())
 
 
 class Outlet(Transport):  # type: ignore[misc]
-    """Where pysyncobj puts its messages. Always ready (audit R23): it has no socket that could fail to bind."""
+    """A pysyncobj transport that passes messages to the Outbox.
+
+    The transport is always ready, because there is no socket that could fail to bind (audit R23).
+    """
 
     def __init__(self, outbox: Outbox) -> None:
         super().__init__(None, None, None)
@@ -51,7 +54,10 @@ class Outlet(Transport):  # type: ignore[misc]
 
 
 class MemberNode(Node):  # type: ignore[misc]
-    """One object per member, so that identity is equality: the tables of pysyncobj are asked many times per entry."""
+    """A pysyncobj node that compares by identity, to speed up the many dictionary lookups for each entry.
+
+    There must be only one instance for each member.
+    """
 
     __eq__ = object.__eq__
     __ne__ = object.__ne__
@@ -59,7 +65,7 @@ class MemberNode(Node):  # type: ignore[misc]
 
 
 class NoPoller:
-    """pysyncobj polls its own sockets at the end of each tick; it has none."""
+    """A stand-in for the poller that pysyncobj calls at the end of each tick."""
 
     def poll(self, timeout: float) -> None:
-        """Nothing comes this way."""
+        """Do nothing: pysyncobj has no sockets here."""

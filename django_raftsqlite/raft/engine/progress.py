@@ -1,4 +1,4 @@
-"""What a leader has sent to each follower and not heard back about, and what may wait before it is sent."""
+"""A leader's flow control: the unacknowledged entries of each follower, and the delay of non-urgent messages."""
 
 from __future__ import annotations
 
@@ -7,21 +7,21 @@ from collections.abc import Iterable
 from math import inf
 
 BATCH_BYTES = 1024 * 1024
-"""What one append_entries carries at most, so that a heartbeat never queues behind much."""
+"""The size limit for the entries of one append_entries, so that a heartbeat never queues behind much data."""
 BATCH_ENTRIES = 4096
 WINDOW_BYTES = 4 * BATCH_BYTES
-"""What is under way to one peer and not acknowledged at most."""
+"""The number of unacknowledged bytes at which a leader stops sending entries to a peer."""
 IDLE_AFTER_SECONDS = 1.0
-"""Seconds without a new entry after which a group is idle."""
+"""The time without a new entry after which a cluster counts as idle."""
 
 
 class Progress:
-    """The window of one peer; leader only.
+    """A leader's send window for one peer.
 
-    ``in_flight`` has last index and size of each batch that is not acknowledged. ``probing``: it is not known where
-    the peer's log ends, so one batch at a time is risked. ``behind``: it said that it lacks entries which this log no
-    longer holds. ``told`` is the commit index in the latest message, which left at ``sent_at``. Somebody on the peer
-    waits for the entries up to ``awaited``.
+    ``in_flight`` has the last index and the size of each unacknowledged message. ``probing`` means that the end of
+    the peer's log is unknown, so only one message with entries is sent at a time. ``behind`` means that the peer
+    lacks entries which this log no longer holds. ``sent_commit`` is the commit index in the latest message, which was
+    sent at ``sent_at``. A caller on the peer waits for the entries up to ``awaited``.
     """
 
     __slots__ = ("awaited", "behind", "in_flight", "in_flight_bytes", "probing", "sent_at", "sent_commit")
@@ -33,37 +33,37 @@ class Progress:
         self.restart()
 
     def restart(self) -> None:
-        """Nothing is known to be under way, nor where the peer's log ends."""
+        """Forget the messages in flight, and start probing for the end of the peer's log."""
         self.in_flight: deque[tuple[int, int]] = deque()
         self.in_flight_bytes = 0
         self.probing = True
 
     def sent(self, last: int, size: int) -> None:
-        """A batch that ends with entry ``last`` left."""
+        """Record that ``size`` bytes of entries, up to index ``last``, were sent in one message."""
         self.in_flight.append((last, size))
         self.in_flight_bytes += size
 
     def acknowledged(self, index: int) -> None:
-        """Entries up to ``index`` are on the peer's disk."""
+        """Record that the entries up to ``index`` are on the peer's disk."""
         self.probing = False
         while self.in_flight and self.in_flight[0][0] <= index:
             self.in_flight_bytes -= self.in_flight.popleft()[1]
 
     @property
     def open(self) -> bool:
-        """Another batch may leave."""
+        """Whether the window allows another message with entries."""
         if self.probing:
             return not self.in_flight
         return self.in_flight_bytes < WINDOW_BYTES
 
 
 class Pace:
-    """Lets what nobody waits for collect while entries follow each other closely; leader only.
+    """A leader's policy for delaying and combining non-urgent messages during a burst of writes.
 
-    Each message wakes a process, and each one with entries costs an fsync. In a burst, entries go at once only to
-    the voters that make a majority (``needed``) and to peers that wait for them. Other peers get them every
-    ``linger`` seconds, and the commit index travels with the next entry. If a needed voter is slow, another one's
-    answer commits the entry, and that one takes its place. Safety does not depend on any of this.
+    Each message wakes a process, and each message with entries costs an fsync. In a burst, entries go at once only to
+    the voters that make a majority (``needed``) and to peers on which a caller waits. Other peers get entries every
+    ``linger`` seconds, and the commit index travels with the next entry. If a needed voter is slow, another voter's
+    reply commits the entry, and that voter becomes needed instead. Safety does not depend on this policy.
     """
 
     def __init__(self, linger: float) -> None:
@@ -75,27 +75,30 @@ class Pace:
         self.needed: list[str] = []
 
     def follow(self, others: Iterable[str], enough: int) -> None:
-        """These are the other voters, of which ``enough`` must have an entry."""
+        """Set the other voters, of which ``enough`` must store an entry to complete a majority."""
         self._voters, self._enough = sorted(others), enough
         self.needed = self._voters[:enough]
 
     def prefer(self, peer: str) -> None:
-        """Count on this peer for the next entries, if it votes."""
+        """Make ``peer``, if a voter, the first of the voters that receive entries at once."""
         if peer in self._voters and peer != self._voters[0]:
             self._voters.remove(peer)
             self._voters.insert(0, peer)
             self.needed = self._voters[: self._enough]
 
     def appended(self, now: float) -> None:
-        """The log has grown."""
+        """Record that an entry was appended, and whether the entry is part of a burst."""
         self._burst, self._appended = now - self._appended < self._linger, now
 
     def idle(self, now: float) -> bool:
-        """Whether the log has not grown for a while."""
+        """Return whether no entry has been appended for IDLE_AFTER_SECONDS."""
         return now - self._appended > IDLE_AFTER_SECONDS
 
     def due(self, peer: str, progress: Progress, *, entries: bool) -> float:
-        """When a peer must be sent the ``entries`` that it lacks, or else the commit index."""
+        """Return the time at which the next message to ``peer`` is due; minus infinity means at once.
+
+        ``entries`` says whether the message would carry entries, or only the commit index.
+        """
         if not self._burst or progress.sent_commit < progress.awaited or (entries and peer in self.needed):
             return -inf
         return progress.sent_at + self._linger
