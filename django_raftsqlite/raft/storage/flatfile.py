@@ -1,4 +1,4 @@
-"""A small file of checksummed records, each made durable with one write and one sync. Knows no Raft."""
+"""A small file of checksummed records, each made durable with one write and one sync. The records are opaque."""
 
 from __future__ import annotations
 
@@ -12,26 +12,26 @@ from pathlib import Path
 from ...common import files
 
 SIZE = 256 * 1024
-"""Bytes of the file. It never grows, so a sync has no metadata to write."""
+"""The file's fixed size in bytes. The file never grows, so a sync has no metadata to write."""
 
 _HEADER = struct.Struct("<8sII")  # salt, length, checksum
 
 
 class SyncFailed(OSError):
-    """A record was written and its sync failed, for whatever reason. Nobody knows what the disk holds."""
+    """The sync after writing a record failed, so the content of the disk is unknown."""
 
 
 class FlatFile:
-    """Records that follow each other from the beginning of the file, in rounds. Used by one thread.
+    """A fixed-size file that is filled with records from the start, and then reused in a new round.
 
-    Each record carries the random ``salt`` of its round, so that leftovers of earlier rounds never count. Within a
-    round no byte is written twice. Like SQLite, this assumes that a power failure harms only the bytes that were
-    being written (https://sqlite.org/psow.html). It is a bare descriptor without a buffer or a lock, so a forked
-    child can do no harm. Methods raise OSError.
+    Each record carries the random ``salt`` of the current round, so that leftovers of earlier rounds are ignored.
+    Within a round no byte is written twice. Like SQLite, this class assumes that a power failure harms only the bytes
+    that were being written (https://sqlite.org/psow.html). The file is a bare descriptor without a buffer or a lock,
+    so a forked child can do no harm. Only one thread uses an instance. Methods raise OSError.
     """
 
     def __init__(self, path: Path, mode: int) -> None:
-        """Create an empty file, replacing any that is there."""
+        """Create a file without records, replacing any existing file."""
         path.unlink(missing_ok=True)
         self._descriptor = files.create(path, mode)
         self.rewind()
@@ -44,12 +44,15 @@ class FlatFile:
             raise
 
     def rewind(self) -> None:
-        """Begin a round. Before the next :meth:`append`, store the new salt and the old records durably elsewhere."""
+        """Begin a new round at the start of the file, with a new salt.
+
+        Before the next :meth:`append`, the caller must store the new salt and the old records durably elsewhere.
+        """
         self.salt = secrets.token_bytes(8)
         self._end = 0
 
     def append(self, body: bytes) -> bool:
-        """Make a record durable; False if there is no room for it."""
+        """Write and sync a record, and return True. Return False if the file has too little space left."""
         end = self._end + _HEADER.size + len(body)
         if end > SIZE:
             return False
@@ -74,25 +77,26 @@ class FlatFile:
 
 
 def records(path: Path, salt: bytes) -> list[bytes]:
-    """Read the records of a round, without a last one that is torn. Raises OSError, and ValueError for damage.
+    """Return the records of the round with this salt, omitting a torn last record.
 
-    A record is written only when the one before it is durable. So a bad record with another one behind it is damage.
+    A record is written only after the previous one is durable, so a bad record that is followed by another record
+    means damage. Raises ValueError for damage, and OSError.
     """
     data = path.read_bytes()
     if len(data) != SIZE:
         raise ValueError(f"it has {len(data)} bytes instead of {SIZE}")
-    found: list[bytes] = []
+    bodies: list[bytes] = []
     at = 0
     while (begin := at + _HEADER.size) <= SIZE:
-        its_salt, length, checksum = _HEADER.unpack_from(data, at)
+        record_salt, length, checksum = _HEADER.unpack_from(data, at)
         body = data[begin : begin + length]
-        if its_salt != salt or checksum != _checksum(salt, body):
+        if record_salt != salt or checksum != _checksum(salt, body):
             break
-        found.append(body)
+        bodies.append(body)
         at = begin + length
     if data.find(salt, at + 1) >= 0:
         raise ValueError(f"the record at byte {at} is damaged")
-    return found
+    return bodies
 
 
 def _checksum(salt: bytes, body: bytes) -> int:

@@ -1,4 +1,4 @@
-"""The Raft log on a SQLite file of its own: entries, term, vote, members, and where the log starts."""
+"""The Raft log, stored in a separate SQLite file: entries, term, vote, members, and the first index."""
 
 from __future__ import annotations
 
@@ -26,72 +26,76 @@ from .milestones import Milestones
 from .motions import STEPS, Motion, Step, decode_motion
 
 Entry = tuple[bytes, int, int]
-"""(command, index, term), in pysyncobj's order; the command is a type byte and the payload."""
+"""A log entry as (command, index, term), in pysyncobj's order. The command is a type byte and the payload."""
 
-_Row = tuple[int, int, int, bytes]  # of the table `entry`
+_Row = tuple[int, int, int, bytes]  # A row of the table `entry`.
 
 MAX_ENTRY = 8 * 1024 * 1024
-"""The largest payload of one entry, in bytes (audit R17: entries are never cut into pieces)."""
+"""The largest payload of one entry, in bytes (audit R17: entries are never split)."""
 
 CONFIGURATION = b"\x10"
-"""Type byte of an entry that says who the members are from it on; the others are pysyncobj's."""
+"""The type byte of an entry that holds a new configuration of the members."""
 
 FLAT_SINCE = 3
-"""The protocol from which no member can go back to a version that would overlook the flat file."""
+"""The first protocol version that allows the flat file: no member can then downgrade to a release that ignores it."""
 
 HEADROOM = 512 * 1024
-"""Bytes by which the log's -wal is kept longer than it has to be, so that the log outlasts a disk that the state
-machine fills for a moment."""
+"""The spare bytes kept at the end of the log's -wal, so that the log stays writable if the state machine briefly
+fills the disk.
+"""
 
 _CHECKPOINT_FRAMES = 1000  # SQLite's own default
 
 _APPLICATION_ID = 0x52665371
 _APPLICATION_ID_MOTIONS = 0x52665372
-"""That of a log that has held a motion. Older versions would take a motion for an empty entry, and refuse this."""
+"""The application id of a log that has held a motion.
+
+Older releases would mistake a motion for an empty entry; this id makes them refuse the log.
+"""
 _FORMAT = 2
 _FORMAT_FLAT = 3
-"""Format 2, continued in the flat file."""
+"""The format number of a format 2 log whose newest entries may be in the flat file."""
 _SALT = "flat_salt"
-"""Key of the salt of the flat file's records that continue the log."""
+"""The metadata key for the salt of the flat file's current records."""
 _BLOCK_ENTRIES = 64
 _BLOCK_BYTES = 1024 * 1024
 _TRUNCATE_ENTRIES = 512
 _TRUNCATE_BYTES = 1024 * 1024
-"""What :meth:`RaftLog.compact` drops at once, so that it keeps no heartbeat waiting."""
+"""The most bytes (roughly) that one :meth:`RaftLog.compact` call drops, so that no heartbeat is delayed."""
 _SCAN_ENTRIES = 20_000
 _PAGE_BYTES = 4096
 _FRAME_BYTES = _PAGE_BYTES + 24  # a page in the -wal
 _WAL_HEADER_BYTES = 32
-_ROW_BYTES = 16  # that an entry takes up besides its command
+_ROW_BYTES = 16  # The size of an entry's row without the command.
 _COMMITTED = "committed"
-"""Key of the index up to which entries were known to be committed; see :meth:`RaftLog.note_commit`."""
+"""The metadata key for the highest index known to be committed; see :meth:`RaftLog.note_commit`."""
 _MILESTONES = "milestones"
-"""Key of what is known of entries that may be cut; see :class:`Milestones`."""
+"""The metadata key for the log's :class:`Milestones`."""
 _ARRIVING = "arriving_milestones"
-"""Key of those that came with the copy of the database that is about to be installed."""
+"""The metadata key for the milestones that came with the database copy about to be installed."""
 _NOTHING: bytes = msgpack.packb([])
 _ADDRESSES = "addresses"
-"""Key of the addresses that people gave to members, by their ids."""
+"""The metadata key for the addresses that an operator assigned to members, keyed by member id."""
 _HEADER = struct.Struct("<qq")
 
 _SCHEMA = """
 CREATE TABLE entry (idx INTEGER PRIMARY KEY, term INTEGER NOT NULL, crc INTEGER NOT NULL, command BLOB NOT NULL);
 CREATE TABLE meta (key TEXT PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
 """
-# Format 2; what a log of format 1 lacks.
+# Format 2 adds this table to format 1.
 _MEMBERS = "CREATE TABLE members (idx INTEGER PRIMARY KEY, members BLOB NOT NULL)"
 _INSERT = "INSERT INTO entry VALUES (?, ?, ?, ?)"
 
 
 class LogFault(Exception):
-    """The log cannot be trusted or written any more; the member must stop promising anything.
+    """The log can no longer be trusted or written, so the member must stop acknowledging and voting.
 
-    ``str()`` of it is the reason, for the status and the operator.
+    The message gives the reason, for the status and the operator.
     """
 
 
 class StateMismatch(LogFault):
-    """The log is sound, but the state machine's file is not one that it led to."""
+    """The log is intact, but the state machine's file did not result from this log."""
 
 
 def _checksum(command: bytes, index: int, term: int) -> int:
@@ -103,9 +107,9 @@ Mark = tuple[int, int]
 
 
 class LogSlice(Sequence[Entry]):
-    """A range of the log that reads an entry when it is looked at (audit R20).
+    """A lazy view of a range of the log, which reads each entry on access (audit R20).
 
-    Valid until the log is next written.
+    The view is valid until the next write to the log.
     """
 
     __slots__ = ("_log", "_range")
@@ -133,26 +137,28 @@ class LogSlice(Sequence[Entry]):
 class RaftLog(Journal):  # type: ignore[misc]
     """Raft's persistent state (Raft paper, figure 2) behind pysyncobj's Journal interface.
 
-    Writes are buffered in an open SQLite transaction; :meth:`sync` commits it, which is one fsync of the WAL
-    (``synchronous=FULL``). Until then none of it may be promised to anybody. ``path`` is created with ``mode``
-    whatever the umask, and locked against other processes while it is open. Without ``durable`` nothing is fsynced.
+    Writes are buffered in an open SQLite transaction. :meth:`sync` commits the transaction with one fsync of the WAL
+    (``synchronous=FULL``); no write may be acknowledged before then. ``path`` is created with ``mode`` regardless of
+    the umask, and locked against other processes while open. Without ``durable`` nothing is fsynced.
 
-    After :meth:`use_flat_file`, a sync of nothing but new entries at the end writes them as one record of the flat
-    file instead. Any other sync is a commit, which takes these entries in and voids their records in one step. So
-    term, vote, members and conflicts never depend on two files. Opening and closing take the entries in, too.
+    After :meth:`use_flat_file`, a sync that covers only appended entries writes one record to the flat file instead.
+    Any other sync is a SQLite commit, which atomically stores the flat file's entries and invalidates the records. So
+    term, vote, members and conflicts never depend on two files. Opening and closing the log also move the flat file's
+    entries into SQLite.
 
     Invariants: indexes are contiguous from ``first_index`` to ``last_index``. The entry ``first_index`` is already
-    part of the state machine's state, or the first of all; only its term is used. An entry at or below the commit
-    index is never replaced. ``durable_index <= last_index``. The newest entries, at most ``tail_bytes`` and
-    ``tail_entries`` of them, are in memory; all others are read from the file and checked against their checksum.
+    part of the state machine's state, or is the very first entry; only that entry's term is used. An entry at or
+    below the commit index is never replaced. ``durable_index <= last_index``. The newest entries are cached in
+    memory, up to ``tail_bytes`` and ``tail_entries``; all others are read from the file and verified by checksum.
 
-    ``members`` is the newest configuration in the log, committed or not: it is in force from the moment it is
-    written, and as long as its entry exists (Raft thesis section 4.1). The one in force at ``first_index`` is stored
-    beside the entries. ``motions`` are those among the entries, committed or not; ``had_motions`` stays true when
-    they are gone. ``found_index`` is where the log ended when it was opened.
+    ``members`` is the newest configuration in the log, committed or not. A configuration is in force from the moment
+    its entry is written, for as long as the entry exists (Raft thesis section 4.1). The configuration in force at
+    ``first_index`` is stored beside the entries. ``motions`` lists the log's motions, committed or not;
+    ``had_motions`` stays true after the motions are truncated. ``found_index`` is the last index at the time when the
+    log was opened.
 
-    After one method has raised LogFault, all others raise it too. Used by one thread. ``synced`` gets the duration of
-    each fsync in seconds.
+    After one method has raised LogFault, all others raise LogFault too. Only one thread uses an instance. ``synced``
+    is called with the duration of each fsync in seconds.
     """
 
     def __init__(
@@ -181,8 +187,8 @@ class RaftLog(Journal):  # type: ignore[misc]
         self._flat: flatfile.FlatFile | None = None
         self._mode = mode
         self._must_commit = False
-        self._unstored: list[_Row] = []  # appended, and not handed to SQLite yet
-        self._unsynced: list[_Row] = []  # the next record
+        self._unstored: list[_Row] = []  # Appended rows not yet passed to SQLite.
+        self._unsynced: list[_Row] = []  # The rows of the next flat file record.
         _create(path, mode)
         try:
             self._connection: apsw.Connection | None = UnhookedConnection(str(path), flags=apsw.SQLITE_OPEN_READWRITE)
@@ -199,7 +205,8 @@ class RaftLog(Journal):  # type: ignore[misc]
 
     def _open(self, durable: bool) -> None:
         self._execute("PRAGMA fullfsync=ON")  # F_FULLFSYNC on macOS, also at checkpoints; no effect on Linux
-        # Exclusive before WAL: then the WAL's index lives in our memory, and no -shm file is made.
+        # With exclusive locking set before WAL, the WAL index stays in this process's memory and no -shm file is
+        # made.
         self._execute("PRAGMA locking_mode=EXCLUSIVE")
         self._execute("PRAGMA journal_mode=" + ("WAL" if durable else "MEMORY"))
         self._execute("PRAGMA synchronous=" + ("FULL" if durable else "OFF"))
@@ -225,13 +232,14 @@ class RaftLog(Journal):  # type: ignore[misc]
         elif (application, version) != (_APPLICATION_ID, _FORMAT):
             raise self._fail(f"{self.path} is not a Raft log of this version (found format {version})")
         before = dict(self._execute("SELECT key, value FROM meta WHERE key IN ('opened', ?)", (_MILESTONES,)))
-        # What a killed process wrote and did not sync is here, and would count as durable: this commit's fsync is
-        # for it, too.
+        # Unsynced writes of a killed process are visible here and would count as durable. This write forces a commit
+        # whose fsync makes them durable.
         self._opened = secrets.token_bytes(8)
         self._set("opened", self._opened)
-        # A version that knows nothing of them may have had the log open, and begun other terms.
-        by, known = msgpack.unpackb(before.get(_MILESTONES, b"\x92\xc0\x90"))
-        self.milestones = Milestones(known if by == before.get("opened") else ())
+        # Discard the milestones if a release without milestones has opened the log since, and may have begun new
+        # terms.
+        written_by, known = msgpack.unpackb(before.get(_MILESTONES, b"\x92\xc0\x90"))
+        self.milestones = Milestones(known if written_by == before.get("opened") else ())
         self._set(_MILESTONES, self._packed_milestones())
         self._execute("COMMIT")
         if durable:
@@ -247,7 +255,7 @@ class RaftLog(Journal):  # type: ignore[misc]
             raise self._fail(f"the Raft log {self.path} begins at entry {first} instead of {self.first_index}")
         self.durable_index = self.found_index = self.last_index
         self._tail_first = self.last_index + 1
-        # The first entry is the same on every member, whatever comes after it.
+        # The first entry counts as committed: it is the same on every member, whichever entries follow.
         self._noted = int(meta.get(_COMMITTED, b"0"))
         self._commit = min(max(self.first_index, self._noted), self.last_index)
         if last is not None:
@@ -264,7 +272,10 @@ class RaftLog(Journal):  # type: ignore[misc]
             self.motions = [decode_motion(index, self.entry(index)[0]) for (index,) in rows]
 
     def _take_in_flat_file(self) -> None:
-        """Write its entries again: after a failed fsync, the system's cache may show what the disk lacks."""
+        """Copy the flat file's entries into SQLite.
+
+        The entries must be written again: after a failed fsync, the page cache may show data that the disk lacks.
+        """
         ((salt,),) = self._execute("SELECT value FROM meta WHERE key = ?", (_SALT,))
         try:
             rows = [row for record in flatfile.records(self._flat_path, salt) for row in msgpack.unpackb(record)]
@@ -279,8 +290,10 @@ class RaftLog(Journal):  # type: ignore[misc]
         self._execute(f"PRAGMA user_version={_FORMAT}")
 
     def use_flat_file(self) -> None:
-        """Append through the flat file until the log is closed. Raises OSError if it cannot be created; the log then
-        works as before."""
+        """Append entries through the flat file until the log is closed.
+
+        Raises OSError if the flat file cannot be created; the log then works as before.
+        """
         if self._flat is None:
             self._begin()
             self._flat = flatfile.FlatFile(self._flat_path, self._mode)
@@ -299,29 +312,29 @@ class RaftLog(Journal):  # type: ignore[misc]
         return self._configurations[-1] if self._configurations else Members.none()
 
     def members_at(self, index: int) -> Members:
-        """The configuration that was in force when the entry at ``index`` was the newest one."""
+        """Return the configuration that was in force when the entry at ``index`` was the newest one."""
         for members in reversed(self._configurations):
             if members.index <= index:
                 return members
         return Members.none()
 
     def members_since(self, index: int) -> list[Members]:
-        """Return the configuration that was in force at an entry, and all later ones."""
+        """Return the configuration that was in force at ``index``, and all later ones."""
         return [self.members_at(index), *(members for members in self._configurations if members.index > index)]
 
     def found(self, members: Members) -> None:
-        """The configuration that is in force at the beginning, which no entry tells. Durable after the next sync."""
+        """Store the founding configuration, which no entry contains. The change is durable after the next sync."""
         self._put_members(members)
 
     def forget_members(self) -> None:
-        """Know of no configuration until an entry tells one. Durable after the next sync."""
+        """Discard all configurations, until an entry brings a new one. The change is durable after the next sync."""
         self._write("DELETE FROM members", ())
         self._configurations = []
 
     def readdress(self, addresses: Mapping[bytes, str]) -> None:
-        """Know the members of these ids at other addresses, whatever entries say. Durable after the next sync.
+        """Override members' addresses with a mapping of member id to address, durable after the next sync.
 
-        Also entries that are yet to come: a member that was behind gets those in which the old addresses are.
+        The override also applies to future entries, since a lagging member still receives entries with old addresses.
         """
         self.set_meta(_ADDRESSES, msgpack.packb({**self._addresses, **addresses}))
         known, self._configurations = self._configurations, []
@@ -330,8 +343,8 @@ class RaftLog(Journal):  # type: ignore[misc]
 
     @property
     def _addresses(self) -> dict[bytes, str]:
-        told = self._meta.get(_ADDRESSES)
-        return msgpack.unpackb(told, strict_map_key=False) if told else {}
+        stored = self._meta.get(_ADDRESSES)
+        return msgpack.unpackb(stored, strict_map_key=False) if stored else {}
 
     def _put_members(self, members: Members) -> None:
         members = members.at(self._addresses)
@@ -341,11 +354,11 @@ class RaftLog(Journal):  # type: ignore[misc]
 
     @property
     def member_id(self) -> bytes:
-        """16 random bytes made with the file: a member that comes back without its log is a stranger."""
+        """The 16 random bytes generated with the log file. A member that loses the log returns with another id."""
         return self._meta["member_id"]
 
     def get_meta(self, key: str) -> bytes | None:
-        """A value stored beside the log, such as the cluster's id."""
+        """Return a value stored beside the log, such as the cluster's id; None if the key is missing."""
         return self._meta.get(key)
 
     def set_meta(self, key: str, value: bytes) -> None:
@@ -356,7 +369,7 @@ class RaftLog(Journal):  # type: ignore[misc]
     # Entries
 
     def add(self, command: bytes, idx: int, term: int) -> None:
-        """Store an entry; one that is already there is left alone, and a conflict replaces it and all after it.
+        """Store an entry. A duplicate is ignored; a conflicting entry replaces the old one and drops all later ones.
 
         Only a real conflict truncates (Raft paper section 5.3; audit R2), and never at or below the commit index.
         """
@@ -368,7 +381,7 @@ class RaftLog(Journal):  # type: ignore[misc]
                 return
             held = self.entry(idx)
             if held[2] == term:
-                # Of the first entry a snapshot keeps place and term alone.
+                # After a snapshot, only the index and term of the first entry are known.
                 if held[0] != command and idx > self.first_index:
                     raise self._fail(f"two different entries {idx} of term {term}: the cluster has forked")
                 return
@@ -395,7 +408,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         self._track_special_entry(command, idx)
 
     def _track_special_entry(self, command: bytes, idx: int) -> None:
-        """Take note of a new entry that is a configuration or a motion."""
+        """Update the configurations or motions if the new entry is a configuration or a motion."""
         if command[:1] == CONFIGURATION:
             try:
                 self._put_members(Members.decode(idx, command[1:]))
@@ -407,16 +420,16 @@ class RaftLog(Journal):  # type: ignore[misc]
             self.had_motions = True
 
     def sync(self) -> None:
-        """Make all that was written durable, with one fsync. A failure is final.
+        """Make all writes durable, with one fsync.
 
-        Nobody can say what a failed fsync left on the disk, so it is not tried again.
+        A failure is final and is never retried, because the disk's content is unknown after a failed fsync.
         """
         self._check()
         if not self.dirty:
             return
         began = monotonic()
         PRIORITY.expect_writes()
-        had_work = PRIORITY.end_work()  # readers are not to wait for the disk
+        had_work = PRIORITY.end_work()  # Readers must not wait for this fsync.
         if self._must_commit or not self._append_record():
             if self._flat is not None:
                 self._flat.rewind()
@@ -431,9 +444,9 @@ class RaftLog(Journal):  # type: ignore[misc]
         self.synced(monotonic() - began)
 
     def _tend_wal(self) -> None:
-        """Checkpoint a long -wal and append its headroom, as far as the disk has room for that.
+        """Checkpoint a long -wal and extend the -wal by HEADROOM, as far as disk space allows.
 
-        The headroom consists of zeros, since SQLite ignores what is behind the last valid frame.
+        The headroom consists of zeros, since SQLite ignores everything after the last valid frame.
         """
         connection = self._check()
         with suppress(apsw.Error, OSError):
@@ -448,7 +461,7 @@ class RaftLog(Journal):  # type: ignore[misc]
                     file.write(bytes(missing + HEADROOM // 4))
 
     def _checkpoint_fits(self, connection: apsw.Connection) -> bool:
-        """Return whether the file can grow by what its -wal holds. A checkpoint that fails takes the last bytes."""
+        """Return whether the disk has space for a checkpoint. A failing checkpoint would fill the disk."""
         growth: int = connection.pragma("page_count") * _PAGE_BYTES - self.path.stat().st_size
         return growth <= free_bytes(self.path.parent)
 
@@ -460,10 +473,10 @@ class RaftLog(Journal):  # type: ignore[misc]
             raise self._unwritable(error) from error
 
     def entry(self, index: int) -> Entry:
-        """The entry at ``index``; IndexError when the log does not hold it."""
-        found = self._tail.get(index)
-        if found is not None:
-            return found
+        """Return the entry at ``index``. Raises IndexError if the log lacks the entry."""
+        cached = self._tail.get(index)
+        if cached is not None:
+            return cached
         if not self.first_index <= index <= self.last_index:
             raise IndexError(index)
         if not (self._block and self._block[0][1] <= index <= self._block[-1][1]):
@@ -471,21 +484,21 @@ class RaftLog(Journal):  # type: ignore[misc]
         return self._block[index - self._block[0][1]]
 
     def term_at(self, index: int) -> int | None:
-        """The term of the entry at ``index``, None when the log does not hold it."""
+        """Return the term of the entry at ``index``, or None if the log lacks the entry."""
         if not self.first_index <= index <= self.last_index:
             return None
         return self.entry(index)[2]
 
     def checksums(self, indexes: Collection[int]) -> dict[int, Mark]:
-        """Term and checksum of those of these entries that the log holds; the entries themselves are not read."""
+        """Return the term and checksum for each of ``indexes`` that the log holds, without reading the commands."""
         marks = ",".join("?" * len(indexes))
         rows = self._query(f"SELECT idx, term, crc FROM entry WHERE idx IN ({marks})", tuple(indexes))
         return {index: (term, checksum) for index, term, checksum in rows}
 
     def expect_milestones(self, data: bytes, last: int) -> bool:
-        """Remember what :meth:`restart` needs to know of the terms up to an entry, as :meth:`Milestones.read` has it.
+        """Store an incoming snapshot's encoded milestones for :meth:`restart`. ``last`` is the snapshot's index.
 
-        True: they are of another history than this log, and nothing is remembered. Raises ValueError.
+        Return True, and store nothing, if the milestones contradict this log's committed entries. Raises ValueError.
         """
         arriving = Milestones.read(data or _NOTHING, last)
         theirs = {index: (term, checksum) for index, term, checksum in arriving.all}
@@ -501,17 +514,17 @@ class RaftLog(Journal):  # type: ignore[misc]
         return packed
 
     def batch(self, start: int, max_bytes: int, max_entries: int) -> list[Entry]:
-        """The entries from ``start`` on, at least one if there is one, up to the limits."""
+        """Return the entries from ``start`` on, within the limits. ``max_bytes`` never excludes the first entry."""
         if start < self._tail_first:
             return self._read(start, max_entries, max_bytes)
         result: list[Entry] = []
         size = 0
         for index in range(start, min(self.last_index + 1, start + max_entries)):
-            found = self._tail[index]
-            size += len(found[0])
+            entry = self._tail[index]
+            size += len(entry[0])
             if result and size > max_bytes:
                 break
-            result.append(found)
+            result.append(entry)
         return result
 
     @overload
@@ -519,7 +532,7 @@ class RaftLog(Journal):  # type: ignore[misc]
     @overload
     def __getitem__(self, item: slice) -> LogSlice: ...
     def __getitem__(self, item: int | slice) -> Entry | LogSlice:
-        """By position from the log's start, as pysyncobj looks at it; a slice is a view."""
+        """Return an entry by position from the log's start, as pysyncobj expects; a slice gives a lazy view."""
         indexes = range(self.first_index, self.last_index + 1)
         if isinstance(item, slice):
             return LogSlice(self, indexes[item])
@@ -529,23 +542,24 @@ class RaftLog(Journal):  # type: ignore[misc]
         return self.last_index - self.first_index + 1
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:  # noqa: N802, N803, RUF100 - pysyncobj's names
-        """Nothing: pysyncobj asks for it on every overlap, conflict or not (audit R2); :meth:`add` decides."""
+        """Do nothing: pysyncobj calls this on every overlap (audit R2), so :meth:`add` handles real conflicts."""
 
     def deleteEntriesTo(self, entryTo: int) -> None:  # noqa: N802, N803, RUF100
-        """Do nothing: pysyncobj does not know what the state machine has on its disk. See :meth:`compact`."""
+        """Raise NotImplementedError: pysyncobj cannot know which state is durable. Use :meth:`compact`."""
         raise NotImplementedError("the log is compacted with compact()")
 
     def clear(self) -> None:
-        """Never: an acknowledged entry may be lost with it (audit R4, R6)."""
+        """Raise NotImplementedError: clearing the log could lose an acknowledged entry (audit R4, R6)."""
         raise NotImplementedError("the log is never cleared")
 
     # Compaction
 
     def compact(self, index: int) -> None:
-        """Let the log begin at ``index``, whose entry stays as the one before all others; a part of the way.
+        """Drop a limited number of the entries before ``index``. The entry ``index`` stays, as the new first entry.
 
-        Bounded work: to be called again until ``first_index`` is there. The caller has the state after ``index`` on
-        its disk, whatever happens to the machine (Raft paper section 7). Durable after the next :meth:`sync`.
+        Call the method repeatedly until ``first_index`` reaches ``index``. The state machine's state after ``index``
+        must already be durable, even across a power failure (Raft paper section 7). The truncation is durable after
+        the next :meth:`sync`.
         """
         if index <= self.first_index:
             return
@@ -557,10 +571,10 @@ class RaftLog(Journal):  # type: ignore[misc]
             "SELECT idx, length(command) FROM entry WHERE idx < ? ORDER BY idx LIMIT ?", (index, _TRUNCATE_ENTRIES)
         )
         size, first = 0, self.first_index
-        for found, length in rows:
+        for row_index, length in rows:
             if size > _TRUNCATE_BYTES:
                 break
-            size, first = size + length, found + 1
+            size, first = size + length, row_index + 1
         self._write("DELETE FROM entry WHERE idx < ?", (first,))
         self._begin_at(first)
         base = self.members_at(first).index
@@ -571,11 +585,10 @@ class RaftLog(Journal):  # type: ignore[misc]
             self._tail_first = gone + 1
 
     def restart(self, index: int, term: int, members: Members) -> None:
-        """Hold nothing but the place where a snapshot ends, and the ``members`` there: all entries go, also those
-        after it.
+        """Replace the whole log by a snapshot's ``index``, ``term`` and ``members``, dropping later entries too.
 
-        Right only where the log lacks the entry ``index`` of ``term``: then what it holds after it is of another
-        history (Raft paper figure 13). Durable after the next :meth:`sync`.
+        This is correct only if the log lacks the entry ``index`` of ``term``: any later entries then belong to
+        another history (Raft paper figure 13). The change is durable after the next :meth:`sync`.
         """
         self._write("DELETE FROM entry", ())
         command = b"\x01"
@@ -602,7 +615,7 @@ class RaftLog(Journal):  # type: ignore[misc]
 
     @property
     def used_bytes(self) -> int:
-        """The size of the entries in the file. The file itself does not shrink; its free space is used again."""
+        """The size of the file's pages in use. The file never shrinks; free pages are reused."""
         (pages,), (free,), (size,) = (
             self._query(f"PRAGMA {name}")[0] for name in ("page_count", "freelist_count", "page_size")
         )
@@ -610,12 +623,15 @@ class RaftLog(Journal):  # type: ignore[misc]
 
     @property
     def newest_payload(self) -> int:
-        """The index of the newest entry that is not one of Raft's own; 0 if there is none."""
+        """The index of the newest application entry; 0 if there is none."""
         rows = self._query("SELECT idx FROM entry WHERE substr(command, 1, 1) = x'00' ORDER BY idx DESC LIMIT 1")
         return int(rows[0][0]) if rows else 0
 
     def index_beyond(self, size: int) -> int:
-        """The first index such that the entries before it have ``size`` bytes; or a lower one, to bound the work."""
+        """Return the first index with at least ``size`` bytes of entries before it.
+
+        The result is lower if the log ends first, or if the scan reaches the limit of _SCAN_ENTRIES.
+        """
         last = self.first_index
         for index, length in self._query(
             "SELECT idx, length(command) FROM entry ORDER BY idx LIMIT ?", (_SCAN_ENTRIES,)
@@ -629,32 +645,33 @@ class RaftLog(Journal):  # type: ignore[misc]
     # Term, vote, commit index
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:  # noqa: N802, N803, RUF100
-        """Store the term and the vote in it, durable after the next :meth:`sync`."""
+        """Store the term and this member's vote in that term, durable after the next :meth:`sync`."""
         self.set_meta("term", b"%d" % term)
         self.set_meta("vote", (votedForNodeId or "").encode())
         self._term, self._vote = term, votedForNodeId
 
     def getCurrentTerm(self) -> int:  # noqa: N802, RUF100
-        """The newest term this member has seen."""
+        """Return the newest term that this member has seen."""
         return self._term
 
     def getVotedForNodeId(self) -> str | None:  # noqa: N802, RUF100
-        """Whom this member voted for in its term."""
+        """Return the address that this member voted for in the current term, or None."""
         return self._vote
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:  # noqa: N802, N803, RUF100
-        """Remember up to where entries are committed; for good with :meth:`note_commit`."""
+        """Advance the commit index in memory. :meth:`note_commit` stores the index on disk."""
         self._commit = max(self._commit, raftCommitIndex)
 
     def getRaftCommitIndex(self) -> int:  # noqa: N802, RUF100
-        """Up to where entries are known to be committed, never above what is on the disk (audit R11)."""
+        """Return the highest index that is known to be committed and is on this disk (audit R11)."""
         return min(self._commit, self.durable_index)
 
     def note_commit(self) -> None:
-        """Have the next process know it, too, from the next :meth:`sync` on.
+        """Store the commit index for the next start, durable after the next :meth:`sync`.
 
-        What is handed over after a start does not depend on it (audit R11). But the state machine's file may have
-        less than that after a power failure, and what is committed must not make way for another history.
+        The delivery of entries after a start does not depend on the stored index (audit R11). But after a power
+        failure the state machine's file may lack committed entries, and another history must not replace such
+        entries.
         """
         commit = self.getRaftCommitIndex()
         if commit > self._noted:
@@ -664,7 +681,7 @@ class RaftLog(Journal):  # type: ignore[misc]
     # Life cycle
 
     def close(self) -> None:
-        """Close the file; what was not synced is dropped, as in a crash. Idempotent."""
+        """Close the file, dropping unsynced writes as a crash would. The method is idempotent."""
         self._close_flat_file()
         connection, self._connection = getattr(self, "_connection", None), None
         if connection is None:
@@ -675,7 +692,7 @@ class RaftLog(Journal):  # type: ignore[misc]
             if connection.in_transaction:
                 connection.execute("ROLLBACK").fetchall()
         except apsw.Error:
-            pass  # The journal or WAL undoes it at the next open.
+            pass  # The journal or WAL undoes the transaction at the next open.
         with suppress(apsw.Error, OSError):
             self._leave_room(connection)
         try:
@@ -684,7 +701,10 @@ class RaftLog(Journal):  # type: ignore[misc]
             connection.close(True)
 
     def _leave_room(self, connection: apsw.Connection) -> None:
-        """Free the space of a write that found the disk full, and let closing take none that the next start needs."""
+        """Free the disk space of a write that hit a full disk, and skip a closing checkpoint that would not fit.
+
+        The next start needs that disk space.
+        """
         frames, _ = connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_NOOP)
         if frames < 0:
             return
@@ -695,7 +715,10 @@ class RaftLog(Journal):  # type: ignore[misc]
             connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
 
     def _close_flat_file(self) -> None:
-        """Leave the whole log in one file, if possible; otherwise the next start does that."""
+        """Move the flat file's entries into SQLite and delete the flat file, if possible.
+
+        Otherwise the next start moves the entries.
+        """
         flat, self._flat = self._flat, None
         if flat is None:
             return
@@ -732,7 +755,7 @@ class RaftLog(Journal):  # type: ignore[misc]
             raise self._fail(f"the Raft log {self.path} cannot be read: {error}") from error
 
     def _begin(self) -> None:
-        """Make the next sync a commit."""
+        """Open a SQLite transaction, so that the next sync commits instead of appending to the flat file."""
         if not self._must_commit:
             self._store()
             self._open_transaction()
@@ -743,7 +766,7 @@ class RaftLog(Journal):  # type: ignore[misc]
             self._run("BEGIN IMMEDIATE")
 
     def _store(self) -> None:
-        """Hand SQLite the entries that it lacks, before it is asked or told anything else."""
+        """Insert the buffered entries into SQLite. This must precede every other statement."""
         rows, self._unstored = self._unstored, []
         if rows:
             self._open_transaction()
@@ -819,7 +842,7 @@ class RaftLog(Journal):  # type: ignore[misc]
 
 
 def _create(path: Path, mode: int) -> None:
-    """Create an empty file, unless there is one; SQLite gives its WAL the same mode."""
+    """Create an empty file, unless the file exists. SQLite gives the WAL the same mode."""
     with suppress(FileExistsError):
         os.close(files.create(path, mode))
         files.sync(path.parent)

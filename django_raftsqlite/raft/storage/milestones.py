@@ -1,4 +1,4 @@
-"""How each term began, which outlives the entries themselves."""
+"""Milestones: a record of each term's first entries, which survives the truncation of the log."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ import msgpack
 
 
 class Milestones:
-    """The first entries of each term, which are remembered when the log does not have them any more.
+    """The index, term and checksum of each term's first entries, kept after the log has dropped the entries.
 
-    By them, two logs are compared that were cut behind the place where they part: a term has one leader, and begins
-    at one index. ``all`` has (index, term, checksum) in order, of the newest terms.
+    Milestones let two logs be compared even if both were truncated past the point of divergence, because a term has
+    one leader and begins at one index. ``all`` lists (index, term, checksum) in order, for the newest terms.
     """
 
     OF_TERM = 3
@@ -24,7 +24,7 @@ class Milestones:
 
     @classmethod
     def read(cls, data: bytes, last: int) -> Milestones:
-        """Those up to an entry that another member sent with a copy of the database. Raises ValueError."""
+        """Decode the milestones sent with a copy of the database, up to index ``last``. Raises ValueError."""
         try:
             known = [(int(index), int(term), int(checksum)) for index, term, checksum in msgpack.unpackb(data)]
         except (TypeError, ValueError, msgpack.UnpackException) as error:
@@ -34,18 +34,18 @@ class Milestones:
         return cls([each for each in known if each[0] <= last])
 
     def record(self, index: int, term: int, checksum: int) -> bool:
-        """An entry follows all others; whether it is one of them."""
+        """Record a newly appended entry if it is among the first of a term. Return whether the entry was recorded."""
         if len(self.all) >= self.OF_TERM and self.all[-self.OF_TERM][1] == term:
             return False
         self.all = [*self.all[1 - self.MOST :], (index, term, checksum)]
         return True
 
     def drop(self, index: int) -> bool:
-        """Entries from an index on are gone; whether some of them were here."""
+        """Drop the milestones from ``index`` on, and return whether there were any."""
         before, self.all = len(self.all), [each for each in self.all if each[0] < index]
         return len(self.all) < before
 
     def term_at(self, index: int) -> int | None:
-        """The term of an entry that was there, if that is known."""
+        """Return the term of the entry at ``index`` according to the milestones, or None if unknown."""
         place = bisect_right(self.all, index, key=lambda each: each[0])
         return self.all[place - 1][1] if place else None

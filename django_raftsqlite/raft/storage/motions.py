@@ -1,4 +1,7 @@
-"""Entries by which the group changes how an earlier, committed entry is applied (docs/adr/0013). Pure."""
+"""Motions: log entries by which the cluster changes how an earlier, committed entry is applied (docs/adr/0013).
+
+This module does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -7,11 +10,11 @@ from enum import IntEnum
 from typing import NamedTuple
 
 SINCE = 4
-"""The protocol that a member must speak to belong to a group whose log has held a motion."""
+"""The protocol version that every member must support once the cluster's log has held a motion."""
 
 
 class Step(IntEnum):
-    """The type byte of a motion. Each proposal is followed by one of the two others."""
+    """The type byte of a motion. Each PROPOSED motion is followed by a CARRIED or a WITHDRAWN one."""
 
     PROPOSED = 0x11
     CARRIED = 0x12
@@ -23,7 +26,10 @@ _PAYLOAD_AT = 9
 
 
 class Motion(NamedTuple):
-    """The entry ``index``, which is about the entry ``subject``. Only the state machine knows what ``payload`` is."""
+    """A log entry at ``index`` that concerns the earlier entry ``subject``.
+
+    Only the state machine interprets ``payload``.
+    """
 
     index: int  # type: ignore[assignment]
     step: Step
@@ -32,7 +38,7 @@ class Motion(NamedTuple):
 
 
 class Verdict(NamedTuple):
-    """What the motions in a log say about one entry.
+    """The combined effect of a log's motions on one entry.
 
     ``held`` means that the entry must not be applied yet. ``proposal`` is the index of the open proposal if that is
     committed, otherwise 0. ``carried`` are the motions that are carried and committed.
@@ -44,7 +50,7 @@ class Verdict(NamedTuple):
 
 
 def encode_motion(step: Step, subject: int, payload: bytes) -> bytes:
-    """Return the command for the log."""
+    """Return the log command for a motion about the entry ``subject``."""
     return bytes([step]) + subject.to_bytes(_PAYLOAD_AT - 1, "big") + payload
 
 
@@ -54,20 +60,24 @@ def decode_motion(index: int, command: bytes) -> Motion:
 
 
 def verdicts(motions: Iterable[Motion], committed: int) -> dict[int, Verdict]:
-    """Return the verdicts by their entries, for those entries that are not simply applied as they are."""
-    found: dict[int, Verdict] = {}
+    """Return a verdict for each entry that is held or has carried motions, keyed by the entry's index."""
+    by_subject: dict[int, Verdict] = {}
     for motion in motions:
-        carried = found[motion.subject].carried if motion.subject in found else ()
+        carried = by_subject[motion.subject].carried if motion.subject in by_subject else ()
         if motion.index > committed:
-            found[motion.subject] = Verdict(True, 0, carried)
+            by_subject[motion.subject] = Verdict(True, 0, carried)
         elif motion.step is Step.PROPOSED:
-            found[motion.subject] = Verdict(True, motion.index, carried)
+            by_subject[motion.subject] = Verdict(True, motion.index, carried)
         else:
-            found[motion.subject] = Verdict(False, 0, (*carried, motion) if motion.step is Step.CARRIED else carried)
-    return {subject: verdict for subject, verdict in found.items() if verdict.held or verdict.carried}
+            by_subject[motion.subject] = Verdict(
+                False, 0, (*carried, motion) if motion.step is Step.CARRIED else carried
+            )
+    return {subject: verdict for subject, verdict in by_subject.items() if verdict.held or verdict.carried}
 
 
 def commit_index_for_follower(motions: Iterable[Motion], committed: int, held: int) -> int:
-    """Return the commit index for a follower whose log ends at ``held``: it stays before any entry of which the
-    follower lacks a motion."""
+    """Return the commit index to send to a follower whose log ends at ``held``.
+
+    The result stays below every entry that is the subject of a motion which the follower lacks.
+    """
     return min([committed, *(motion.subject - 1 for motion in motions if motion.index > held)])
