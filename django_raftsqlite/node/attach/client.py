@@ -1,4 +1,4 @@
-"""A node that another process of this machine hosts."""
+"""The client for a node that another process on this machine hosts."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ CONNECT_TIMEOUT_SECONDS = 2.0
 CLOSE_TIMEOUT_SECONDS = 1.0
 MAX_IDLE_SOCKETS = 8
 ALIVE_INTERVAL_SECONDS = 1.0
-"""Seconds without an answer after which the host is asked whether it is there, and asked again."""
+"""The interval at which the host is pinged while a reply is outstanding."""
 
 
 P = ParamSpec("P")
@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 
 def _remote(verb: str, _declared: Callable[Concatenate[Backend, P], T]) -> Callable[Concatenate[AttachedNode, P], T]:
-    """Return a method that sends ``verb``, its positional arguments and ``timeout``, and returns the host's answer.
+    """Return a method that sends ``verb`` with the positional arguments and ``timeout``, and returns the reply.
 
     The type checker takes the method's signature from ``_declared``.
     """
@@ -43,12 +43,12 @@ def _remote(verb: str, _declared: Callable[Concatenate[Backend, P], T]) -> Calla
 
 
 class AttachedNode:
-    """Writes, transactions and status through the host; reads go to the file directly. A Backend.
+    """A Backend that forwards writes, transactions and status requests to the process that hosts the node.
 
-    Thread-safe: each call, and each session, uses a socket of its own from a small pool. The host keeps the
-    deadlines; this side only finds out when the host ended (its sockets end) or stands still (it does not say that it
-    is there). ``lost`` turns true then, and the node is of no more use. A ``visitor`` only looks, and is not counted
-    among the processes that are attached.
+    Reads go directly to the database file. The class is thread-safe: each call and each session uses a separate
+    socket from a small pool. The host enforces the timeouts. This side only detects that the host has ended (the
+    sockets close) or hangs (pings go unanswered); ``lost`` then becomes true, and the instance is unusable. A
+    ``visitor`` only inspects the node, and is not counted among the attached processes.
     """
 
     def __init__(self, config: NodeConfig, first: socket.socket, *, visitor: bool = False) -> None:
@@ -80,12 +80,10 @@ class AttachedNode:
     end_transaction = _remote("end", Backend.end_transaction)
 
     def close_origin(self, origin: bytes) -> None:
-        """See Backend."""
         with contextlib.suppress(OperationalError):
             self._call(["close_origin", origin], CLOSE_TIMEOUT_SECONDS)
 
     def execute(self, request: Request, *, timeout: float) -> Outcome:
-        """See Backend."""
         sock = self._borrow_socket()
         try:
             message = ["execute", *wire.encode_request(request), timeout]
@@ -105,7 +103,6 @@ class AttachedNode:
         allowance: Allowance = UNLIMITED,
         author: Author = NOBODY,
     ) -> AttachedSession:
-        """See Backend."""
         sock = self._borrow_socket()
         try:
             message = ["begin", dict(pragmas), reason, timeout, nowait, allowance, author]
@@ -116,35 +113,30 @@ class AttachedNode:
         return AttachedSession(self, sock, Base(*base), claim)
 
     def change_members(self, verb: str, address: str, *, learner: bool, timeout: float) -> str:
-        """See Backend."""
         done: str = self._call(["members", verb, address, learner, timeout], timeout)
         return done
 
     def status(self) -> NodeStatus:
-        """See Backend."""
         status: NodeStatus = self._call(["status"], self.config.timeout)
         return status
 
     def availability(self) -> Availability:
-        """See Backend."""
         availability: Availability = self._call(["availability"], self.config.timeout)
         return availability
 
     def figures(self) -> dict[str, Any]:
-        """See Backend."""
         figures: dict[str, Any] = self._call(["figures"], self.config.timeout)
         return figures
 
     def note(self, counts: Mapping[str, int]) -> None:
-        """See Backend."""
         self._call(["note", dict(counts)], CLOSE_TIMEOUT_SECONDS)
 
     def call_service(self, verb: str, *arguments: object, timeout: float) -> Any:
-        """Call one of the host's :data:`~.server.SERVICE_VERBS`. Raises OperationalError if the host lacks it."""
+        """Call one of the host's :data:`~.server.SERVICE_VERBS`. Raises OperationalError for an unknown verb."""
         return self._call([verb, *arguments, timeout], timeout)
 
     def watch(self, ended: Callable[[], None]) -> None:
-        """Have ``ended`` called, in a thread of its own, as soon as the host has ended; not after :meth:`close`.
+        """Start a thread that calls ``ended`` as soon as the host has ended, unless :meth:`close` comes first.
 
         Raises HostLost.
         """
@@ -154,7 +146,7 @@ class AttachedNode:
         ).start()
 
     def close(self) -> None:
-        """Detach; idempotent."""
+        """Detach from the host. The method is idempotent."""
         self.lost = self._closed = True
         with self._mutex:
             idle, self._idle = self._idle, []
@@ -162,11 +154,11 @@ class AttachedNode:
             sock.close()
         if self._watched is not None:
             with contextlib.suppress(OSError):
-                self._watched.shutdown(socket.SHUT_RDWR)  # its thread wakes, and closes it
+                self._watched.shutdown(socket.SHUT_RDWR)  # The watching thread wakes and closes the socket.
 
     def _watch(self, sock: socket.socket, ended: Callable[[], None]) -> None:
         with sock:
-            wire.readable(sock, None)  # nothing ever comes through it but its end
+            wire.readable(sock, None)  # The host sends nothing here, so readable means closed.
         if not self._closed:
             self.lost = True
             ended()
@@ -195,7 +187,10 @@ class AttachedNode:
             self._return_socket(sock)
 
     def _converse(self, sock: socket.socket, message: list[Any], timeout: float | None) -> Any:
-        """Ask and wait for the answer. The socket is closed when it may still get one, or can get no other."""
+        """Send a request and return the reply's value, or raise the host's exception.
+
+        The socket is closed if the exchange is interrupted or the connection fails.
+        """
         try:
             wire.send(
                 sock, message, wire.SEND_TIMEOUT_SECONDS if timeout is None else timeout + CONNECT_TIMEOUT_SECONDS
@@ -203,30 +198,31 @@ class AttachedNode:
             self._await(sock, timeout)
             answer = wire.receive_begun(sock, monotonic() + wire.SEND_TIMEOUT_SECONDS)
         except BaseException as error:
-            sock.close()  # an answer that comes later must not meet another request
+            sock.close()  # A late reply must not be matched with another request.
             if not isinstance(error, wire.Closed | TimeoutError):
                 raise
             raise self._gone(error) from error
         if answer[0] == "ok":
             return answer[1]
         raised = wire.decode_error(answer)
-        if isinstance(raised, HostLost):  # it stops
+        if isinstance(raised, HostLost):  # The host is stopping.
             self.lost = True
         raise raised
 
     def _await(self, sock: socket.socket, timeout: float | None) -> None:
-        """Return when an answer begins to come. Raises HostLost when the host ended or stands still.
+        """Wait until a reply begins to arrive, pinging the host meanwhile.
 
-        ``timeout`` (seconds) is the one that the host was told; None where it was told none: a statement on scratch
-        may take as long as it likes. Both while the host shows signs of life.
+        The wait has no limit while the host answers pings: a statement on scratch may take any time. A ping must be
+        answered before the request's ``timeout`` (seconds; None means the configured timeout) expires, but gets at
+        least CONNECT_TIMEOUT_SECONDS. Raises HostLost, wire.Closed or TimeoutError if the host has ended or hangs.
         """
         deadline = monotonic() + (self.config.timeout if timeout is None else timeout)
         while not wire.readable(sock, ALIVE_INTERVAL_SECONDS):
-            deadline_clock = max(deadline - monotonic(), CONNECT_TIMEOUT_SECONDS)
+            ping_timeout = max(deadline - monotonic(), CONNECT_TIMEOUT_SECONDS)
             other = self._borrow_socket()
             try:
-                wire.send(other, ["ping"], deadline_clock)
-                wire.receive(other, monotonic() + deadline_clock)
+                wire.send(other, ["ping"], ping_timeout)
+                wire.receive(other, monotonic() + ping_timeout)
             except BaseException:
                 other.close()
                 raise
@@ -234,9 +230,9 @@ class AttachedNode:
 
     def _gone(self, error: Exception) -> HostLost:
         self.lost = True
-        who = f" (process {self.host_pid})" if self.host_pid else ""
-        what = "does not answer" if isinstance(error, TimeoutError) else "has ended"
-        return HostLost(f"the process that hosts the node{who} {what}")
+        process = f" (process {self.host_pid})" if self.host_pid else ""
+        problem = "does not answer" if isinstance(error, TimeoutError) else "has ended"
+        return HostLost(f"the process that hosts the node{process} {problem}")
 
     def _connect(self) -> socket.socket:
         try:
@@ -252,13 +248,13 @@ class AttachedNode:
                 sock = self._idle.pop() if self._idle else None
             if sock is None:
                 return self._connect()
-            # The host's end is noticed before anything is sent, so that no outcome is left unknown.
+            # Detect an ended host before sending, so that the request's outcome is not left unknown.
             if sock.fileno() >= 0 and not wire.readable(sock, 0):
                 return sock
             sock.close()
 
     def _return_socket(self, sock: socket.socket) -> None:
-        """Keep a socket for the next call, unless it is closed."""
+        """Put a socket back in the pool, or close the socket if the pool is full or the host is lost."""
         with self._mutex:
             if not self.lost and sock.fileno() >= 0 and len(self._idle) < MAX_IDLE_SOCKETS:
                 self._idle.append(sock)
@@ -267,7 +263,7 @@ class AttachedNode:
 
 
 class AttachedSession:
-    """A :class:`~django_raftsqlite.node.api.BackendSession` on the host's scratch, over a socket of its own."""
+    """A :class:`~django_raftsqlite.node.api.BackendSession` on the host's scratch, over a dedicated socket."""
 
     def __init__(self, node: AttachedNode, sock: socket.socket, base: Base, claim: bytes) -> None:
         self._node = node
@@ -277,46 +273,38 @@ class AttachedSession:
         self.claim = claim
 
     def execute(self, statement: Statement) -> Result:
-        """See BackendSession."""
         (result,) = self.repeat([statement])
         if isinstance(result, StatementError):
             raise result
         return result
 
     def repeat(self, statements: Sequence[Statement]) -> list[Result | StatementError]:
-        """See BackendSession."""
         message = ["run", [statement_to_builtins(statement) for statement in statements]]
         results, self._in_transaction = self._converse(message, None)
         return [wire.decode_ran(result) for result in results]
 
     def resume(self) -> None:
-        """See BackendSession."""
         timeout = self._node.config.timeout
         self.base = Base(*self._converse(["resume"], timeout))
         self._in_transaction = True
 
     def allow(self, allowance: Allowance) -> None:
-        """See BackendSession."""
         self._converse(["allow", allowance], self._node.config.timeout)
 
     def step_aside(self) -> None:
-        """See BackendSession."""
         self._converse(["step_aside"], self._node.config.timeout)
 
     @property
     def in_transaction(self) -> bool:
-        """See BackendSession."""
         return self._in_transaction
 
     def seal(self) -> None:
-        """See BackendSession."""
         error = self._converse(["seal"], self._node.config.timeout)
         if error is not None:
             raise wire.decode_error(error)
         self._in_transaction = False
 
     def commit(self, request: Request, *, timeout: float) -> Outcome:
-        """See BackendSession."""
         message = ["commit", *wire.encode_request(request), timeout]
         before, request.sent = request.sent, True
         try:
@@ -325,7 +313,7 @@ class AttachedSession:
             self._in_transaction = False
             self._release()
             raise
-        if error is not None:  # an open foreign key, or it was moved: nothing was sent
+        if error is not None:  # After a foreign key violation or Moved, the host has not sent the request.
             request.sent = before
             raise wire.decode_error(error)
         self._in_transaction = False
@@ -333,7 +321,6 @@ class AttachedSession:
         return decode_outcome(outcome)
 
     def rollback(self) -> None:
-        """See BackendSession."""
         if self._socket is not None:
             with contextlib.suppress(OperationalError):
                 self._converse(["rollback"], self._node.config.timeout)

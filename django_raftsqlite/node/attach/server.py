@@ -30,18 +30,20 @@ logger = logging.getLogger("django_raftsqlite.node")
 
 HELLO_TIMEOUT_SECONDS = 2.0
 MAX_WAIT_SECONDS = 30 * 86400.0
-"""Seconds. The thread of a request that waits for longer would outlive its process forever."""
+"""The longest timeout that a request may have. A serving thread could otherwise outlive the client forever."""
 _LAST = -1
 
 SERVICE_VERBS: dict[str, Callable[..., Any]] = {}
-"""Verbs that the layers above add. Each function gets the node's configuration, the arguments and ``timeout``."""
+"""The request handlers that higher layers add, by verb. Each gets the node's configuration, the arguments and
+``timeout``.
+"""
 
 
 class AttachServer:
-    """Accepts attached processes and does for them what the host does for itself.
+    """A server that accepts attached processes and runs their requests on the hosted node.
 
-    The accept thread owns the listener; each connection's thread owns its socket and at most one session, which
-    is rolled back when the connection ends, however it ends.
+    The accept thread owns the listener. Each connection's thread owns one socket and at most one session, which is
+    rolled back when the connection ends for any reason.
     """
 
     def __init__(self, host: HostedNode) -> None:
@@ -51,7 +53,7 @@ class AttachServer:
         self._connections: dict[_Connection, threading.Thread] = {}
 
     def start(self) -> None:
-        """Open the socket. Raises OSError."""
+        """Open the socket and start accepting connections. Raises OSError."""
         config = self._host.config
         with contextlib.ExitStack() as stack:
             stop, stopper = map(stack.enter_context, wire.pair())
@@ -60,13 +62,13 @@ class AttachServer:
                 target=self._accept, args=(listener, stop), name="raftsqlite-attach", daemon=True
             )
             thread.start()
-            # In reverse order: the thread is woken, it ends, and the sockets are closed.
+            # The stack unwinds in reverse order: wake the thread, join the thread, close the sockets.
             stack.callback(thread.join)
             stack.callback(stopper.shutdown, socket.SHUT_WR)
             self._stop_accepting = stack.pop_all()
 
     def close(self) -> None:
-        """Close the listener and every connection, so that their processes look for another host at once."""
+        """Close the listener and every connection, so that the attached processes seek another host at once."""
         if self._stop_accepting is None:
             return
         with contextlib.suppress(OSError):
@@ -79,7 +81,7 @@ class AttachServer:
             connection.shutdown()
 
     def join(self, timeout: float) -> None:
-        """Wait (``timeout`` seconds at most) until the connections' threads have ended; after the host was closed."""
+        """Wait up to ``timeout`` seconds for the connections' threads to end. Call this after closing the host."""
         deadline = monotonic() + timeout
         with self._mutex:
             threads = list(self._connections.values())
@@ -87,7 +89,7 @@ class AttachServer:
             thread.join(max(deadline - monotonic(), 0.0))
 
     def status(self) -> NodeStatus:
-        """The host's, with the ids of the processes that are attached."""
+        """Return the host's status, with the ids of the attached processes added."""
         status = self._host.status()
         with self._mutex:
             attached = {connection.pid for connection in self._connections if connection.pid}
@@ -118,14 +120,14 @@ class AttachServer:
 
 
 class _Connection:
-    """One attached connection. ``pid`` is what the other side said it is; 0 for one that only looks."""
+    """One attached connection. ``pid`` is the process id that the client reported, or 0 for a visitor."""
 
     def __init__(self, server: AttachServer, host: HostedNode, sock: socket.socket) -> None:
         self._host = host
         self._socket = sock
         self._session: LocalSession | None = None
         self.pid = 0
-        # For each verb: its method, and which of the request's arguments is the timeout, if it has one.
+        # For each verb: the handler, and the position of the timeout among the request's arguments, if any.
         self._verbs: dict[str, tuple[Callable[..., Any], int | None]] = {
             "ping": (lambda: None, None),
             "open_origin": (self._open_origin, _LAST),
@@ -226,7 +228,7 @@ class _Connection:
     def _begin(self, *arguments: Any, timeout: float) -> Any:
         pragmas, reason, nowait, allowance, author = arguments
         self._rollback()
-        # While a statement runs, the other side sends nothing: what comes is its end.
+        # The client sends nothing while a statement runs, so a readable socket means that the client has gone.
         turn = Turn(
             f"process {self.pid}",
             reason,
@@ -239,7 +241,7 @@ class _Connection:
         return tuple(self._session.base), self._session.claim
 
     def _run(self, statements: list[Any]) -> Any:
-        """Return the results, and whether the transaction continues."""
+        """Run the statements in the session. Return the results, and whether the transaction is still open."""
         session = self._need_session()
         results = session.repeat([make_statement(statement) for statement in statements])
         return [wire.encode_ran(result) for result in results], session.in_transaction
@@ -253,7 +255,7 @@ class _Connection:
         self._need_session().allow(Allowance(*allowance))
 
     def _seal(self) -> Any:
-        """Answers with the statement's error, which leaves the session open."""
+        """Seal the session. Return None, or an encoded StatementError or Moved, which leaves the session open."""
         try:
             self._need_session().seal()
         except (StatementError, Moved) as error:
@@ -261,7 +263,10 @@ class _Connection:
         return None
 
     def _commit(self, *request: Any, timeout: float) -> Any:
-        """Answers with the statement's error, which leaves the session open, or with the request's outcome."""
+        """Commit the session, and return (error, outcome), of which one is encoded and the other None.
+
+        The error is a StatementError or Moved, and leaves the session open.
+        """
         session = self._need_session()
         try:
             outcome = session.commit(_checked(request), timeout=timeout)
@@ -285,7 +290,7 @@ class _Connection:
 
 
 def _checked(value: Sequence[Any]) -> Request:
-    """A request whose content every node can decode. Raises ValueError."""
+    """Decode a request, and check that every node can decode the content. Raises ValueError."""
     request = wire.decode_request(value)
     check_item(request.kind, request.payload, request.id.to_bytes(), request.solo)
     return request

@@ -1,8 +1,8 @@
-"""The node's Unix socket: where it is, and what an attached process and its host say to each other over it.
+"""The node's Unix socket: the socket's address, and the protocol between an attached process and the host.
 
-One request, one answer, in turn. A request is ``[verb, *arguments]``; an answer ``["ok", value]`` or
-``["error", name, *arguments]``, where the name is an exception both sides know. Only processes that may open
-the socket (its file mode) get this far; still, nothing is unpickled and sizes are bounded.
+Requests and replies alternate. A request is ``[verb, *arguments]``. A reply is ``["ok", value]`` or
+``["error", name, *arguments]``, where the name is an exception that both sides know. The socket's file mode limits
+which processes can connect; even so, nothing is unpickled and sizes are bounded.
 """
 
 from __future__ import annotations
@@ -28,16 +28,16 @@ from ..requests import OriginClosed, Request
 PROTOCOL = 9
 
 SOCKET_NAME = "socket"
-MAX_SOCKET_PATH = 103  # sun_path has 104 bytes on macOS and 108 on Linux, one of them a NUL
+MAX_SOCKET_PATH = 103  # sun_path has 104 bytes on macOS and 108 on Linux, including a NUL.
 DESCRIPTORS = Path("/proc/self/fd")
 SHORT_FOLDER = "/tmp"  # noqa: S108 - only a private folder is made there; TMPDIR may itself be too long
 MAX_MESSAGE = (1024 + 1) * 1024 * 1024
-"""Bytes. Holds the largest statement of the largest transaction that can be asked for."""
+"""The size limit of a message in bytes, enough for the largest statement of the largest configurable transaction."""
 MAX_HELLO = 4096
-"""Bytes of the first message, before it is known that the other side is a process of this version."""
+"""The size limit in bytes of the first message, which arrives before the client's version is checked."""
 SEND_TIMEOUT_SECONDS = 30.0
 _FITS = 2048
-"""Bytes that the buffer of a Unix socket holds on every system."""
+"""The number of bytes that a Unix socket's buffer holds on every system."""
 _FIRST_PIECE = 16 * 1024
 _PIECE = 1024 * 1024
 _LENGTH = struct.Struct(">I")
@@ -47,10 +47,10 @@ _sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet()
 
 @contextmanager
 def address(folder: Path) -> Iterator[str]:
-    """Give an address of the socket in ``folder`` that is short enough, until the block ends. Raises OSError.
+    """Yield a path to the socket in ``folder`` that fits in ``sun_path`` and is valid within the block.
 
-    Linux reaches a long path through a descriptor of the folder, which needs no writable place. Other systems reach
-    it through a temporary link.
+    On Linux a long path is shortened through a descriptor of the folder, which needs no writable directory. Other
+    systems use a temporary symbolic link. Raises OSError.
     """
     path = str(folder / SOCKET_NAME)
     if len(os.fsencode(path)) <= MAX_SOCKET_PATH:
@@ -62,7 +62,7 @@ def address(folder: Path) -> Iterator[str]:
         finally:
             os.close(descriptor)
     else:
-        # Not TemporaryDirectory: a child that is forked meanwhile would remove it when it ends.
+        # Avoid TemporaryDirectory: a child forked meanwhile would remove the directory on exit.
         link = Path(tempfile.mkdtemp(prefix="raftsqlite-", dir=SHORT_FOLDER), "node")
         try:
             link.symlink_to(folder.absolute())
@@ -73,16 +73,16 @@ def address(folder: Path) -> Iterator[str]:
 
 
 def listen(folder: Path, mode: int) -> socket.socket:
-    """A listening socket in ``folder`` with exactly ``mode``; replaces the one of a host that died.
+    """Return a listening socket in ``folder`` with exactly ``mode``, replacing the socket of a dead host.
 
-    Call it only with the folder's lock held.
+    The caller must hold the folder's lock.
     """
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         with address(folder) as where:
             Path(where).unlink(missing_ok=True)
             listener.bind(where)
-            # Nobody can connect before listen(2), so the mode that the umask gave it until now lets nobody in.
+            # No process can connect before listen(2), so the initial mode from the umask grants no access.
             Path(where).chmod(mode)
             listener.listen(128)
         listener.setblocking(False)
@@ -94,7 +94,7 @@ def listen(folder: Path, mode: int) -> socket.socket:
 
 
 def pair() -> tuple[socket.socket, socket.socket]:
-    """Return two connected sockets that no forked child keeps. Raises OSError."""
+    """Return two connected sockets, which are closed in any forked child. Raises OSError."""
     ends = socket.socketpair()
     _sockets.update(ends)
     return ends
@@ -103,10 +103,10 @@ def pair() -> tuple[socket.socket, socket.socket]:
 def accept(listener: socket.socket, stop: socket.socket) -> socket.socket | None:
     """Wait for the next connection; return None as soon as ``stop`` is readable. Raises OSError.
 
-    To shut the listener down would not end the wait on macOS.
+    ``stop`` is needed because shutting the listener down does not end the wait on macOS.
     """
     while stop.fileno() not in _readable([listener, stop], None):
-        with suppress(BlockingIOError, ConnectionAbortedError):  # the other side has given up meanwhile
+        with suppress(BlockingIOError, ConnectionAbortedError):  # The client has disconnected meanwhile.
             accepted, _ = listener.accept()
             _sockets.add(accepted)
             return accepted
@@ -114,7 +114,7 @@ def accept(listener: socket.socket, stop: socket.socket) -> socket.socket | None
 
 
 def connect(folder: Path, timeout: float) -> socket.socket:
-    """Connect to the host of ``folder``. Raises OSError when nobody listens."""
+    """Connect to the host of ``folder``. Raises OSError if no process is listening."""
     client = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         client.settimeout(timeout)
@@ -128,7 +128,10 @@ def connect(folder: Path, timeout: float) -> socket.socket:
 
 
 def peer_pid(client: socket.socket) -> int | None:
-    """The process that listened, even when it never answers (SO_PEERCRED, unix(7)); None where it cannot be told."""
+    """Return the id of the listening process, even if that process never replies (SO_PEERCRED, unix(7)).
+
+    Return None if the system does not provide the id.
+    """
     if not hasattr(socket, "SO_PEERCRED"):
         return None
     try:
@@ -140,7 +143,7 @@ def peer_pid(client: socket.socket) -> int | None:
 
 
 def _close_in_child() -> None:
-    """While a forked child has them open, the other side would not notice that the parent has ended."""
+    """Close the sockets in a forked child, whose copies would hide the parent's exit from the other side."""
     for sock in list(_sockets):
         sock.close()
     _sockets.clear()
@@ -150,17 +153,20 @@ os.register_at_fork(after_in_child=_close_in_child)
 
 
 class Closed(Exception):
-    """The other side has gone."""
+    """The other side closed the connection, or sent an invalid message."""
 
 
 def send(sock: socket.socket, message: Any, timeout: float = SEND_TIMEOUT_SECONDS) -> None:
-    """Send one message. Raises Closed; TimeoutError when it takes longer than ``timeout`` (seconds); ValueError for
-    one beyond MAX_MESSAGE."""
+    """Send one message.
+
+    Raises Closed if the connection fails, TimeoutError if sending takes longer than ``timeout`` (seconds), and
+    ValueError for a message larger than MAX_MESSAGE.
+    """
     body = pack(message)
     if len(body) > MAX_MESSAGE:
         raise ValueError(f"a message of {len(body)} bytes is beyond the limit of {MAX_MESSAGE}")
     try:
-        # The other side has read all that came before, so a small message needs no wait.
+        # The other side has read all earlier messages, so sending a small message cannot block.
         _set_timeout(sock, None if len(body) < _FITS else timeout)
         sock.sendall(_LENGTH.pack(len(body)) + body)
     except TimeoutError:
@@ -170,24 +176,27 @@ def send(sock: socket.socket, message: Any, timeout: float = SEND_TIMEOUT_SECOND
 
 
 def receive(sock: socket.socket, deadline: float | None = None, limit: int = MAX_MESSAGE) -> Any:
-    """Receive one message of at most ``limit`` bytes. Raises Closed, also for what is none; TimeoutError when
-    ``deadline`` (monotonic seconds) passes first."""
+    """Receive one message of at most ``limit`` bytes.
+
+    Raises Closed if the connection ends or the data is not a valid message, and TimeoutError if ``deadline``
+    (monotonic seconds) passes first.
+    """
     return _complete(sock, _receive(sock, _FIRST_PIECE, deadline), deadline, limit)
 
 
 def receive_begun(sock: socket.socket, deadline: float) -> Any:
-    """As :func:`receive`, on a socket that is :func:`readable`."""
+    """Receive one message like :func:`receive`, from a socket that is already :func:`readable`."""
     return _complete(sock, _receive(sock, _FIRST_PIECE, None), deadline, MAX_MESSAGE)
 
 
 def _complete(sock: socket.socket, data: bytes, deadline: float | None, limit: int) -> Any:
-    """Return the message that begins with ``data``."""
+    """Receive the rest of the message that begins with ``data``, and return the decoded message."""
     while len(data) < _LENGTH.size:
         data += _receive(sock, _FIRST_PIECE, deadline)
     (length,) = _LENGTH.unpack_from(data)
     if length > limit:
         raise Closed(f"a message of {length} bytes is beyond the limit of {limit}")
-    pieces = [data[_LENGTH.size :]]  # room is made as they come: a length alone takes no memory
+    pieces = [data[_LENGTH.size :]]  # Memory grows as data arrives: a claimed length allocates nothing.
     lacking = length - len(pieces[0])
     if lacking < 0:
         raise Closed("a message came before the previous one was answered")
@@ -203,15 +212,15 @@ def _complete(sock: socket.socket, data: bytes, deadline: float | None, limit: i
 
 
 def readable(sock: socket.socket, timeout: float | None) -> bool:
-    """Whether something comes, or the end does, within ``timeout`` seconds (None: however long it takes)."""
+    """Return whether data arrives or the connection ends within ``timeout`` seconds (None: no limit)."""
     return bool(_readable([sock], timeout))
 
 
 def _readable(sockets: list[socket.socket], timeout: float | None) -> list[int]:
-    """Wait until one of the sockets is readable, and return the descriptors of those that are."""
-    if not hasattr(select, "poll"):  # eventlet takes it away, and its own select() has not that limit
+    """Wait until a socket is readable or ``timeout`` expires, and return the readable sockets' descriptors."""
+    if not hasattr(select, "poll"):  # eventlet removes poll(), but eventlet's select() has no descriptor limit.
         return [sock.fileno() for sock in select.select(sockets, [], [], timeout)[0]]
-    poll = select.poll()  # select(2) knows no descriptors above 1023
+    poll = select.poll()  # select(2) cannot handle descriptors above 1023.
     for sock in sockets:
         poll.register(sock, select.POLLIN)
     return [descriptor for descriptor, _ in poll.poll(None if timeout is None else timeout * 1000)]
@@ -231,32 +240,35 @@ def _receive(sock: socket.socket, most: int, deadline: float | None) -> bytes:
 
 
 def _set_timeout(sock: socket.socket, seconds: float | None) -> None:
-    """Set it only if it changes: that is a system call, and so is the wait that precedes each call with a timeout."""
+    """Set the socket's timeout, unless the value is unchanged.
+
+    Setting a timeout costs a system call, and so does the wait before each operation that has a timeout.
+    """
     if sock.gettimeout() != seconds:
         sock.settimeout(seconds)
 
 
 def encode_request(request: Request) -> tuple[Any, ...]:
-    """A request as plain types; its transaction stays the bytes that its author made of it."""
+    """Return a request as built-in types. The transaction stays in the bytes that the author encoded."""
     return request.id.to_bytes(), int(request.kind), request.payload, request.solo, request.lease, request.sent
 
 
 def decode_request(value: Sequence[Any]) -> Request:
-    """The inverse of :func:`encode_request`."""
+    """Return the request that :func:`encode_request` encoded as ``value``."""
     name, kind, payload, solo, lease, sent = value
     request = RequestId(name[:16], int.from_bytes(name[16:], "big"))
     return Request(request, payload, solo=solo, lease=lease, sent=sent, kind=ItemKind(kind))
 
 
 def encode_ran(ran: Result | StatementError) -> Any:
-    """Return a statement's results as plain types."""
+    """Return a statement's result or error as built-in types."""
     if isinstance(ran, StatementError):
         return ran.code, ran.message, ran.kind
     return (encode_result(ran),)
 
 
 def decode_ran(value: Any) -> Result | StatementError:
-    """The inverse of :func:`encode_ran`."""
+    """Return the result or error that :func:`encode_ran` encoded as ``value``."""
     if len(value) > 1:
         return StatementError(*value)
     result = decode_result(value[0])
@@ -279,7 +291,7 @@ _NAMED: dict[str, Any] = {"OriginClosed": OriginClosed, "Moved": Moved, "LeaseLo
 
 
 def encode_error(error: Exception) -> list[Any]:
-    """An exception as an answer; one that the other side does not know becomes an OperationalError."""
+    """Return the error reply for an exception. A type unknown to the client becomes an OperationalError."""
     if isinstance(error, StatementError):
         return ["error", "StatementError", error.code, error.message, error.kind]
     if isinstance(error, exceptions.Unavailable):
@@ -291,7 +303,7 @@ def encode_error(error: Exception) -> list[Any]:
 
 
 def decode_error(answer: list[Any]) -> Exception:
-    """The inverse of :func:`encode_error`."""
+    """Return the exception that :func:`encode_error` encoded as ``answer``."""
     _, name, *arguments = answer
     if name == "StatementError":
         return StatementError(*arguments)
