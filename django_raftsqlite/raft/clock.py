@@ -1,4 +1,4 @@
-"""The clock of consensus."""
+"""The monotonic clock that the consensus layer shares with pysyncobj."""
 
 from __future__ import annotations
 
@@ -6,15 +6,15 @@ import pysyncobj.syncobj as library
 
 
 def now() -> float:
-    """Return monotonic seconds by pysyncobj's clock, so that its deadlines and ours can be compared."""
+    """Return monotonic seconds from pysyncobj's clock, so that the library's deadlines compare with ours."""
     seconds: float = library.monotonicTime()
     return seconds
 
 
 def next_multiple(moment: float, period: float) -> float:
-    """Return the first multiple of ``period`` that is more than a tenth of it after ``moment``.
+    """Return the first multiple of ``period`` that is more than a tenth of a period after ``moment``.
 
-    Timers of idle nodes use these times, so that a machine wakes once for all its nodes.
+    Idle nodes set timers to such multiples, so that a machine wakes once for all nodes.
     """
     return (moment / period + 1.1) // 1 * period
 

@@ -1,4 +1,4 @@
-"""Passes committed entries and answers to reads from a member to the code that uses it."""
+"""Delivery of committed entries and read indexes from a Raft member to the node."""
 
 from __future__ import annotations
 
@@ -15,34 +15,37 @@ logger = logging.getLogger("django_raftsqlite.raft")
 
 
 class Listener(Protocol):
-    """The code that uses a :class:`~.driver.RaftDriver`.
+    """The callbacks through which a :class:`~.driver.RaftDriver` reports events.
 
-    Called on the loop's thread, and never from inside another method of the driver, except for :meth:`on_sync`.
+    The callbacks run on the loop's thread. Except for :meth:`on_sync`, none runs inside another method of the driver.
     """
 
     def on_commit(self, index: int, term: int, payload: bytes) -> None:
-        """Every committed index from ``applied + 1`` on, in order. An empty payload is an entry of Raft's own."""
+        """Handle a committed entry. Every index from ``applied + 1`` on is delivered, in order.
+
+        The payload is empty for Raft's internal entries.
+        """
 
     def on_commit_announced(self) -> None:
-        """Follows :meth:`on_commit`, after the followers were notified of the commit.
+        """Finish handling commits, after :meth:`on_commit` has run and the followers have been notified.
 
-        This is the place to wake other threads, since they take the interpreter lock from this one.
+        Wake other threads here rather than earlier, since a woken thread takes the GIL from the loop's thread.
         """
 
     def on_message(self, peer: str, message: dict[str, Any]) -> None:
-        """An application message, whose type starts with "node."."""
+        """Handle a peer's application message, whose type starts with "node."."""
 
     def on_view(self, view: RaftView) -> None:
-        """At the start, and whenever role, term, leader, connected peers or ``established`` change."""
+        """Handle a new view: at startup, and when role, term, leader, connected peers or ``established`` change."""
 
     def on_events(self) -> None:
-        """After each batch of messages and calls, before the log is synced."""
+        """Do pending work after each round of messages and calls, before the log is synced."""
 
     def on_sync(self, seconds: float) -> None:
-        """An fsync of the log took this long."""
+        """Record the duration of one fsync of the log."""
 
     def room(self) -> bool:
-        """While this returns False, no further commits are handed over."""
+        """Return whether the listener accepts more committed entries. Delivery pauses while the result is False."""
         return True
 
     def compare(self, _here: Hello, _there: Hello, /) -> Iterable[Difference]:
@@ -51,13 +54,12 @@ class Listener(Protocol):
 
 
 class Delivery:
-    """Queues between a replica, which must not be called back, and its callers.
+    """Queues that hold a replica's results until callbacks can run without re-entering the replica.
 
-    Entries are delivered in order, each once. If one delivery fails, the entries queued behind it are dropped, since
-    they would be applied to a state that lacks it. Answers to reads are delivered once each, in the order in which
-    they came.
+    Entries are delivered in order, each once. If one delivery fails, the later entries in the queue are dropped,
+    since the state would lack the failed entry. Answers to reads are delivered once each, in order of arrival.
 
-    Belongs to the loop's thread. A receiver may ask for more.
+    Only the loop's thread uses this class. A callback may make further requests during delivery.
     """
 
     def __init__(self, listener: Listener) -> None:
@@ -68,11 +70,11 @@ class Delivery:
         self.commits: deque[tuple[int, int, bytes]] = deque()
 
     def entry(self, index: int, term: int, payload: bytes) -> None:
-        """An entry is committed."""
+        """Queue a committed entry for delivery."""
         self.commits.append((index, term, payload))
 
     def read(self, done: Done) -> Done:
-        """A read begins; what is returned takes its answer, of which the first counts."""
+        """Register a read, and return a function that queues the first answer, and no later one, for ``done``."""
         self._last_read_id += 1
         token = self._last_read_id
         self._reads[token] = done
@@ -84,12 +86,12 @@ class Delivery:
             self._answers.append((done, index))
 
     def fail_reads(self) -> None:
-        """Nobody answers any more: all reads that wait are told so."""
+        """Answer every pending read with None, because the replica has stopped."""
         for token in list(self._reads):
             self._answer(token, None)
 
     def deliver_entries(self) -> str | None:
-        """Tell what is committed; what went wrong, if something did."""
+        """Pass the queued entries to the listener. Return a description of the failure, or None on success."""
         commits = self.commits
         while commits:
             index, term, payload = commits.popleft()
@@ -102,7 +104,7 @@ class Delivery:
         return None
 
     def deliver_answers(self) -> None:
-        """Tell the reads that were answered."""
+        """Pass the queued answers to the callbacks of the reads."""
         answers = self._answers
         while answers:
             done, answer = answers.popleft()

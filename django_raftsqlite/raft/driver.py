@@ -1,4 +1,4 @@
-"""The thread of one member: an asyncio loop around a Replica, its log and its sessions."""
+"""The driver, which runs one member's Replica, log and sessions on an asyncio loop in a dedicated thread."""
 
 from __future__ import annotations
 
@@ -35,26 +35,27 @@ from .thread import LoopThread, lower_switch_interval
 logger = logging.getLogger("django_raftsqlite.raft")
 
 _RESCHEDULE_MARGIN_SECONDS = 0.001
-"""Seconds by which a tick must be due before the timer's time for that to be set again."""
+"""How much earlier than scheduled a tick must be due before the timer is reset; also the shortest linger delay."""
 
 
 class RaftDriver:
-    """One member of a group, alive between :meth:`start` and :meth:`stop`.
+    """One running member of a cluster, from :meth:`start` to :meth:`stop`.
 
     One thread runs one asyncio loop, which owns the Replica, the log and all sessions. Any thread may use ``start``,
     ``stop``, ``call``, ``leave``, ``loop``, ``term`` and ``distance`` (:attr:`Replica.distance` at the latest tick).
-    Everything else is for code on the loop, which must not block it: a loop that stands still for an election timeout
-    costs its member the leadership.
+    Everything else is for code on the loop. Such code must not block: a leader whose loop stalls for an election
+    timeout loses the leadership.
 
-    ``listener`` is told what happens. ``facts`` are sent in each handshake; see :class:`~.net.handshake.Identity`.
+    ``listener`` receives the events. ``facts`` are sent in each handshake; see :class:`~.net.handshake.Identity`.
 
-    ``applied`` None means that the state machine's file is not to be relied on; the member then starts halted
-    (:meth:`halt`). It also does if the log shows that file and log do not match (``mismatch`` has the reason), unless
-    it is alone.
+    If ``applied`` is None, the state machine's file is unreliable, and the member starts halted (:meth:`halt`). The
+    member also starts halted if the file does not match the log (``mismatch`` has the reason); a sole member raises
+    StateMismatch instead.
 
-    After a fault of the log or of a callback, the role is "failed": sessions, listener and log are closed, nothing is
-    acknowledged any more, and the loop runs until :meth:`stop`. The same happens to a member that was removed
-    (``removed`` has the reason). A group of one opens no port unless the settings contain a secret or certificates.
+    After a fault of the log or of a callback, the role is "failed": the sessions, the port and the log are closed,
+    nothing is acknowledged any more, and the loop runs until :meth:`stop`. The same happens to a member that was
+    removed (``removed`` has the reason). A cluster of one opens no port unless the settings contain a secret or
+    certificates.
     """
 
     def __init__(
@@ -96,22 +97,22 @@ class RaftDriver:
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop:
-        """The thread's loop, for other things that belong on it; they must be closed before :meth:`stop`."""
+        """The thread's event loop. Other users of the loop must be closed before :meth:`stop`."""
         return self._thread.loop
 
     def start(self) -> None:
-        """Open the log, listen, and return when the loop runs.
+        """Open the log and the port, and return once the loop runs.
 
-        Raises OSError (the port or a file cannot be had, or TLS files not be used), LogFault (the log cannot be
-        used) or ValueError (the settings do not fit the log); nothing is left behind then.
+        Raises OSError (the port, a file or the TLS files are unusable), LogFault (the log is unusable) or ValueError
+        (the settings do not match the log). Nothing stays open after an error.
         """
         self._thread.start()
 
     def stop(self, *, timeout: float, hand_over: bool = True) -> None:
-        """Give leadership away if possible, close everything, end the thread. Idempotent.
+        """Hand over leadership if possible, close everything, and end the thread.
 
-        ``timeout`` (seconds) bounds the wait for another leader; what waits in callbacks is not interrupted. Not to
-        be called from the loop's thread.
+        ``timeout`` (seconds) limits the wait for another leader; a blocked callback is not interrupted. The method is
+        idempotent, and must not be called from the loop's thread.
         """
         self._thread.stop(lambda: self._hand_over(timeout if hand_over else 0.0))
 
@@ -120,10 +121,11 @@ class RaftDriver:
         return self._thread.call(fn, *args)
 
     def leave(self, fn: Callable[..., object], *args: Any) -> bool:
-        """As :meth:`call`, and in order with it, for what has to wait for the entry under way, if there is one.
+        """Queue a call like :meth:`call`, in the same queue, for work that must wait for an uncommitted entry anyway.
 
-        Then it is run before that entry is handed on, with the acknowledgement that commits it or any other event:
-        the loop need not be woken for it. With no entry under way it is the same as :meth:`call`.
+        While this member leads and has an uncommitted entry, the loop is not woken. The call then runs at the next
+        event, at the latest with the acknowledgement that commits the entry, and before the entry is delivered.
+        Without such an entry, the method is the same as :meth:`call`.
         """
         return self._thread.leave(fn, *args)
 
@@ -131,7 +133,7 @@ class RaftDriver:
 
     @property
     def view(self) -> RaftView:
-        """This member's place in the group now."""
+        """This member's current state in the cluster."""
         if self._failed is not None:
             return self._failed
         assert self._replica is not None
@@ -139,15 +141,15 @@ class RaftDriver:
 
     @property
     def term(self) -> int:
-        """Return the newest term that this member has heard of, even before ``on_view`` reports it. Any thread."""
+        """The newest term that this member has seen, even before ``on_view`` reports the term. Any thread."""
         replica = self._replica
         return 0 if replica is None else replica.term
 
     def propose(self, payload: bytes) -> tuple[int, int] | None:
-        """Append an entry if this member leads: its (index, term), otherwise None.
+        """Append an entry and return its (index, term); return None if this member does not lead.
 
-        It is committed when ``on_commit`` gets this index with this term; if the index comes with another term it
-        never will be. Raises ValueError for a payload that is empty or above MAX_ENTRY.
+        The entry is committed when ``on_commit`` receives this index with this term. If the index arrives with
+        another term, the entry is lost. Raises ValueError for a payload that is empty or larger than MAX_ENTRY.
         """
         if self._replica is None or self._failed is not None or self._stopping:
             return None
@@ -171,45 +173,48 @@ class RaftDriver:
         return () if self._log is None else self._log.motions
 
     def verdicts(self) -> dict[int, Verdict] | None:
-        """Return what the motions on this member's disk say; None if the log cannot be relied on."""
+        """Return the verdicts of the log's motions, keyed by entry index; None if the log is unusable.
+
+        A motion counts as committed only once it is also on this member's disk.
+        """
         log, replica = self._log, self._replica
         if log is None or replica is None or log.fault is not None:
             return None
         return verdicts(log.motions, min(replica.commit_index, log.durable_index)) if log.motions else {}
 
     def members_since(self, index: int) -> set[Member]:
-        """Return everybody who has been a member since an entry was written."""
+        """Return all members of the configuration in force at ``index``, and of every later configuration."""
         assert self._log is not None
         return {member for members in self._log.members_since(index) for member in members}
 
     @property
     def member_id(self) -> bytes:
-        """See :attr:`RaftLog.member_id`."""
+        """The random id that was generated with this member's log."""
         assert self._log is not None
         return self._log.member_id
 
     @property
     def found_index(self) -> int:
-        """The index at which the log ended when this process opened it."""
+        """The log's last index at the time when this process opened the log."""
         assert self._log is not None
         return self._log.found_index
 
     @property
     def replaced_index(self) -> int:
-        """The index up to which a file that was replaced as unreliable may have been applied."""
+        """The highest index that the last database file replaced as unreliable may have applied; 0 if none."""
         assert self._log is not None
         return int(self._log.get_meta(REPLACED) or 0)
 
     def awaited_by(self, peer: str) -> None:
-        """As the leader, send a peer the present entries and their commit without delay: somebody waits there."""
+        """As the leader, send the current entries and their commit at once to a peer on which a caller waits."""
         if peer != self.config.address:
             self._routinely(lambda replica: replica.awaited_by(peer))
 
     def read_index(self, done: Callable[[int | None], None]) -> None:
-        """Ask for an index such that a state that has applied it has all that was committed before this call.
+        """Request a read index: an index that covers every entry committed before this call.
 
-        ``done(None)`` when this member does not lead, or stops to before a quorum confirmed it (ReadIndex, Raft
-        thesis section 6.4). Never calls back at once.
+        ``done`` receives the index, or None if this member does not lead or loses leadership before a quorum confirms
+        the read (ReadIndex, Raft thesis section 6.4). ``done`` is never called before this method returns.
         """
         answer = self._delivery.read(done)
         if self._replica is None or self._failed is not None or self._stopping:
@@ -222,9 +227,9 @@ class RaftDriver:
         self._want_settle()
 
     def send(self, peer: str, message: dict[str, Any]) -> bool:
-        """Send an application message; its ``type`` starts with "node.". False when the peer has no session.
+        """Send an application message, whose ``type`` starts with "node.". Return False if the peer has no session.
 
-        At most once and in order; True promises nothing.
+        Messages arrive at most once and in order. True does not guarantee delivery.
         """
         if not str(message.get("type")).startswith("node."):
             raise ValueError(f"an application message has a type of its own, not {message.get('type')!r}")
@@ -235,75 +240,81 @@ class RaftDriver:
         return self._transport.send(peer, message)
 
     def receiving(self, peer: str) -> float:
-        """Return the seconds since bytes of a peer arrived that did not complete a message; infinite if none did."""
+        """Return the seconds since part of an incomplete message arrived from ``peer``; infinity if there is none."""
         return inf if self._transport is None else self._transport.receiving(peer)
 
     def compact(self, index: int) -> None:
-        """Let the log begin at ``index``, from tick to tick. The state after it is on the disk for good."""
+        """Truncate the log over the next ticks, until the log begins at ``index``.
+
+        The state machine's state after ``index`` must already be durable.
+        """
         self._truncate_at = max(self._truncate_at, index)
 
     @property
     def log_bytes(self) -> int:
-        """Return the size of the log's entries on disk; 0 if the log is closed."""
+        """The size of the log's entries on disk; 0 if the log is closed."""
         return self._query_log(lambda log: log.used_bytes, 0)
 
     @property
     def newest_payload(self) -> int:
-        """See :attr:`RaftLog.newest_payload`; a number beyond all entries if the log is closed."""
+        """The index of the newest application entry; 0 if there is none, and a huge number if the log is closed."""
         return self._query_log(lambda log: log.newest_payload, 2**62)
 
     def index_beyond(self, size: int) -> int:
-        """See :meth:`RaftLog.index_beyond`; 0 if the log is closed."""
+        """Return the index at which to truncate the log to free about ``size`` bytes; 0 if the log is closed."""
         return self._query_log(lambda log: log.index_beyond(size), 0)
 
     def entries(self, first: int, last: int, size: int) -> list[tuple[int, int, bytes]]:
-        """Entries from ``first`` up to ``last`` as (index, term, payload), at least one if there is one, of about
-        ``size`` bytes at most; what is committed is the same on all members. Those that were cut are left out.
+        """Return the entries from ``first`` through ``last`` as (index, term, payload), up to about ``size`` bytes.
+
+        The size limit never excludes the first entry. Truncated entries are omitted. Committed entries are the same
+        on all members.
         """
-        found: list[tuple[int, int, bytes]] = []
+        entries: list[tuple[int, int, bytes]] = []
 
         def read(log: RaftLog) -> int:
             if first <= min(last, log.last_index):
                 for command, index, term in log.batch(max(first, log.first_index), size, last - first + 1):
-                    found.append((index, term, payload_of(command)))
-            return len(found)
+                    entries.append((index, term, payload_of(command)))
+            return len(entries)
 
         self._query_log(read, 0)
-        return [entry for entry in found if first <= entry[0] <= last]
+        return [entry for entry in entries if first <= entry[0] <= last]
 
-    def _query_log(self, question: Callable[[RaftLog], int], otherwise: int) -> int:
+    def _query_log(self, query: Callable[[RaftLog], int], default: int) -> int:
         if self._log is None or self._log.fault is not None:
-            return otherwise
+            return default
         try:
-            return question(self._log)
+            return query(self._log)
         except LogFault as fault:
             self._fail(str(fault))
-            return otherwise
+            return default
 
     @property
     def handed_over(self) -> int:
-        """Entries up to this index were given to ``on_commit``, or are part of a snapshot that was installed."""
+        """The last index that was passed to ``on_commit``, or that an installed snapshot covers."""
         return self._applied or 0 if self._replica is None else self._replica.applied
 
     def halt(self) -> None:
-        """See :meth:`Installation.halt`."""
+        """Mark the state machine's file as unreliable, and deliver no entries until a snapshot is installed."""
         self._with_replica(lambda replica: replica.installation.halt())
 
     @property
     def halted(self) -> bool:
-        """Whether nothing is handed over before a snapshot is installed."""
+        """Whether the delivery of entries is suspended until a snapshot is installed."""
         return self._replica is not None and self._replica.installation.halted
 
     @property
     def installable_from(self) -> int:
-        """The least index at which a snapshot is of use."""
+        """The lowest index at which this member accepts a snapshot."""
         return self.handed_over + 1 if self._replica is None else self._replica.installation.least
 
     def begin_install(self, index: int, term: int, members: bytes) -> bool:
-        """See :meth:`Installation.begin`; after True, :meth:`installed` or :meth:`install_failed` is to follow.
+        """Prepare to install a snapshot that ends at ``index`` and ``term``; return whether to proceed.
 
-        ``members`` is what :meth:`members_at` gave where the snapshot comes from, and then :meth:`terms_at`, if it
-        is a version that knows it. Raises ValueError.
+        After True, the caller must call :meth:`installed` or :meth:`install_failed`; see :meth:`Installation.begin`.
+        ``members`` is the sender's result of :meth:`members_at`, followed by the result of :meth:`terms_at` if the
+        sender's version has that method. Raises ValueError.
         """
         at, _, data = members.partition(b" ")
         unpacker = msgpack.Unpacker()
@@ -312,7 +323,8 @@ class RaftDriver:
         known = Members.decode(int(at), data[: unpacker.tell()])
         log = self._log
         if log is not None and log.fault is None and log.expect_milestones(data[unpacker.tell() :], index):
-            # The member that sends it had no log yet when its session began. The next handshake says what is wrong.
+            # The sender has another history, but had no log when the session began. A new handshake reports the
+            # conflict.
             if self._replica is not None:
                 self._replica.membership.sessions_stale = self._replica.eventful = True
             return False
@@ -321,24 +333,23 @@ class RaftDriver:
         return begun == [True]
 
     def members_at(self, index: int) -> bytes:
-        """Return the members at an entry, for :meth:`begin_install` elsewhere; empty if this log does not know."""
+        """Return the encoded configuration at ``index``, for a peer's :meth:`begin_install`; empty if unknown."""
         members = Members.none() if self._log is None else self._log.members_at(index)
         return b"%d " % members.index + members.encode() if members.index else b""
 
     def terms_at(self, index: int) -> bytes:
-        """Return how terms began up to an entry, for :meth:`begin_install` elsewhere.
+        """Return the encoded milestones up to ``index``, for a peer's :meth:`begin_install`.
 
-        Whoever begins with a copy of the database has none of these entries, and must still know other histories.
+        A member that starts from a copy of the database lacks the entries, but must still detect a diverged history.
         """
         known = [] if self._log is None else self._log.milestones.all
         packed: bytes = msgpack.packb([each for each in known if each[0] <= index])
         return packed
 
     def change_members(self, make: Callable[[Members], Members], *, request: bytes) -> int:
-        """As the leader, change who the members are; the index of the entry that says so. See
-        :meth:`Membership.change`.
+        """Append a membership change as the leader, and return the entry's index; see :meth:`Membership.change`.
 
-        It is done when that index is committed with this term. Raises ChangeRefused.
+        The change is complete when that index is committed with the current term. Raises ChangeRefused.
         """
         if self._replica is None or self._failed is not None or self._stopping:
             raise ChangeRefused("this node does not lead the cluster", passing=True)
@@ -352,48 +363,54 @@ class RaftDriver:
         return index
 
     def meet(self, named: frozenset[str], *, found: bool, search: str | None) -> None:
-        """See :meth:`Membership.meet`."""
+        """Set the discovered addresses that this node contacts while awaiting admission.
+
+        With ``found``, a node without a cluster founds one with ``named``. ``search`` describes a problem with the
+        discovery. See :meth:`Membership.meet`.
+        """
         self._with_replica(lambda replica: replica.membership.meet(named, found=found, search=search))
         self._want_settle()
 
     def transfer(self, to: str | None) -> None:
-        """As the leader, have another voter take over, the most suitable one if none is named. Whether it does shows
-        in the view."""
+        """Start handing leadership to the voter ``to``, or to the most suitable voter if ``to`` is None.
+
+        Only a leader does anything. The view shows whether the handover succeeds.
+        """
         self._with_replica(lambda replica: replica.handover.begin(to))
         self._want_settle()
 
     @property
     def certificates(self) -> Certificates | None:
-        """The certificate in use; None without TLS."""
+        """The TLS certificates in use; None without TLS."""
         transport = self._transport
         return None if transport is None or transport.tls_server is None else transport.certificates
 
     @property
     def must_truncate(self) -> bool:
-        """See :attr:`Membership.must_truncate`."""
+        """Whether the log must be truncated before a node joins, because the database has unlogged changes."""
         return self._replica is not None and self._failed is None and self._replica.membership.must_truncate
 
     def note_unlogged(self, index: int) -> None:
-        """See :func:`note_unlogged`."""
+        """Record that the database has unlogged changes up to ``index``, so that a joining node needs a snapshot."""
         self._with_replica(lambda replica: note_unlogged(replica.log, index))
 
     def installed(self, index: int, term: int) -> None:
-        """See :meth:`Installation.done`."""
+        """Resume delivering entries after the snapshot at ``index`` and ``term``, which is now on disk."""
         self._with_replica(lambda replica: replica.installation.done(index, term))
         self._want_settle()
 
     def install_failed(self) -> None:
-        """See :meth:`Installation.failed`."""
+        """Resume as before :meth:`begin_install`, because the state machine's file was not changed."""
         self._with_replica(lambda replica: replica.installation.failed())
         self._want_settle()
 
     def expect_protocol(self, protocol: int) -> None:
-        """As the leader, admit nobody until the group uses this version of the protocol."""
+        """Suspend admissions, as the leader, until the cluster uses this protocol version or the term ends."""
         if protocol > self._supported:
             self._with_replica(Replica.expect_protocol)
 
     def require_protocol(self, protocol: int) -> None:
-        """The group uses this version of the protocol from now on: nobody is let in who does not speak it."""
+        """Record that the cluster uses this protocol version, and refuse peers that do not support the version."""
         if protocol > self._supported:
             self._supported = protocol
             if self._transport is not None:
@@ -409,34 +426,42 @@ class RaftDriver:
                 logger.warning("Writes are a little slower until this node is restarted: %s", error)
 
     def prefer(self, willing: frozenset[str]) -> None:
-        """Which peers are known to be not reluctant: leadership is handed to one of them, if possible."""
+        """Set the peers that are known not to be reluctant, which are the preferred successors in a handover."""
         self._routinely(lambda replica: replica.handover.prefer(willing))
 
     def allow_promotion(self, peers: frozenset[str]) -> None:
-        """See :meth:`Membership.allow_promotion`."""
+        """Allow only ``peers`` to be promoted to voters. Before the first call, every newcomer may be promoted."""
         self._routinely(lambda replica: replica.membership.allow_promotion(peers))
 
     def set_stuck(self, index: int) -> None:
-        """See :meth:`Installation.set_stuck`."""
+        """Record that the state machine cannot apply the entry ``index``; 0 clears the condition.
+
+        A stuck member leaves leadership to other members.
+        """
         self._with_replica(lambda replica: replica.installation.set_stuck(index))
 
     @property
     def leader_silent(self) -> bool:
-        """Whether the leader, or a leader's quorum, was not heard for an election timeout in which this loop ran."""
+        """Whether the leader (on a leader: the quorum) has been silent for an election timeout.
+
+        The value is False if this loop stalled during that time.
+        """
         now, replica = self.loop.time(), self._replica
         stalled = now - self._due > self.config.heartbeat or now - self._stalled < self.config.election_timeout
         return replica is not None and not (stalled or replica.leader_alive)
 
     @property
     def has_quorum_contact(self) -> bool:
-        """Whether this member leads and heard of a quorum so lately that hardly another one has been elected (Raft
-        thesis section 4.2.3). No proof: nothing is safe because of it. Loop thread."""
+        """Whether this member leads, and heard from a quorum so recently that a newer leader is unlikely.
+
+        See Raft thesis section 4.2.3. The value is only a hint, and safety must not depend on it. Loop thread only.
+        """
         replica = self._replica
         return replica is not None and self._failed is None and replica.has_quorum_contact
 
     @property
     def yielding(self) -> bool:
-        """A reluctant leader is about to hand over: for a moment nothing new should be proposed."""
+        """Whether this member is a reluctant leader about to hand over, so that new proposals should wait briefly."""
         return self._replica is not None and self._failed is None and self._replica.handover.yielding
 
     def fail(self, reason: str) -> None:
@@ -503,14 +528,14 @@ class RaftDriver:
         )
 
     def _differences(self, here: Hello, there: Hello) -> Iterator[Difference]:
-        """In what this member and another one differ, whose hello is proven."""
+        """Yield the differences between this member and a peer whose hello has been authenticated."""
         assert self._log is not None
-        told = there.facts.get(FACT, "")
-        newest = committed(told)
+        peer_marks = there.facts.get(FACT, "")
+        newest = committed(peer_marks)
         replica = self._replica
-        parted = parting(self._log, told)
+        parted = parting(self._log, peer_marks)
         if parted is None and replica is not None and here.cluster == there.cluster:
-            replica.founding.note_peer_log_end(there.source, *log_end(told))
+            replica.founding.note_peer_log_end(there.source, *log_end(peer_marks))
             parted = replica.note_peer_commit(there.source, *newest)
         if parted is not None:
             yield Difference(
@@ -522,14 +547,14 @@ class RaftDriver:
         yield from self._listener.compare(here, there)
 
     def _follow_contacts(self) -> None:
-        """Have sessions with those who belong to the group by what this member knows now."""
+        """Update the transport's peers to the nodes that currently belong to the cluster, as far as is known."""
         replica, log = self._replica, self._log
         if replica is None or log is None or self._transport is None:
             return
         admission = replica.admission
-        seen = (replica.members, admission.waiting, admission.reported_leader, admission.named)
-        if seen != self._followed:
-            self._followed = seen
+        current = (replica.members, admission.waiting, admission.reported_leader, admission.named)
+        if current != self._followed:
+            self._followed = current
             self._transport.follow(self._identity(log, admission.contacts, fresh=admission.begins))
         if replica.membership.sessions_stale:
             replica.membership.sessions_stale = False
@@ -563,7 +588,7 @@ class RaftDriver:
             return
         deadline = self.loop.time() + timeout
         while self._successor_is_missing:
-            # Again and again: a peer that is asked must have the whole log, and writes may still come in.
+            # Retry in a loop: the successor must have the whole log, and new writes may still arrive.
             self._with_replica(lambda replica: replica.handover.to_whoever_is_ready())
             self.settle()
             if self.loop.time() > deadline:
@@ -576,7 +601,7 @@ class RaftDriver:
 
     @property
     def _successor_is_missing(self) -> bool:
-        """Return whether no reachable member leads although a voter is connected.
+        """Whether a voter is connected, but no other member is known to lead yet.
 
         Between the old leader's vote and the new leader's election, neither leads.
         """
@@ -607,7 +632,7 @@ class RaftDriver:
         self._routinely(step)
 
     def _routinely(self, step: Callable[[Replica], object]) -> None:
-        """Take a step of which the replica itself says whether it was ``eventful``."""
+        """Run ``step`` on the replica without setting ``eventful``. An exception leads to :meth:`_fail`."""
         if self._replica is None or self._failed is not None or self._stopping:
             return
         try:
@@ -644,14 +669,14 @@ class RaftDriver:
             self._schedule_tick()
 
     def _schedule_tick(self) -> None:
-        """Let the next tick come when the replica wants it, or a part of the log is to be cut."""
+        """Schedule the next tick for the replica's next deadline, or in half a heartbeat if truncation is pending."""
         if self._timer is not None:
             self._timer.cancel()
         replica = self._replica
         if replica is None or self._failed is not None or self._stopping:
             return
-        cuts = replica.first_index < self._truncate_at
-        self._due = self.loop.time() + (self.config.heartbeat / 2 if cuts else replica.next_tick_delay)
+        truncating = replica.first_index < self._truncate_at
+        self._due = self.loop.time() + (self.config.heartbeat / 2 if truncating else replica.next_tick_delay)
         self._timer = self.loop.call_at(self._due, self._tick)
 
     def _truncate(self, replica: Replica) -> None:
@@ -659,7 +684,7 @@ class RaftDriver:
             replica.compact(self._truncate_at)
 
     def _allow_for_stall(self) -> None:
-        """Audit R15: a loop that stood still says so before anything else looks at the time."""
+        """Notify the replica if the loop has stalled, before any timeout is evaluated (audit R15)."""
         now = self.loop.time()
         if now - self._due > self.config.heartbeat:
             self._due = self._stalled = now
@@ -668,7 +693,7 @@ class RaftDriver:
     def _want_settle(self) -> None:
         if not self._settle_wanted:
             self._settle_wanted = True
-            if not (self._request_sender or self._thread.calling):  # else one follows anyway
+            if not (self._request_sender or self._thread.calling):  # Otherwise settle() follows anyway.
                 self.loop.call_soon(self._settle_if_wanted)
 
     def _settle_if_wanted(self) -> None:
@@ -676,7 +701,7 @@ class RaftDriver:
             self.settle()
 
     def settle(self) -> None:
-        """Make durable, send, and deliver what the last events brought about."""
+        """Finish handling the latest events: sync the log, send messages, and deliver commits and read indexes."""
         transport = self._transport
         self._request_sender = True
         try:
@@ -686,7 +711,7 @@ class RaftDriver:
             self._settle_wanted = False
             self._allow_for_stall()
             if transport is not None:
-                transport.flush()  # entries are on their way while this member's log is made durable
+                transport.flush()  # Entries travel to the peers while this member syncs the log.
             self._routinely(Replica.flush)
             replica = self._replica
             eventful = replica is not None and replica.eventful
@@ -735,11 +760,11 @@ class RaftDriver:
     def _deliver(self) -> None:
         delivery = self._delivery
         if delivery.commits:
-            self._run_calls()  # what came meanwhile may go with what waited for these
+            self._run_calls()  # Newly queued calls can join the work that waited for these commits.
             problem = delivery.deliver_entries()
             if problem is not None:
                 self._fail(problem)
-        # After on_commit: the entries that it proposed, if any, have told it as well.
+        # Announce after on_commit: any entry proposed there has already carried the commit index.
         self._routinely(self._send_what_is_due)
         if self._transport is not None:
             self._transport.flush()
@@ -751,10 +776,10 @@ class RaftDriver:
             return
         assert self._replica is not None
         failed = self._failed
-        seen = self._replica.standing.place if failed is None else (failed.role, failed.term)
-        if seen == self._announced_view:
+        current = self._replica.standing.place if failed is None else (failed.role, failed.term)
+        if current == self._announced_view:
             return
-        self._announced_view = seen
+        self._announced_view = current
         self._changed.set()
         try:
             self._listener.on_view(self.view)
@@ -762,8 +787,8 @@ class RaftDriver:
             logger.exception("A change of role could not be handed on")
 
     def _fail(self, reason: str) -> None:
-        """Stop taking part; what was promised before stays true, and nothing is promised after."""
-        if self._failed is not None or self._replica is None or self._stopping:  # then all is closed anyway
+        """Enter the failed role. Earlier acknowledgements and votes remain valid, and no new ones are sent."""
+        if self._failed is not None or self._replica is None or self._stopping:  # Everything is closed anyway.
             return
         self._failed = replace(
             self._replica.view,
@@ -779,7 +804,7 @@ class RaftDriver:
             self._timer.cancel()
         if self._transport is not None:
             self._closing_transport = self.loop.create_task(self._transport.close())
-        # Not at once: the caller may be in the midst of a method of the replica's, or of the node's.
+        # Defer the cleanup: the caller may be inside a method of the replica or of the node.
         self.loop.call_soon(self._after_failure)
 
     def _after_failure(self) -> None:

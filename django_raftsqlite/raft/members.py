@@ -1,4 +1,4 @@
-"""A configuration of the group: its members and their roles (Raft thesis chapter 4). Pure."""
+"""A configuration of the cluster: the members and their roles (Raft thesis chapter 4). This module does no I/O."""
 
 from __future__ import annotations
 
@@ -13,12 +13,15 @@ from ..common.addresses import parse_address
 
 ID_BYTES = 16
 MAX_MEMBERS = 64
-"""Members of one group."""
+"""The largest number of members in one cluster."""
 LONGEST_ADDRESS = 512
 
 
 def check_address(address: str) -> None:
-    """Raises ChangeRefused for what nobody can dial: in the log, it would stop every node, and for good."""
+    """Raise ChangeRefused if ``address`` cannot be dialed.
+
+    Once in the log, such an address would stop every node permanently.
+    """
     fault = parse_address(address)
     if isinstance(fault, str):
         raise ChangeRefused(f"{address!r} is not the address of a node: {fault}"[:200])
@@ -27,8 +30,10 @@ def check_address(address: str) -> None:
 
 
 class Role(StrEnum):
-    """A voter counts for majorities; a learner only gets the log; a newcomer is a learner that is to become a
-    voter."""
+    """A member's role in the cluster.
+
+    A voter counts toward majorities. A learner only receives the log. A newcomer is a learner that will be promoted.
+    """
 
     VOTER = "voter"
     LEARNER = "learner"
@@ -36,7 +41,10 @@ class Role(StrEnum):
 
 
 class ChangeRefused(Exception):
-    """A change of the members that is not made. The text says why, and what to do; ``passing``: try again soon."""
+    """A membership change was refused. The message gives the reason and the remedy.
+
+    ``passing`` means that the obstacle is temporary, so the caller may retry soon.
+    """
 
     def __init__(self, text: str, *, passing: bool = False) -> None:
         super().__init__(text)
@@ -45,9 +53,9 @@ class ChangeRefused(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A member: its address, its role, and the id that its log was made with.
+    """One member of the cluster: an address, a role, and the id that was generated with the member's log.
 
-    ``id`` is empty until the member was heard of for the first time.
+    ``id`` is empty until the first contact with the member.
     """
 
     address: str
@@ -57,10 +65,10 @@ class Member:
 
 @dataclass(frozen=True)
 class Members:
-    """One configuration of the group; ``index`` is the log entry that it came with, 1 for the founders.
+    """One configuration of the cluster. ``index`` is the log entry that introduced it, or 1 for the founders.
 
-    Every change differs from the configuration before by one voter at most, so that a majority of the one and a
-    majority of the other have a member in common (Raft thesis section 4.1). Addresses are unique, and in order.
+    Consecutive configurations differ by at most one voter, so that any majority of the old one overlaps any majority
+    of the new one (Raft thesis section 4.1). Addresses are unique and sorted.
     """
 
     index: int
@@ -68,27 +76,27 @@ class Members:
 
     @classmethod
     def founders(cls, addresses: Collection[str]) -> Members:
-        """The voters that a group begins with; their ids are not known yet."""
+        """Return a new cluster's first configuration, in which all addresses are voters and no id is known yet."""
         return cls(1, tuple(Member(address, Role.VOTER) for address in sorted(addresses)))
 
     @classmethod
     def none(cls) -> Members:
-        """Return the configuration of a log that does not know its group yet."""
+        """Return the empty configuration, for a log that belongs to no cluster yet."""
         return cls(0, ())
 
     @cached_property
     def by_address(self) -> dict[str, Member]:
-        """Every member by its address."""
+        """The members, keyed by address."""
         return {member.address: member for member in self.all}
 
     @cached_property
     def voters(self) -> frozenset[str]:
-        """The addresses of those who vote."""
+        """The addresses of the voters."""
         return frozenset(member.address for member in self.all if member.role is Role.VOTER)
 
     @cached_property
     def founding(self) -> bool:
-        """No id is known yet: the group has never had a leader that wrote them down."""
+        """Whether no member's id is known yet, because no leader has recorded the ids so far."""
         return not any(member.id for member in self.all)
 
     def __iter__(self) -> Iterator[Member]:
@@ -98,33 +106,37 @@ class Members:
         return address in self.by_address
 
     def get(self, address: str) -> Member | None:
-        """The member with that address."""
+        """Return the member with this address, or None."""
         return self.by_address.get(address)
 
     def quorum(self, addresses: Set[str]) -> bool:
-        """Whether these are a majority of the voters."""
+        """Return whether ``addresses`` include a majority of the voters."""
         return len(self.voters & addresses) > len(self.voters) // 2
 
     def recognises(self, address: str, member_id: bytes) -> bool:
-        """Whether what comes from there comes from the member, and not from one that lost its disk.
+        """Return whether the peer with this address and id is the recorded member, and has not lost its disk.
 
-        A voter whose id is not known is believed only while none is known: it could have voted under another one.
+        A voter without a recorded id is accepted only while no member has a recorded id. Later, such a voter could
+        already have voted under another id.
         """
         member = self.by_address.get(address)
         if member is None:
             return False
         return member.id == member_id or (not member.id and (self.founding or member.role is not Role.VOTER))
 
-    # Changes; each gives what is to be written as the next configuration
+    # Changes. Each method returns a new configuration.
 
     def bind(self, ids: dict[str, bytes]) -> Members:
-        """With the ids of members whose ids were not known."""
+        """Return the configuration with missing member ids filled in from ``ids``, which is keyed by address."""
         return self._with(
             replace(member, id=ids.get(member.address, b"")) if not member.id else member for member in self.all
         )
 
     def add(self, address: str, *, learner: bool, member_id: bytes = b"") -> Members:
-        """With another member, or with a learner that is to become a voter, or is not. Raises ChangeRefused."""
+        """Return the configuration with ``address`` as a learner or newcomer. Raises ChangeRefused.
+
+        If the address is a non-voting member already, only the role changes.
+        """
         role = Role.LEARNER if learner else Role.NEWCOMER
         member = self.by_address.get(address)
         if member is not None and member.role in (Role.VOTER, role):
@@ -136,7 +148,10 @@ class Members:
         return self._with([*self.all, Member(address, role, member_id)])
 
     def readmit(self, address: str, member_id: bytes) -> Members:
-        """With a member that lost its disk as a learner again. Raises ChangeRefused for the last voter."""
+        """Return the configuration in which a member that lost its disk has the new id and no vote.
+
+        Raises ChangeRefused for the last voter.
+        """
         member = self.by_address[address]
         if self.voters == {address}:
             raise ChangeRefused(f"{address} is the only voter")
@@ -144,11 +159,11 @@ class Members:
         return self._with([*(m for m in self.all if m is not member), Member(address, role, member_id)])
 
     def promote(self, address: str) -> Members:
-        """With a learner as a voter."""
+        """Return the configuration with the member at ``address`` as a voter."""
         return self._with(replace(m, role=Role.VOTER) if m.address == address else m for m in self.all)
 
     def remove(self, address: str) -> Members:
-        """Return the configuration without a member. Raises ChangeRefused if it is none, or the last voter."""
+        """Return the configuration without ``address``. Raises ChangeRefused for a non-member or the last voter."""
         if address not in self:
             known = ", ".join(member.address for member in self.all)
             raise ChangeRefused(f"{address} is not a member; the members are {known}")
@@ -157,23 +172,23 @@ class Members:
         return self._with(m for m in self.all if m.address != address)
 
     def at(self, addresses: Mapping[bytes, str]) -> Members:
-        """The same configuration, with the members of these ids at other addresses."""
+        """Return the same configuration with new addresses, taken from a mapping of member id to address."""
         moved = self._with(replace(m, address=addresses.get(m.id, m.address)) for m in self.all)
         return replace(moved, index=self.index)
 
     def _with(self, members: Iterator[Member] | Collection[Member]) -> Members:
         return Members(0, tuple(sorted(members, key=lambda member: member.address)))
 
-    # On the wire and on the disk
+    # Serialization
 
     def encode(self) -> bytes:
-        """As written into a log entry; the index is the entry's."""
+        """Return the bytes to store in a log entry. The index is omitted, since the entry has the same index."""
         packed: bytes = msgpack.packb([[m.address, m.role.value, m.id] for m in self.all])
         return packed
 
     @classmethod
     def decode(cls, index: int, data: bytes) -> Members:
-        """Raises ValueError for what :meth:`encode` cannot have given."""
+        """Return the configuration that :meth:`encode` wrote as ``data``. Raises ValueError for invalid data."""
         try:
             rows = msgpack.unpackb(data, strict_map_key=True, max_array_len=MAX_MEMBERS)
             members = tuple(Member(address, Role(role), member_id) for address, role, member_id in rows)

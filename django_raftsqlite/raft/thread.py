@@ -1,4 +1,4 @@
-"""A thread with an asyncio loop, and the way onto it for all other threads."""
+"""A thread that runs an asyncio loop, and accepts calls from other threads."""
 
 from __future__ import annotations
 
@@ -21,26 +21,26 @@ from ..common.priority import PRIORITY
 logger = logging.getLogger("django_raftsqlite.raft")
 
 SWITCH_INTERVAL_SECONDS = 0.0005
-"""Seconds; see :func:`lower_switch_interval`."""
+"""The upper limit that :func:`lower_switch_interval` puts on Python's thread switch interval."""
 
 _threads: weakref.WeakSet[LoopThread] = weakref.WeakSet()
 
 
 class Owner(Protocol):
-    """What lives on the loop: :class:`~.driver.RaftDriver`. Called on the loop's thread."""
+    """The callbacks of a :class:`LoopThread`, run on the loop's thread. :class:`~.driver.RaftDriver` is the owner."""
 
     async def on_start(self) -> None:
-        """Runs before :meth:`LoopThread.start` returns."""
+        """Set the owner up, before :meth:`LoopThread.start` returns."""
 
     async def on_stop(self) -> None:
-        """Runs when the thread ends, even if :meth:`on_start` failed."""
+        """Clean up when the thread ends, even if :meth:`on_start` failed."""
 
     def settle(self) -> None:
-        """Follows each batch of calls."""
+        """Finish the work caused by a round of queued calls."""
 
 
 class _Selector(selectors.DefaultSelector):
-    """Gives the loop priority over readers, except while it waits for events."""
+    """A selector that gives the loop priority over reading threads, except while the loop waits for events."""
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         if timeout != 0:
@@ -51,16 +51,16 @@ class _Selector(selectors.DefaultSelector):
 
 
 class _Loop(asyncio.SelectorEventLoop):
-    """Keeps its timers by this package's clock."""
+    """An event loop whose timers use this package's monotonic clock."""
 
     def time(self) -> float:
         return monotonic()
 
 
 class LoopThread:
-    """One thread that runs one loop, from :meth:`start` to :meth:`stop`.
+    """One thread that runs one asyncio loop, from :meth:`start` to :meth:`stop`.
 
-    When the thread has ended no task or timer of the loop runs any more.
+    No task or timer of the loop runs after the thread has ended.
     """
 
     def __init__(self, name: str, owner: Owner) -> None:
@@ -83,7 +83,10 @@ class LoopThread:
         return self._loop
 
     def start(self) -> None:
-        """Return when the loop runs; raises what ``on_start`` raised, after the thread has ended."""
+        """Start the thread, and return once the loop runs.
+
+        An exception from ``on_start`` is re-raised here, after the thread has ended.
+        """
         if self._thread is not None:
             raise RuntimeError("a thread starts once")
         self._selector = _Selector()
@@ -99,7 +102,10 @@ class LoopThread:
             raise
 
     def stop(self, before: Callable[[], Awaitable[None]]) -> None:
-        """Run ``before`` on the loop, close everything, end the thread. Idempotent; not for the loop's own thread."""
+        """Run ``before`` on the loop, then stop the owner and end the thread.
+
+        The method is idempotent, and must not be called from the loop's thread.
+        """
         with self._stop_lock:
             if self._thread is not None and self._thread.is_alive():
                 self.call(self._begin_stop, before)
@@ -117,16 +123,17 @@ class LoopThread:
         return self._wake(loop)
 
     def leave(self, fn: Callable[..., object], *args: Any) -> bool:
-        """As :meth:`call`, and in order with it; but while ``expects`` is true the loop is not woken for it."""
+        """Queue a call like :meth:`call`, in the same queue, but do not wake the loop while ``expects`` is true."""
         loop = self._loop
         if loop is None or loop.is_closed():
             return False
         self._inbox.append((fn, args))
-        # Looked at after the append, as the loop looks at the inbox after it has changed it.
+        # Read ``expects`` after appending; the loop checks the inbox after changing ``expects``. So no call is
+        # missed.
         return self.expects or self._wake(loop)
 
     def run_calls(self) -> None:
-        """Run the calls that are here; ``calling`` is true meanwhile. Loop thread."""
+        """Run the queued calls, with ``calling`` set to true meanwhile. Loop thread only."""
         if not self._inbox:
             return
         self.calling = True
@@ -139,22 +146,21 @@ class LoopThread:
         self.calling = False
 
     def expect(self, expects: bool) -> None:
-        """Say whether something is about to happen on the loop, at which
-        :meth:`run_calls` is called. Loop thread."""
+        """Set whether an imminent event will make the loop call :meth:`run_calls` anyway. Loop thread only."""
         self.expects = expects
         if self._inbox and not expects:
             self._wake(self.loop)
 
     def abandon_after_fork(self) -> None:
-        """In a forked child: close this process's copies of the sockets, without a word to anybody.
+        """Close a forked child's copies of the loop's sockets, without sending anything.
 
-        While it has them, the port stays taken and the peers do not notice that the parent has ended.
+        While the child holds the copies, the port stays bound and peers do not notice that the parent has ended.
         """
         selector = self._selector
         if selector is None:
             return
         descriptors = [key.fd for key in (selector.get_map() or {}).values()]
-        # First the selector: removing a socket from an epoll(7) set would remove it from the parent's, too.
+        # Close the selector first: unregistering a socket from the shared epoll(7) set would affect the parent too.
         selector.close()
         for descriptor in descriptors:
             with contextlib.suppress(OSError):
@@ -207,11 +213,11 @@ class LoopThread:
 
     def _wake(self, loop: asyncio.AbstractEventLoop) -> bool:
         if not self._awake:
-            # Cleared before the inbox is read, so that whoever finds it set will be seen.
+            # _drain() clears the flag before reading the inbox, so a call that finds the flag set is still run.
             self._awake = True
             try:
                 loop.call_soon_threadsafe(self._drain)
-            except RuntimeError:  # closed this very moment
+            except RuntimeError:  # The loop has just been closed.
                 return False
         return True
 
@@ -229,11 +235,11 @@ _switch_interval_lowered = False
 
 
 def lower_switch_interval() -> None:
-    """Let the loop's thread take the GIL sooner from a thread that computes.
+    """Lower Python's thread switch interval, so that the loop's thread gets the GIL sooner from a busy thread.
 
-    A commit has about four hand-overs between threads. At CPython's default of 5 ms each one costs 5 ms as soon
-    as one other thread is busy (a template being rendered); at 0.5 ms, 0.6 ms. Once per process, so that a value that
-    the application sets afterwards stays.
+    A commit needs about four switches between threads. While another thread is busy (rendering a template, say), each
+    switch costs 5 ms at CPython's default interval of 5 ms, and 0.6 ms at an interval of 0.5 ms. The interval is
+    lowered once per process, so that a value which the application sets afterwards stays.
     """
     global _switch_interval_lowered  # noqa: PLW0603 - the setting is the process's, too
     if not _switch_interval_lowered:
