@@ -1,4 +1,4 @@
-"""The interface of a node for the driver above it, whether the node is hosted in this process or attached to."""
+"""The interface that a node offers to the database driver, whether this process hosts the node or is attached."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ Availability = Literal["leader", "election", "down"]
 
 @dataclass(frozen=True, slots=True)
 class TLSFiles:
-    """Paths of PEM files: this node's certificate and key, and the authorities its peers may be signed by."""
+    """The paths of PEM files: this node's certificate and key, and the authorities that may sign its peers."""
 
     certificate: Path
     key: Path
@@ -34,31 +34,37 @@ class TLSFiles:
 
 
 class ArchiveStore(Protocol):
-    """Files by name, somewhere else. Every method may wait for long, and raise anything. One thread at a time."""
+    """A store of named files outside the node, which holds the archive.
+
+    Every method may block for a long time, and may raise any exception. Only one thread uses a store at a time.
+    """
 
     def names(self, folder: str = "", behind: str = "") -> list[str]:
-        """Return the names of a folder's files that sort behind ``behind``; none if the folder does not exist."""
+        """Return the names of a folder's files that sort after ``behind``; an empty list if the folder is missing."""
 
     def folders(self, folder: str = "") -> list[str]:
-        """Return the names of the folders in a folder; none if the folder does not exist."""
+        """Return the names of a folder's subfolders; an empty list if the folder is missing."""
 
     def open(self, name: str) -> BufferedIOBase:
-        """A file to be read."""
+        """Open a file for reading."""
 
     def write(self, name: str, source: IO[bytes], told: Callable[[int], object]) -> None:
-        """Keep what ``source`` holds under this name."""
+        """Store the content of ``source`` under ``name``, and call ``told`` with the size of each block."""
 
     def delete(self, name: str) -> None:
         """Remove a file, if it exists."""
 
     def __str__(self) -> str:
-        """For messages."""
+        """Return a description of the store for messages."""
 
 
 @dataclass(frozen=True, slots=True)
 class ArchiveConfig:
-    """The archive of the log: ``open`` gives where it is, every ``interval`` seconds what was committed is shipped,
-    and up to ``hold`` bytes more of the log than usual are kept while it cannot be."""
+    """The settings of the log's archive.
+
+    ``open`` returns the store. Committed entries are shipped every ``interval`` seconds. While shipping fails, the
+    node keeps up to ``hold`` bytes of the log beyond the usual limit.
+    """
 
     open: Callable[[], ArchiveStore]
     interval: float
@@ -66,7 +72,10 @@ class ArchiveConfig:
 
 
 class Named(NamedTuple):
-    """A look-up's answer that says whether its ``addresses`` may ``found`` a group, and why not: ``search``."""
+    """The result of a member lookup. ``found`` is whether the ``addresses`` may found a cluster.
+
+    If they may not, ``search`` can give the reason.
+    """
 
     addresses: frozenset[str]
     found: bool
@@ -74,68 +83,71 @@ class Named(NamedTuple):
 
 
 class Discovery(Protocol):
-    """Where members are looked up. ``expect``: how many found a group together; None where this node only joins."""
+    """A source in which a node looks up the addresses of members."""
 
     @property
     def expect(self) -> int | None:
-        """See above."""
+        """The number of founders; None if this node only joins."""
 
     def look(self) -> frozenset[str] | Named:
-        """The addresses that are there now, any number of them. May wait for seconds, and raise anything."""
+        """Return the current addresses, however many. May block for seconds, and may raise any exception."""
 
     def __str__(self) -> str:
-        """For messages."""
+        """Return a description of the source for messages."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeConfig:
-    """One node of one group, checked and complete. Times are seconds, sizes bytes.
+    """The validated and complete settings of one node. Times are in seconds, and sizes in bytes.
 
     ``name``, ``mode``
         The path of the SQLite file; the mode of all files and the socket.
     ``address``, ``peers``
-        "host:port", the node's identity; all voters that its group begins with, itself included. A group of one has
+        The node's identity, as "host:port"; all founding voters, including this node. A single-node cluster has
         ``peers == (address,)``.
     ``join``, ``learner``, ``readmit``
-        A node that joins later has no peers. It asks one of ``join`` to admit it, as a learner or a future voter. A
-        member that lost its folder asks again. All of this matters only until the log knows the members.
+        A node that joins later has no peers, and requests admission from an address in ``join``, as a learner or a
+        future voter. A member that lost its folder requests admission again. These settings matter only until the log
+        contains the members.
     ``discovery``
-        Looks up members, in place of ``peers`` and ``join``.
+        The source in which members are looked up, in place of ``peers`` and ``join``.
     ``group``
-        A name that all members share, if it is set.
+        An optional name of the cluster, which all members share.
     ``secret``, ``second_secret``
-        Either is accepted, so that one can replace the other.
+        Either secret is accepted, so that one can replace the other.
     ``election_timeout``, ``fixed_election_timeout``
-        The shortest one; it grows if members are far away, unless it is fixed.
+        The shortest election timeout. Unless fixed, the timeout grows when members are far apart.
     ``lease_timeout``, ``durable``
-        None: an idle holder of the write lease keeps it. False: nothing is fsynced. Both are for test databases.
+        With None, an idle holder keeps the write lease. With False, nothing is fsynced. Both are for test databases.
     ``fixed_lease_timeout``
-        The settings name ``lease_timeout``, so it also applies to transactions that have asked for a lock.
+        The settings name ``lease_timeout``, which then also applies to transactions that have requested a lock.
     ``apply_timeout``
-        How much later deadlines may pass while one long statement is being applied.
+        The longest time by which deadlines are extended while one long statement is being applied.
     ``max_transaction_bytes``, ``wal_limit``
-        The largest transaction, encoded; the size of the -wal file above which the node looks for old readers.
+        The largest encoded transaction; the size of the -wal file above which the node searches for old readers.
     ``page_size``
         The page size of a database file that does not exist yet.
     ``log_entries``, ``log_bytes``, ``snapshot_rate``
-        How much of the Raft log is kept for members that lag; bytes per second of copies for those that lag more.
+        How much of the Raft log is kept for lagging members; the bytes per second at which a copy of the database is
+        sent to members that lag further.
     ``registrars``
-        Register SQL functions and collations on every connection.
+        Callables that register SQL functions and collations on every connection.
     ``on_divergence``, ``observers``
-        What a node does if its content differs from the majority's; who is notified of that and of other
-        :mod:`~.events`, in a separate thread.
+        The node's reaction if its content differs from the majority's; the callables that are notified of a
+        divergence and of other :mod:`~.events`, in a separate thread.
     ``reluctant``
         This process will soon end, so its node leaves leadership to others.
     ``priority``, ``zone``
-        The healthy voter with the highest priority leads; the name of what this node may fail together with.
+        The healthy voter with the highest priority leads. The zone names a set of nodes that may fail together.
     ``archive``
-        Where the log is archived, if it is.
+        The settings of the log's archive, if there is one.
     ``protocols``
-        The oldest and the newest version of the protocol that it speaks.
+        The oldest and the newest protocol version that the node supports.
     ``holds_cache``
-        Other machines read its writes a moment later, so nothing lingers, and authors wait for the nearby members.
+        The database holds a cache, which other machines read a moment after a write. Entries are therefore applied
+        without delay, and writers wait for the nearby members.
     ``founding_delay``
-        How long an empty group of one with an open port listens for former members before it begins.
+        How long an empty single-node cluster with an open port listens for former members before it starts.
     """
 
     name: Path
@@ -177,22 +189,22 @@ class NodeConfig:
 
     @property
     def closed(self) -> bool:
-        """No other node can belong to its group: it opens no port, since nobody could prove who they are."""
+        """Whether no other node can join. Such a node opens no port, because no peer could authenticate."""
         return len(self.peers) == 1 and not self.join and not (":" in self.address and (self.secret or self.tls))
 
     @property
     def folder(self) -> Path:
-        """The node's folder, beside the database file: log, lock and socket."""
+        """The folder beside the database file that holds the node's log, lock and socket."""
         return self.name.with_name(self.name.name + ".raft")
 
 
 class Allowance(NamedTuple):
-    """For how many seconds a transaction may keep the write lease from others.
+    """The limits, in seconds, on how long a transaction may keep the write lease from others.
 
-    ``wanted`` limits a statement while others wait, unless it is sure to end or the schema was changed before it.
-    ``at_most`` limits a statement even if nobody waits. It is finite for an autocommit write on scratch.
-    ``idle`` limits a pause between statements while others wait, if it is longer than ``lease_timeout``.
-    ``step_aside`` is the pause after which a concurrent transaction is asked to give its turn up if others wait.
+    ``wanted`` limits a statement while others wait, unless the statement is sure to end or follows a schema change.
+    ``at_most`` limits a statement even if no other waits, and is finite for an autocommit write on scratch.
+    ``idle`` limits a pause between statements while others wait, but only if longer than ``lease_timeout``.
+    ``step_aside`` is the pause after which a concurrent transaction should give up its turn if others wait.
     """
 
     wanted: float = inf
@@ -207,8 +219,8 @@ UNLIMITED = Allowance()
 class Author(NamedTuple):
     """The owner of a session.
 
-    ``transaction`` is the same in all sessions of one transaction. ``age`` is the seconds since that began.
-    ``watcher`` names the :class:`Watcher` of a concurrent transaction.
+    ``transaction`` is an id that all sessions of one transaction share. ``age`` is the seconds since the transaction
+    began. ``watcher`` names the :class:`Watcher` of a concurrent transaction.
     """
 
     transaction: str = ""
@@ -222,82 +234,90 @@ NOBODY = Author()
 
 
 class Moved(Exception):
-    """What lay below a transaction on scratch was applied: :meth:`~WriteSession.resume` it and run it again."""
+    """The entries on which a transaction on scratch was based have been applied.
+
+    The caller must :meth:`~WriteSession.resume` the session and run the statements again.
+    """
 
 
 class LeaseLost(Exception):
-    """A transaction lost its place on scratch; the text says why. It is to begin a new session and be run again."""
+    """A transaction lost its place on scratch, for the reason in the message.
+
+    The caller must begin a new session and run the statements again.
+    """
 
 
 class Ended(OperationalError):
-    """Somebody has ended the transaction, which is not to be begun again; the text says who."""
+    """The transaction was ended from outside, and must not be begun again. The message says by whom."""
 
 
 class _Session(Protocol):
-    """What :class:`WriteSession` and :class:`BackendSession` share: all of a transaction except its COMMIT."""
+    """The methods that :class:`WriteSession` and :class:`BackendSession` share, which is all but COMMIT."""
 
     @property
     def base(self) -> Base:
-        """The state it works on top of."""
+        """The state on which the transaction is based."""
 
     @property
     def claim(self) -> bytes:
-        """16 bytes that name its hold on the write lease."""
+        """The 16 bytes that identify the session's hold on the write lease."""
 
     def execute(self, statement: Statement) -> Result:
-        """Run on scratch: reads, writes and SAVEPOINT commands alike.
+        """Run a read, a write or a SAVEPOINT command on scratch.
 
-        Raises StatementError (the statement's own; the transaction continues), Moved, LeaseLost, or HostLost (the
-        process that had the scratch ended; another session may be begun at once).
+        Raises StatementError (the statement failed, and the transaction continues), Moved, LeaseLost, or HostLost
+        (the hosting process ended, and another session may be begun at once).
         """
 
     def repeat(self, statements: Sequence[Statement]) -> list[Result | StatementError]:
         """Run statements again, and return the result or error of each. Raises Moved, LeaseLost, HostLost."""
 
     def resume(self) -> None:
-        """Begin again on the newest state, as after Moved; ``base`` names it. Raises LeaseLost, HostLost."""
+        """Begin again on the newest state, as after Moved, and update ``base``. Raises LeaseLost, HostLost."""
 
     def allow(self, allowance: Allowance) -> None:
         """Replace the allowance that the session began with. Raises LeaseLost, HostLost."""
 
     def step_aside(self) -> None:
-        """Note that the transaction goes on after this session has ended. Raises LeaseLost, HostLost."""
+        """Record that the transaction will continue after this session has ended. Raises LeaseLost, HostLost."""
 
     @property
     def in_transaction(self) -> bool:
         """False when SQLite itself ended the transaction (OR ROLLBACK, RAISE(ROLLBACK))."""
 
     def rollback(self) -> None:
-        """Roll scratch back and give the lease up. Never raises, and may be called again."""
+        """Roll scratch back and release the lease. Never raises, and may be called again."""
 
 
 class WriteSession(_Session, Protocol):
-    """An interactive transaction that has the write lease, working on scratch.
+    """An interactive transaction that holds the write lease and runs on scratch.
 
-    Used by one thread at a time. Nothing of it is committed before :meth:`commit` returns. After :meth:`commit` or
-    :meth:`rollback`, or after any of its methods raised LeaseLost, HostLost or Unavailable, the session is over.
-    Any of them may raise Ended, too, which ends it for good.
-    After Moved nothing of the transaction is on scratch, and :meth:`resume` begins it again under the same lease.
+    Only one thread uses a session at a time. Nothing of the transaction is committed before :meth:`commit` returns.
+    The session is over after :meth:`commit` or :meth:`rollback`, or after any method raised LeaseLost, HostLost or
+    Unavailable. Any method may also raise Ended, which ends the transaction permanently.
+
+    After Moved, scratch holds nothing of the transaction, and :meth:`resume` begins again under the same lease.
     """
 
     def commit(self, statements: Sequence[Statement], *, timeout: float, fences: Sequence[Fence] = ()) -> None:
-        """Replicate the net writes with this session's base, and return when they are applied here.
+        """Replicate the net writes with this session's base, and return when they are applied on this node.
 
-        They are applied only if the locks that ``fences`` names are held; raises LockLost otherwise.
-        An open deferred foreign key raises StatementError (SQLITE_CONSTRAINT_FOREIGNKEY) and leaves the
-        session open; so does Moved. Otherwise the session is over; raises LeaseLost (its base is gone: surely not
-        committed), Unavailable, LeaseTimeout (surely not committed) or CommitOutcomeUnknown. A host that ends
-        meanwhile is replaced: never raises HostLost.
+        The writes are applied only if the locks in ``fences`` are held; otherwise LockLost is raised. A violated
+        deferred foreign key raises StatementError (SQLITE_CONSTRAINT_FOREIGNKEY). That error and Moved leave the
+        session open, and every other result ends the session.
+
+        Also raises LeaseLost (the base is gone; certainly not committed), Unavailable, LeaseTimeout (certainly not
+        committed) or CommitOutcomeUnknown. Never raises HostLost, because a host that ends meanwhile is replaced.
         """
 
 
 class Watcher(Protocol):
-    """Tells concurrent transactions when to step aside: see :class:`~.watcher.TurnWatcher`."""
+    """A notifier of concurrent transactions that should give up their turn; see :class:`~.watcher.TurnWatcher`."""
 
     id: str
 
     def watch(self, transaction: str, step_aside: Callable[[], object]) -> None:
-        """Call ``step_aside`` in another thread whenever the transaction holds others up."""
+        """Call ``step_aside`` in another thread whenever the transaction blocks others."""
 
     def forget(self, transaction: str) -> None:
         """Stop watching a transaction, if it is watched."""
@@ -308,10 +328,10 @@ class Node(Protocol):
 
     @property
     def config(self) -> NodeConfig:
-        """The configuration that it was opened with."""
+        """The configuration with which the node was opened."""
 
     before_close: list[Callable[[], object]]
-    """What :meth:`close` calls first."""
+    """The callbacks that :meth:`close` runs first."""
 
     @property
     def readers(self) -> ReaderPool:
@@ -331,11 +351,12 @@ class Node(Protocol):
         definitions: int | None = None,
         fences: Sequence[Fence] = (),
     ) -> Result:
-        """Replicate one autocommit statement; return when it is applied here.
+        """Replicate one autocommit statement, and return its result once it is applied on this node.
 
-        Sent again, under one id, when leaders or hosts change. Raises StatementError, Unavailable and LeaseTimeout
-        (surely not executed), CommitOutcomeUnknown (the time is up), and LeaseLost (surely not executed) where the
-        schema has another number than ``definitions`` by now. Raises LockLost if a lock in ``fences`` is lost.
+        The request is resent under the same id when the leader or the host changes. Raises StatementError,
+        Unavailable or LeaseTimeout (certainly not executed), or CommitOutcomeUnknown (the timeout expired). Raises
+        LeaseLost (certainly not executed) if the schema's number is no longer ``definitions``, and LockLost if a lock
+        in ``fences`` is lost.
         """
 
     def submit_groups(
@@ -349,23 +370,24 @@ class Node(Protocol):
     ) -> list[list[Answer]]:
         """Replicate several writes in one request. Return their answers, up to the first error in each group.
 
-        ``groups`` are the numbers of statements that belong together: all are kept, or none. All statements were
-        found plain for the schema that has the number ``definitions``. Raises as :meth:`submit` does; StatementError
-        where one of them undid them all.
+        ``groups`` has the number of statements in each group, and a group is kept entirely or not at all. All
+        statements must qualify as direct writes under the schema with the number ``definitions``. Raises the same
+        errors as :meth:`submit`; StatementError means that one statement rolled back all the others.
         """
 
     def ordered(self) -> Node:
-        """The same node for one thread, whose writes take effect in the order in which it makes them.
+        """Return a handle on the same node for one thread, whose writes take effect in the order of the calls.
 
-        What ended as CommitOutcomeUnknown is not executed after a later one, of whatever kind.
+        A write that ended in CommitOutcomeUnknown is never executed after a later write of any kind.
         """
 
     def request_lock(self, request: LockRequest, *, timeout: float, claim: bytes | None = None) -> tuple[int, str]:
-        """Have the group decide a lock request. Return the token (0 if the caller lacks it) and whose turn it is.
+        """Have the cluster decide a lock request. Return the token and a description of whose turn it is.
 
-        It waits for no other write, but for the transaction that has the write lease, unless ``claim`` is that one's:
-        then it is run again. Raises as :meth:`submit` does, and NotSupportedError while a member does not speak the
-        protocol for it.
+        The token is 0 if the caller did not get the lock. The request waits for no other write, except for the
+        transaction that holds the write lease. If ``claim`` is that transaction's claim, the request does not wait,
+        and the transaction is run again. Raises the same errors as :meth:`submit`, and NotSupportedError while a
+        member's protocol lacks locks.
         """
 
     def begin(
@@ -380,93 +402,99 @@ class Node(Protocol):
     ) -> WriteSession:
         """Take the write lease and open scratch at the newest state.
 
-        ``reason`` is the first statement's text, for messages and status; ``allowance`` is each statement's. Raises
-        LeaseTimeout, Unavailable, HostLost (no host answers in time), Ended.
+        ``reason`` is the first statement's text, for messages and the status. ``allowance`` applies to each
+        statement. Raises LeaseTimeout, Unavailable, HostLost (no host answers in time), or Ended.
         """
 
     def read_barrier(self, *, timeout: float) -> None:
-        """Return when this node has applied all that was committed anywhere before the call (ReadIndex,
-        Raft thesis 6.4). Raises Unavailable, HostLost."""
+        """Wait until this node has applied everything that was committed anywhere before the call.
+
+        This is ReadIndex (Raft thesis 6.4). Raises Unavailable, HostLost.
+        """
 
     def limit_staleness(self, limit: float, *, timeout: float) -> None:
-        """Return when this node has applied all that was committed anywhere ``limit`` seconds before the call.
+        """Wait until this node has applied everything that was committed up to ``limit`` seconds before the call.
 
-        By this node's clock alone. Asks nobody while that is known, else as :meth:`read_barrier`, and raises as it
-        does.
+        Only this node's clock is used. If the node is known to be recent enough, no other member is consulted.
+        Otherwise the call waits and raises like :meth:`read_barrier`.
         """
 
     def reach(self, lineage: bytes, version: int, *, timeout: float) -> bool:
-        """Return when this node has applied a state that was seen somewhere in the group.
+        """Wait until this node has applied a state that was seen somewhere in the cluster, and return True.
 
-        False: this node has applied all that is committed anywhere, and that state is not part of it (the group is
-        another one, or was restored). Raises Unavailable, HostLost.
+        Return False if the node has applied everything that is committed and the state is not in that history,
+        because the state came from another cluster or this one was restored. Raises Unavailable, HostLost.
         """
 
     def status(self) -> NodeStatus:
-        """Return what `manage.py raft status` shows; plain types only."""
+        """Return the status that `manage.py raft status` shows, in built-in types only."""
 
     def figures(self) -> dict[str, Any]:
-        """Return what the node has counted and measured, for all of its processes; plain types only.
+        """Return the node's counts and measurements for all of its processes, in built-in types only.
 
-        ``counters`` and ``writes`` (by how they ended) are numbers, ``histograms`` what
-        :meth:`~.figures.Histogram.plain` returns, ``recent`` the points of :class:`~.figures.Recent`.
+        ``counters`` and ``writes`` (by result) hold numbers, ``histograms`` the results of
+        :meth:`~.figures.Histogram.to_builtins`, and ``recent`` the points of :class:`~.figures.Recent`.
         """
 
     def note(self, what: str, count: int = 1) -> None:
-        """Count something that happened in this process, one of :data:`~.figures.NOTES`; never waits or raises."""
+        """Count an event of this process, one of :data:`~.figures.NOTES`. Never waits or raises."""
 
     def close(self) -> None:
-        """Release this process's share: stop hosting, or detach. Idempotent."""
+        """Stop hosting the node, or detach from the host. Idempotent."""
 
 
 class BackendSession(_Session, Protocol):
     """An interactive transaction on the host's scratch.
 
-    As WriteSession, but its COMMIT is a request that was numbered and encoded by its author's process, which sends
-    it again elsewhere when the host ends meanwhile.
+    Unlike in WriteSession, the COMMIT is a request that the author's process has already numbered and encoded. That
+    process resends the request through the next host if this host ends.
     """
 
     def seal(self) -> None:
-        """No more statements: scratch is left, the lease is kept until :meth:`commit` or :meth:`rollback`.
+        """End the statements and leave scratch, but keep the lease until :meth:`commit` or :meth:`rollback`.
 
-        For a transaction that needs more than one request to be committed. Raises as commit does for an open
+        This serves a transaction whose commit needs more than one request. Raises like :meth:`commit` for a violated
         deferred foreign key, and when the lease is lost.
         """
 
     def commit(self, request: Request, *, timeout: float) -> Outcome:
-        """Have the request, whose ``lease`` is this session's claim, executed; as :meth:`Backend.execute`.
+        """Execute the request like :meth:`Backend.execute`. The request's ``lease`` is this session's claim.
 
-        An open deferred foreign key raises StatementError (SQLITE_CONSTRAINT_FOREIGNKEY) before anything is sent,
-        and leaves the session open; so does Moved. Otherwise the session is over.
+        A violated deferred foreign key raises StatementError (SQLITE_CONSTRAINT_FOREIGNKEY) before anything is sent.
+        That error and Moved leave the session open, and every other result ends the session.
         """
 
 
 class Backend(Protocol):
-    """The way to a node: hosted in this process, or attached to the process that hosts it. Thread-safe.
+    """A process's access to a node: the hosted node itself, or a connection to the hosting process. Thread-safe.
 
-    Everything raises :class:`~django_raftsqlite.exceptions.HostLost` when the host ends or does not answer; then
-    ``lost`` is true and another backend must be had.
+    Every method raises :class:`~django_raftsqlite.exceptions.HostLost` when the host ends or does not answer.
+    ``lost`` is then true, and the caller must open another backend. Methods without a docstring behave like those of
+    :class:`Node`.
     """
 
     @property
     def lost(self) -> bool:
-        """Whether the host is gone, and this object of no more use."""
+        """Whether the host is gone, which makes this object unusable."""
 
     def open_origin(self, origin: bytes, *, timeout: float) -> None:
-        """Make an origin known to the group; return when this node has applied that. May be repeated.
+        """Register an origin with the cluster, and return when this node has applied the registration.
 
-        Raises Unavailable and LeaseTimeout.
+        The call may be repeated. Raises Unavailable and LeaseTimeout.
         """
 
     def close_origin(self, origin: bytes) -> None:
-        """Let the group forget an origin and its outcomes. Nothing of it may be open. Does not wait, never raises."""
+        """Let the cluster forget an origin and its outcomes. Never waits or raises.
+
+        The origin must have no open request.
+        """
 
     def execute(self, request: Request, *, timeout: float) -> Outcome:
         """Have the request applied exactly once, however often and through however many hosts it is sent.
 
-        Returns its outcome when this node knows it. Raises, all of them only when it was surely not executed:
-        Unavailable, LeaseTimeout, LeaseLost, DataError, OriginClosed; CommitOutcomeUnknown when the time
-        is up; HostLost, and then ``request.sent`` says whether it may have been executed.
+        Return the outcome as soon as this node knows it. Unavailable, LeaseTimeout, LeaseLost, DataError and
+        OriginClosed are raised only if the request was certainly not executed. CommitOutcomeUnknown is raised when
+        the timeout expires. After HostLost, ``request.sent`` says whether the request may have been executed.
         """
 
     def begin(
@@ -478,19 +506,18 @@ class Backend(Protocol):
         nowait: bool = False,
         allowance: Allowance = UNLIMITED,
         author: Author = NOBODY,
-    ) -> BackendSession:
-        """See Node."""
+    ) -> BackendSession: ...
 
     def next_to_step_aside(self, watcher: str, *, timeout: float) -> str:
         """Wait until a transaction with this watcher is idle in its turn while others wait, and return its id.
 
-        Return "" when the time is up.
+        Return an empty string when the timeout expires.
         """
 
     def permit_reads(self, *, timeout: float) -> None:
-        """Return when this node's file may be read: see :class:`~.serving.Serving`.
+        """Wait until this node's file may be read; see :class:`~.serving.Serving`.
 
-        A process needs to ask only once. Raises Unavailable.
+        A process needs to call this only once. Raises Unavailable.
         """
 
     def require_content(self, *, timeout: float) -> None:
@@ -502,80 +529,75 @@ class Backend(Protocol):
     def availability(self) -> Availability:
         """Return whether a write can expect an answer."""
 
-    def read_barrier(self, *, timeout: float) -> None:
-        """See Node."""
+    def read_barrier(self, *, timeout: float) -> None: ...
 
     def staleness(self, limit: float, *, timeout: float) -> float:
-        """Return by how many seconds this node may lag behind the group's commits, which is at most ``limit``.
+        """Return by how many seconds this node may lag behind the cluster's commits, which is at most ``limit``.
 
-        Waits and raises as :meth:`Node.limit_staleness`.
+        Waits and raises like :meth:`Node.limit_staleness`.
         """
 
-    def reach(self, lineage: bytes, version: int, *, timeout: float) -> bool:
-        """See Node."""
+    def reach(self, lineage: bytes, version: int, *, timeout: float) -> bool: ...
 
     def wait_for_entry(self, index: int, *, timeout: float) -> int:
-        """Return the newest applied log index as soon as it is above ``index``, or when the time is up."""
+        """Return the newest applied log index as soon as it is above ``index``, or when the timeout expires."""
 
     def verify(self, *, timeout: float) -> str:
-        """Have all members hash their content at one log index; returns when this node has begun.
+        """Have all members hash their content at one log index, and return once this node has begun.
 
-        What is returned names that in the status: ``members[...]["verified"]["id"]``. Raises Unavailable and
-        LeaseTimeout.
+        The result is the verification's id, which the status shows as ``members[...]["verified"]["id"]``. Raises
+        Unavailable and LeaseTimeout.
         """
 
     def claim_backup(self, name: bytes, *, timeout: float) -> None:
-        """Record in the database that the backup ``name`` (16 bytes) is its own. May be repeated.
+        """Record in the database that the backup ``name`` (16 bytes) belongs to this database. May be repeated.
 
-        Returns when that is applied here, and with it all that was committed anywhere before the call. Raises
-        Unavailable, LeaseTimeout, and NotSupportedError while a member does not speak the protocol for it.
+        Return when this node has applied the record, and so everything that was committed anywhere before the call.
+        Raises Unavailable, LeaseTimeout, and NotSupportedError while a member's protocol lacks such records.
         """
 
     def snapshot(self, *, timeout: float) -> str:
-        """Flush this node's file to disk, and cut the log up to there. Returns what was done, in words.
+        """Flush this node's file to disk, truncate the log up to that state, and return a description of the result.
 
-        The file is the snapshot that replaces what is cut (Raft paper section 7): nothing is copied. Entries that
-        members in reach, or the archive, still need are kept. Raises Unavailable; if the disk was only too slow, the
-        log is cut later.
+        The file itself is the snapshot that replaces the truncated entries (Raft paper section 7), so nothing is
+        copied. Entries that reachable members or the archive still need are kept. Raises Unavailable; if the disk was
+        only too slow, the log is truncated later.
         """
 
     def retry(self, *, timeout: float) -> str:
-        """Have a stuck node try its next entry again at once, and return the result in words.
+        """Have a stuck node retry its next entry at once, and return a description of the result.
 
-        Raises Unavailable where it still cannot, or is not done in time.
+        Raises Unavailable if the entry fails again, or is not applied in time.
         """
 
     def abort(self, index: int, position: int, by: str, *, timeout: float) -> str:
-        """Abort the request that the status names as undecided, and return the result in words. ``by`` is who asks.
+        """Abort the request that the status lists as undecided, and return a description of the result.
 
-        Raises OperationalError if the request was applied meanwhile, and Unavailable if nothing is decided in time.
+        ``by`` names the requester. Raises OperationalError if the request was applied meanwhile, and Unavailable if
+        nothing is decided in time.
         """
 
     def end_transaction(self, name: str, by: str, *, timeout: float) -> str:
-        """End any node's transaction by its name in the status, and return the result in words. ``by`` is who asks.
+        """End a transaction on any node, by its name in the status, and return a description of the result.
 
-        Its author's next statement, or the one that runs, raises Ended. Raises OperationalError with the reason where
-        it cannot be ended, as when it is committed.
+        ``by`` names the requester. The transaction's running or next statement raises Ended. Raises OperationalError
+        with the reason if the transaction cannot be ended, for example because it is already committed.
         """
 
     def change_members(self, verb: str, address: str, *, learner: bool, timeout: float) -> str:
-        """Have the leader "add" or "remove" a member, or "transfer" the leadership (to the most suitable one, if
-        ``address`` is empty); what was done, in words. ``learner``: it is to stay one.
+        """Have the leader "add" or "remove" a member, or "transfer" leadership. Return a description of the result.
 
-        An added member is a learner when this returns. Raises OperationalError with the reason where it is refused,
-        and Unavailable where nobody answered: it may still come about then.
+        A transfer with an empty ``address`` chooses the most suitable member. An added member is a learner when this
+        method returns, and stays a learner if ``learner`` is true. Raises OperationalError with the reason if the
+        change is refused, and Unavailable if no answer came; the change may then still take effect.
         """
 
-    def status(self) -> NodeStatus:
-        """See Node."""
+    def status(self) -> NodeStatus: ...
 
-    def figures(self) -> dict[str, Any]:
-        """See Node."""
+    def figures(self) -> dict[str, Any]: ...
 
     def note(self, counts: Mapping[str, int]) -> None:
-        """Add what a process of the node has counted since its last report; keys that are not among NOTES are
-        ignored.
-        """
+        """Add the counts that a process has collected since its last call. Keys outside NOTES are ignored."""
 
     def close(self) -> None:
         """Stop hosting, or detach. Idempotent."""

@@ -1,4 +1,4 @@
-"""A process's backend of a node: it hosts it, or attaches to the process that does, again and again as hosts end."""
+"""Opening of a process's backend: the process hosts the node or attaches to the host, and replaces a lost host."""
 
 from __future__ import annotations
 
@@ -47,15 +47,17 @@ _all: weakref.WeakSet[Backends] = weakref.WeakSet()
 
 
 class Backends:
-    """The backends of one node in this process, one after the other.
+    """The successive backends through which this process uses one node.
 
-    Opens one when it is first needed: takes the folder's lock and hosts, or attaches to the process that has it. When
-    that process ends, it opens the next at once, so that the node has a host as long as there is a process that may
-    be one. The read-only connections to the node's file stay the same. After :meth:`close` (``closed``) there is no
-    next one; in a forked child (not ``mine``) there is none at all. ``may_read`` says that a host has permitted this
-    process to read.
+    A backend is opened on first use: the process takes the folder's lock and hosts the node, or attaches to the
+    lock's holder. When the hosting process ends, the next backend is opened at once, so the node has a host as long
+    as any process may host. The read-only connections to the node's file outlive these changes.
 
-    Thread-safe. ``_mutex`` is held while a backend is opened or closed, and waited for with a deadline.
+    No backend is opened after :meth:`close` (``closed``), and a forked child (``mine`` is false) has no backend at
+    all. ``may_read`` says that a host has permitted this process to read.
+
+    Thread-safe. ``_mutex`` is held while a backend is opened or closed, and callers wait for the mutex with a
+    deadline.
     """
 
     def __init__(self, config: NodeConfig) -> None:
@@ -69,7 +71,7 @@ class Backends:
         self._mark: SuspectMarker | None = None
         self._readers: ReaderPool | None = None
         self._watch: SnapshotWatch | None = None
-        self._trouble: str | None = None  # of the thread that opens it, for those that wait for that
+        self._trouble: str | None = None  # the opening thread's latest problem, for the threads that wait
         self._notes: Counter[str] = Counter()
         self._notes_mutex = threading.Lock()
         self.reopener = Reopener(config, reopen=self._reopen, closed=lambda: self.closed)
@@ -77,7 +79,7 @@ class Backends:
 
     @property
     def readers(self) -> ReaderPool:
-        """Read-only connections to this node's file; opens the node if nobody has yet."""
+        """The read-only connections to this node's file. The first access opens the node if necessary."""
         readers = self._readers
         if readers is None:
             self.current()
@@ -87,13 +89,13 @@ class Backends:
 
     @property
     def hosting(self) -> bool:
-        """Whether this process hosts the node (a snapshot)."""
+        """Whether this process hosts the node at the moment."""
         return isinstance(self._backend, HostedNode)
 
     def current(self, deadline: float | None = None) -> Backend:
-        """Return the hosted or attached node. Raises OperationalError if there is none, and Unavailable if it takes
-        too
-        long.
+        """Return the hosted or attached node.
+
+        Raises OperationalError if the node cannot be opened, and Unavailable if the deadline passes first.
         """
         backend = self._backend
         if backend is not None and not backend.lost and self.mine:
@@ -120,7 +122,7 @@ class Backends:
             self._mutex.release()
 
     def call_idempotent(self, question: Callable[[Backend, float], T], deadline: float) -> T:
-        """Ask the backend what may be asked twice; a host that has gone is replaced at once."""
+        """Make an idempotent call on the backend, and repeat the call on the next backend if the host is lost."""
         while True:
             try:
                 return self.recheck_before_read(question(self.current(deadline), left(deadline)))
@@ -144,12 +146,12 @@ class Backends:
         return self.call_idempotent(status, monotonic() + timeout)
 
     def note(self, what: str, count: int = 1) -> None:
-        """Count this for the host, which gets it within seconds."""
+        """Count an event of this process. The count reaches the host within seconds."""
         with self._notes_mutex:
             self._notes[what] += count
 
     def flush_notes(self) -> None:
-        """Tell the host what was noted; what it could not be told is kept for the next time."""
+        """Send the collected counts to the host. If that fails, keep the counts for the next attempt."""
         backend = self._backend
         if not self._notes or backend is None:
             return
@@ -162,7 +164,7 @@ class Backends:
                 self._notes.update(notes)
 
     def close(self, farewell: Callable[[Backend], object]) -> None:
-        """Stop hosting, or detach; idempotent. ``farewell`` is the last word to a backend that is not lost."""
+        """Stop hosting, or detach. Idempotent. ``farewell`` is called with the backend first, unless that is lost."""
         self.flush_notes()
         self.closed = True
         with self._mutex:
@@ -196,7 +198,7 @@ class Backends:
         self._succeed()
         server.join(JOIN_TIMEOUT_SECONDS)
 
-    # To open one -------------------------------------------------------------------------------------------
+    # Opening a backend -------------------------------------------------------------------------------------
 
     def _open(self, deadline: float) -> Backend:
         try:
@@ -218,15 +220,15 @@ class Backends:
                 return self._attach()
             except (OSError, HostLost) as error:
                 if isinstance(error, PermissionError) and ownership.find_closed(self.config.name) is not None:
-                    raise OperationalError(str(error)) from error  # to wait does not help
+                    raise OperationalError(str(error)) from error  # waiting would not help
                 problem = str(error)
             except OperationalError as error:
-                # A process that was killed gives its lock up a moment before its port.
+                # A killed process releases its lock a moment before its port.
                 if not _port_in_use(error) or self.closed or monotonic() > deadline:
                     raise
             self._trouble = text = self._no_host_error(problem, None if lock is None else lock.holder)
             if self.closed or monotonic() > deadline:
-                if lock is None and self._readers is None:  # never yet: rather a mistake than a fault
+                if lock is None and self._readers is None:  # never attached, so probably misconfigured
                     raise OperationalError(text)
                 raise Unavailable(text, "too slow")
             time.sleep(RETRY_SECONDS)
@@ -285,12 +287,12 @@ class Backends:
         return pool
 
     def oldest_snapshot(self) -> Snapshot | None:
-        """Return what this process has been reading for longest."""
+        """Return the oldest snapshot that a reader of this process holds, if any."""
         readers = self._readers
         return None if readers is None else readers.oldest_snapshot()
 
     def _succeed(self) -> None:
-        """The host has ended: one of the processes that were attached must host the node now, busy or not."""
+        """Open the next backend after the host has ended, so that the node gets a host even if all processes idle."""
         while not self.closed:
             try:
                 self.current()
@@ -321,7 +323,7 @@ class Backends:
         )
 
     def _prepare(self) -> FolderLock:
-        """The lock on the node's folder, which is made if need be."""
+        """Create the node's folder if necessary, and return the folder's lock, not yet acquired."""
         folder, mode = self.config.folder, self.config.mode
         try:
             files.make_folder(folder, mode)
@@ -331,7 +333,7 @@ class Backends:
 
 
 def left(deadline: float) -> float:
-    """Seconds until ``deadline``, and always enough for an answer that is there."""
+    """Return the seconds until ``deadline``, but at least enough to receive an answer that is ready."""
     return max(deadline - monotonic(), MIN_WAIT_SECONDS)
 
 
@@ -341,7 +343,10 @@ def _port_in_use(error: OperationalError) -> bool:
 
 
 def _disown() -> None:
-    """A forked child must not touch its parent's threads, sockets or SQLite handles, not even to close them."""
+    """Disown all backends in a forked child.
+
+    The child must not touch the parent's threads, sockets or SQLite handles, not even to close them.
+    """
     for backends in list(_all):
         backends.mine = False
         forking.keep_for_ever(backends)

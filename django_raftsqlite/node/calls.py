@@ -1,4 +1,4 @@
-"""Requests that the threads of this node's processes make, and wait for."""
+"""The operations of a hosted node, which run on the callers' threads and wait for the node's own threads."""
 
 from __future__ import annotations
 
@@ -48,9 +48,9 @@ from .telemetry.figures import end_of
 from .telemetry.measures import Measures
 from .threads import Applied, Latch, Stopped
 
-APPLY_GRACE_SECONDS = 0.05  # how long a version that was seen elsewhere is waited for before the leader is asked
-ANSWER_GRACE_SECONDS = 0.5  # the leader refuses at the deadline; its word needs a moment to get here
-ABORT_GRACE_SECONDS = 5.0  # how much longer an author waits whose request the group is about to abort
+APPLY_GRACE_SECONDS = 0.05  # the wait for a version that was seen elsewhere, before the leader is consulted
+ANSWER_GRACE_SECONDS = 0.5  # the leader refuses at the deadline, and the refusal needs a moment to arrive
+ABORT_GRACE_SECONDS = 5.0  # the extra wait for a request that the cluster is about to abort
 RAISE_GRACE_SECONDS = 2.0  # how long a node's first writes wait for the newest protocol
 RETRY_SECONDS = 0.05
 STOPPED = -1
@@ -62,14 +62,14 @@ T = TypeVar("T")
 
 
 class Calls:
-    """The operations of a :class:`~django_raftsqlite.node.api.Backend` that is hosted here.
+    """The operations of a :class:`~django_raftsqlite.node.api.Backend` that this process hosts, as documented there.
 
-    Most of them hand something to the loop, and wait with a deadline for the answer of the loop or the apply thread.
-    They run on callers' threads, many at the same time, except for :meth:`settle`. The subclass
-    :class:`~.host.HostedNode` makes the parts below, and keeps them running.
+    Most methods pass work to the loop thread, and wait with a deadline for the loop or the apply thread to answer.
+    All methods except :meth:`settle` run on callers' threads, many at the same time. The subclass
+    :class:`~.host.HostedNode` creates the parts that are declared below, and keeps them running.
     """
 
-    lost = False  # not even when the node has failed
+    lost = False  # stays false even when the node has failed
 
     view: RaftView
     _driver: RaftDriver
@@ -103,7 +103,6 @@ class Calls:
         self._raised_by = inf
 
     def open_origin(self, origin: bytes, *, timeout: float) -> None:
-        """See Backend."""
         item = PendingItem(origin, self._deadline_clock.now() + timeout)
         self._order(item, self._open, "this process could not register with the cluster for its first write")
         # A new cluster is about to raise its protocol, and a write before that would be applied by the oldest rules.
@@ -113,11 +112,9 @@ class Calls:
         self._await_protocol(self.config.protocols[1], lambda: until - monotonic())
 
     def close_origin(self, origin: bytes) -> None:
-        """See Backend."""
         self._driver.call(self._leader_client.close_origin, origin)
 
     def execute(self, request: Request, *, timeout: float) -> Outcome:
-        """See Backend."""
         if request.kind is ItemKind.RESTORE and not request.sent:
             self._need(RESTORE, "a restore", timeout=timeout)
         if request.kind is ItemKind.LOCK and not request.sent:
@@ -136,14 +133,14 @@ class Calls:
                 self._driver.call(self._receipts.cancel, answer.set)
 
     def _submit(self, attempt: PendingRequest) -> None:
-        hindrance = self._applier.stuck  # the status shows it before the loop has heard of it
+        hindrance = self._applier.stuck  # the status shows this before the loop thread is notified
         if hindrance is not None and not attempt.sent:
             raise stuck(hindrance)
-        # A leader has one entry under way at a time, so what comes meanwhile may be left.
+        # A leader has one entry in flight at a time, so a request that arrives meanwhile need not wake the loop.
         self._driver.leave(self._leader_client.submit, attempt)
 
     def commit(self, request: Request, *, timeout: float, sent: Callable[[], None]) -> Outcome:
-        """As :meth:`execute`, for the COMMIT of a session; ``sent`` is called once it is on its way."""
+        """Execute a session's COMMIT like :meth:`execute`. ``sent`` is called once the request is queued in order."""
         attempt = PendingRequest(request, self._deadline_clock.now() + timeout)
         return self._execute(attempt, timeout, lambda: self._group_commit.send(attempt, sent))
 
@@ -163,9 +160,9 @@ class Calls:
         return outcome
 
     def _send_and_wait(self, attempt: PendingRequest, timeout: float, send: Callable[[], object]) -> Outcome:
-        """Send it, and wait for what becomes of it."""
+        """Send the request and wait for its outcome."""
         request, unsent = attempt.request, self._serving.countdown(timeout, grace=ANSWER_GRACE_SECONDS)
-        # A renewal does not wait out a long statement: its lock would expire before the next one is sent.
+        # A renewal's deadline is not extended for a long statement: the lock would expire before the next renewal.
         latest = monotonic() + self._left_for(attempt) if is_renewal(request.kind, request.payload) else inf
 
         def left() -> float:
@@ -197,7 +194,7 @@ class Calls:
         raise unknown(why, self._busy.anywhere(), self._leader_client.lacking())
 
     def _left_for(self, attempt: PendingRequest) -> float:
-        """Return the seconds that its author still waits: a little longer, if the group is about to abort it."""
+        """Return the seconds left to wait for a request, with extra time if the cluster is about to abort it."""
         left = attempt.deadline + ANSWER_GRACE_SECONDS - self._deadline_clock.now()
         if left > 0 or not self._aborts.concerns(attempt.request.id):
             return left
@@ -206,7 +203,7 @@ class Calls:
         return left + ABORT_GRACE_SECONDS if all_there else left
 
     def _need_room(self, request: Request) -> None:
-        """Refuse a new write that deletes nothing, while the disk could not hold a decision to abort it."""
+        """Refuse a new write that deletes nothing, while the disk has no space to record an abort of that write."""
         if not self._reserve.lacking or request.sent or request.kind is ItemKind.LOCK:
             return
         if cleanup_in(request.item) is Cleanup.NONE:
@@ -226,12 +223,11 @@ class Calls:
         allowance: Allowance = UNLIMITED,
         author: Author = NOBODY,
     ) -> LocalSession:
-        """See Backend."""
         turn = Turn(f"process {os.getpid()}", reason, nowait=nowait, allowance=allowance, author=author)
         return self.begin_turn(turn, pragmas, timeout=timeout)
 
     def begin_turn(self, turn: Turn, pragmas: Mapping[str, int], *, timeout: float) -> LocalSession:
-        """:meth:`begin`, also on behalf of an attached process; the ``turn`` was not asked for yet."""
+        """Implement :meth:`begin`, also for an attached process. ``turn`` must not have been queued yet."""
         turn.who = f"node {self.config.address}, {turn.who}"
         left = self._serving.countdown(timeout)
         began = monotonic()
@@ -253,16 +249,15 @@ class Calls:
             raise self._unavailable(f"this node has not applied the newest writes within {timeout:g} s") from None
         except BaseException:
             self._lane.leave(turn)
-            self._lease_queue.leave(turn)  # it may still be waiting, when a signal ended that
+            self._lease_queue.leave(turn)  # the turn may still be queued, if a signal interrupted the wait
             self._transactions.over(turn, ROLLED_BACK)
             raise
 
     def next_to_step_aside(self, watcher: str, *, timeout: float) -> str:
-        """Wait for the next of a watcher's transactions that holds others up; see Backend."""
         return self._lease_queue.next_to_step_aside(watcher, timeout)
 
     def left_for_scratch(self) -> Callable[[], float]:
-        """Begin to count down the seconds that a session may wait for room on scratch."""
+        """Return a countdown of the seconds that a session may wait for scratch to become free."""
         return self._deadline_clock.until(self._deadline_clock.now() + self.config.timeout)
 
     def _not_granted(self, turn: Turn) -> Error:
@@ -274,19 +269,15 @@ class Calls:
         return locked(holder, self._busy.anywhere())
 
     def permit_reads(self, *, timeout: float) -> None:
-        """See Backend."""
         self._serving.permit_reads(timeout)
 
     def require_content(self, *, timeout: float) -> None:
-        """See Backend."""
         self._serving.require_content(self._serving.countdown(timeout), patient=False)
 
     def availability(self) -> Availability:
-        """See Backend."""
         return self._call_on_loop(self._serving.availability) or "down"
 
     def read_barrier(self, *, timeout: float) -> None:
-        """See Backend."""
         if self.view.role == "failed":
             raise self._unavailable("the leader was not asked")
         if self._file_health.suspect is not None:
@@ -295,7 +286,7 @@ class Calls:
             raise stuck(self._applier.stuck)
         self._serving.require_leader(NOT_CONFIRMED, timeout)
         began = monotonic()
-        # Twice the distance, since a barrier may have to wait for the one that is under way.
+        # Allow twice the distance, because a barrier may have to wait for the barrier in flight.
         allowed = timeout + 2 * self._driver.distance
         deadline = self._deadline_clock.now() + allowed
         answer: Latch[int] = Latch()
@@ -318,18 +309,15 @@ class Calls:
         self._measures.figures.confirmed(monotonic() - began)
 
     def staleness(self, limit: float, *, timeout: float) -> float:
-        """See Backend."""
         age = self._leader_client.staleness.age()
         if age > limit:
             self.read_barrier(timeout=timeout)
             return 0.0
-        if age > limit * REFRESH_SHARE:  # so that, as long as the leader answers, no reader waits
+        if age > limit * REFRESH_SHARE:  # refresh early, so that no reader waits while the leader answers
             self._driver.call(self._leader_client.refresh)
         return age
 
     def reach(self, lineage: bytes, version: int, *, timeout: float) -> bool:
-        """See Backend."""
-
         def reached() -> bool:
             base = self._applier.state.base
             return base.lineage == lineage and base.version >= version
@@ -341,7 +329,7 @@ class Calls:
         if self._applied.wait_for(reached, lambda: min(left(), grace - monotonic())):
             return True
         try:
-            # What is not there when all that is committed anywhere is there belongs to another history.
+            # A state that is still missing after a read barrier belongs to another history.
             self.read_barrier(timeout=max(left(), 0.0))
         except Unavailable as error:
             if reached():
@@ -354,19 +342,17 @@ class Calls:
         return reached()
 
     def wait_for_entry(self, index: int, *, timeout: float) -> int:
-        """See Backend."""
         deadline = monotonic() + timeout
         self._apply_collected()
         self._applied.wait(index + 1, lambda: deadline - monotonic())
         return self._applied.index
 
     def _apply_collected(self) -> None:
-        """Have the entries applied that were left to collect while nobody waited."""
+        """Wake the applier for the committed entries that accumulated while no caller waited."""
         if self._applier.collected:
             self._driver.call(self._applier.wake)
 
     def verify(self, *, timeout: float) -> str:
-        """See Backend."""
         deadline = self._deadline_clock.now() + timeout
         self._need(VERIFY, "a verification", timeout=timeout)
         verification = os.urandom(16)
@@ -375,35 +361,32 @@ class Calls:
         return verification.hex()
 
     def claim_backup(self, name: bytes, *, timeout: float) -> None:
-        """See Backend."""
         deadline = self._deadline_clock.now() + timeout
         self._need(CLAIM_BACKUP, "marking a backup as this database's", timeout=timeout)
         item = PendingItem(name, deadline, ItemKind.CLAIM_BACKUP)
         self._order(item, self._open, "the backup was not recorded in the database")
 
     def snapshot(self, *, timeout: float) -> str:
-        """See Backend."""
         if self.view.role == "failed":
             raise self._unavailable("no snapshot was taken")
         if self._file_health.suspect is not None:
             raise suspect_node(self._file_health.suspect)
         answer: Latch[Truncation | Exception] = Latch()
         self._driver.call(self._upkeep.truncate, answer.set)
-        found = answer.wait(self._deadline_clock.until(self._deadline_clock.now() + timeout))
-        if isinstance(found, Stopped):
+        result = answer.wait(self._deadline_clock.until(self._deadline_clock.now() + timeout))
+        if isinstance(result, Stopped):
             raise HostLost(f"process {os.getpid()} no longer hosts this node")
-        if isinstance(found, Exception):
-            raise Unavailable(f"no snapshot was taken: {found}", "failed")
-        if found is None:
+        if isinstance(result, Exception):
+            raise Unavailable(f"no snapshot was taken: {result}", "failed")
+        if result is None:
             raise Unavailable(
                 f"the database was not synced to disk within {timeout:g} s (the disk is slow, or this node is making "
                 "or receiving a copy of the database); the log will be truncated after the sync",
                 "too slow",
             )
-        return f"{self.config.address}: {found}"
+        return f"{self.config.address}: {result}"
 
     def retry(self, *, timeout: float) -> str:
-        """See Backend."""
         before = self._applier.stuck
         if before is None:
             return f"{self.config.address} is not stuck: there is nothing to retry"
@@ -421,7 +404,6 @@ class Calls:
         return f"{self.config.address} continues: log entry {before.index} is applied"
 
     def abort(self, index: int, position: int, by: str, *, timeout: float) -> str:
-        """See Backend."""
         deadline = monotonic() + timeout
         self._driver.call(self._aborts.order, (index, position, by))
         try:
@@ -442,7 +424,6 @@ class Calls:
             self._driver.call(self._aborts.order, None)
 
     def end_transaction(self, name: str, by: str, *, timeout: float) -> str:
-        """See Backend."""
         request = EndRequest(name, by)
         self._driver.call(self._end_requests.submit, request)
         answer = request.wait(self._deadline_clock.until(self._deadline_clock.now() + timeout))
@@ -454,7 +435,6 @@ class Calls:
         return answer.text
 
     def change_members(self, verb: str, address: str, *, learner: bool, timeout: float) -> str:
-        """See Backend."""
         request = MemberChange(verb, address, learner=learner)
         self._driver.call(self._member_changes.submit, request)
         answer = request.wait(self._deadline_clock.until(self._deadline_clock.now() + timeout))
@@ -469,7 +449,6 @@ class Calls:
         return answer
 
     def status(self) -> NodeStatus:
-        """See Backend."""
         status = self._call_on_loop(self._report.status)
         if status is None:
             raise OperationalError(
@@ -478,15 +457,13 @@ class Calls:
         return {**status, "log_time": self._log_time.now()}
 
     def figures(self) -> dict[str, Any]:
-        """See Backend."""
         return self._measures.to_builtins()
 
     def note(self, counts: Mapping[str, int]) -> None:
-        """See Backend."""
         self._measures.figures.note(counts)
 
     def _need(self, protocol: int, what: str, *, timeout: float) -> None:
-        """Wait until the group uses this version of the protocol. Raises NotSupportedError."""
+        """Wait until the cluster uses this protocol version. Raises NotSupportedError."""
         left = self._serving.countdown(timeout)
         self._serving.require_content(left, patient=True)  # an empty file has the oldest protocol
         lacking = self._await_protocol(protocol, left)
@@ -498,9 +475,9 @@ class Calls:
             )
 
     def _await_protocol(self, protocol: int, left: Callable[[], float]) -> dict[str, int | None] | None:
-        """Return None once the group uses this version of the protocol.
+        """Wait until the cluster uses this protocol version, and return None.
 
-        Return the members that lack it if one of them is known not to speak it, or the time is up.
+        Return the blocking members instead if one is known not to support the version, or if the timeout expires.
         """
         while self._protocol.used < protocol:
             lacking = self._call_on_loop(lambda: self._protocol.blockers(protocol)) or {}
@@ -510,7 +487,10 @@ class Calls:
         return None
 
     def _order(self, item: PendingItem, send: Callable[[PendingItem], object], failure: str) -> None:
-        """Have the loop ``send`` an item, and wait until it is applied. A timeout raises with ``failure``."""
+        """Have the loop thread ``send`` an item, and wait until the item is applied.
+
+        A timeout raises Unavailable with the text ``failure``.
+        """
         timeout = item.deadline - self._deadline_clock.now()
         self._serving.require_leader(failure, timeout)
         self._driver.call(send, item)
@@ -520,14 +500,14 @@ class Calls:
         if answer is None:
             raise self._unavailable(failure)
 
-    def _call_on_loop(self, question: Callable[[], T]) -> T | None:
-        """Return the loop thread's answer; None if it does not come in time."""
+    def _call_on_loop(self, function: Callable[[], T]) -> T | None:
+        """Call ``function`` on the loop thread and return the result, or None after the node's timeout."""
         answer: Latch[T] = Latch()
-        self._driver.call(lambda: answer.set(question()))
+        self._driver.call(lambda: answer.set(function()))
         return answer.wait(self.config.timeout)
 
     def settle(self, outcomes: Outcomes) -> None:
-        """See Host."""
+        """Pass applied outcomes to the waiting requests, and confirm receipts and opened origins; see Host."""
         for request, outcome in outcomes:
             self._requests.settle(request, outcome)
         if self._receipts.owed:

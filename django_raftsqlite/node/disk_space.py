@@ -1,4 +1,4 @@
-"""Accounts for the space on the members' disks, so that the leader refuses a write before anybody is stuck at it."""
+"""Accounting of the members' disk space, so that the leader refuses a write before any member gets stuck on it."""
 
 from __future__ import annotations
 
@@ -25,22 +25,22 @@ if TYPE_CHECKING:
 MIB = 1024 * 1024
 
 SHARE = 8
-"""The floor and the Raft log each get this fraction of the space that the node has or could have."""
+"""The divisor that gives the floor and the Raft log each a share of the space that the node has or could have."""
 MIN_FLOOR_BYTES = 2 * MIB
 MAX_FLOOR_BYTES = 64 * MIB
 MIN_LIMIT_BYTES = MIB
-"""The WAL and the Raft log may have this size on any disk."""
+"""The size that the WAL and the Raft log may reach on any disk."""
 AMPLE_BYTES = 1024 * MIB
-"""While every voter has this much room, small writes are not examined, and the disk is measured rarely."""
+"""The margin that counts as ample. While all members have it, small writes go unchecked and measurements are rare."""
 SMALL_BYTES = MIB
 
 MEASURE_SECONDS = 2.0
 MEASURE_TIGHT_SECONDS = 0.1
-"""The interval while entries are applied and room is not ample."""
+"""The interval between measurements while entries are being applied and disk space is not ample."""
 OLD_REPORT_SECONDS = 7.0
-"""Older releases do not say when they measured. Their figures are at most this old."""
+"""The assumed age of a report from an older release, which does not say when the disk was measured."""
 LATE_REPORT_SECONDS = 10.0
-"""A reachable member's report counts this long, because reports are late just when much is written."""
+"""How long a reachable member's report stays valid. Reports are late precisely when much is being written."""
 MAX_SAMPLES = 4096
 
 _JUDGED = frozenset({ItemKind.TRANSACTION, ItemKind.SEEN, ItemKind.PART, ItemKind.PARTED_TRANSACTION})
@@ -50,7 +50,7 @@ Space = dict[str, int]
 
 
 class _Sample(NamedTuple):
-    """At ``time``, the entries up to ``entry`` were committed, and had ``total`` bytes."""
+    """A record that at ``time`` the entries up to ``entry`` were committed, with ``total`` bytes in all."""
 
     time: float
     entry: int
@@ -58,7 +58,7 @@ class _Sample(NamedTuple):
 
 
 class Budget(NamedTuple):
-    """One member's room, in bytes, after everything that is on its way there.
+    """One member's disk space, in bytes, after all writes that are still on their way to that member.
 
     ``spare`` is the free space above the ``floor``, and may be negative. ``reusable`` is the size of the database's
     free pages. Those pages take new data, and also make up for most of the floor. Otherwise deleting rows, which
@@ -70,18 +70,18 @@ class Budget(NamedTuple):
     floor: int
 
     def after(self, stored: int, passing: int) -> Budget:
-        """Return what is left after ``stored`` bytes in the database, and ``passing`` bytes in the WAL and log."""
+        """Return the budget left after ``stored`` bytes in the database and ``passing`` bytes in the WAL and log."""
         reused = min(stored, self.reusable)
         return Budget(self.spare - passing - (stored - reused), self.reusable - reused, self.floor)
 
     @property
     def lendable(self) -> int:
-        """The part of the floor that cleanup may use. A smaller cluster on the same disk leaves the rest."""
+        """The part of the floor that cleanup may use. A smaller cluster on the same disk leaves the rest free."""
         return self.floor - max(self.floor // (2 * SHARE), MIN_FLOOR_BYTES // 2)
 
     @property
     def margin(self) -> int:
-        """The bytes that the WAL and the log may still grow. Writes are refused where this would be negative."""
+        """The bytes by which the WAL and the log may still grow. A write is refused if this would become negative."""
         return self.spare + min(self.reusable, self.lendable)
 
     @property
@@ -91,14 +91,15 @@ class Budget(NamedTuple):
 
 
 class DiskSpace:
-    """Measures this node's disk, keeps its WAL and log in proportion to it, and judges writes for the leader.
+    """The part that measures this node's disk, limits the WAL and log in proportion, and checks writes for the
+    leader.
 
-    Every member keeps a *floor* of free space, which is for cleanup and for what no estimate foresees. A member's
-    report names the log index at which it measured, and the bytes that were committed since count against it.
-    A member without a recent report is assumed to have room.
+    Every member keeps a *floor* of free space, for cleanup and for needs that no estimate foresees. A member's report
+    names the log index of the measurement, and the bytes committed since then count against the reported space. A
+    member without a recent report is assumed to have enough space.
 
-    The loop thread owns the object. Only :meth:`_measure` runs on the apply thread, and it replaces ``report``
-    and the limits.
+    The loop thread owns the object. Only :meth:`_measure` runs on the apply thread, and replaces ``report`` and the
+    limits.
     """
 
     def __init__(
@@ -135,7 +136,7 @@ class DiskSpace:
         self._total += size
 
     def tick(self) -> None:
-        """Have the disk measured when that is due, and update the members' budgets from their reports."""
+        """Start a measurement of the disk if one is due, and update the members' budgets from their reports."""
         now = monotonic()
         reports = self._reports()
         self._sample(now, min(space.get("index", self._entry) for space in reports.values()))
@@ -244,7 +245,7 @@ class DiskSpace:
             size, free = free_space.disk_space(self._file.path.parent)
             pages, reusable = self._file.page_bytes()
             database, wal = self._file.path.stat().st_size, self._file.wal.size
-            # The floor follows the space within the node's reach, so a small site on a crowded disk needs little.
+            # The floor follows the space that the node could use, so a small site on a crowded disk needs little.
             floor = min(max((free + database + wal + log_bytes) // SHARE, MIN_FLOOR_BYTES), MAX_FLOOR_BYTES)
             budget = Budget(free + wal - max(pages - database, 0) - floor, reusable, floor)
             self._file.wal_room = max(budget.margin // 4, MIN_LIMIT_BYTES)
@@ -265,8 +266,8 @@ class DiskSpace:
 def _cost(item: Item) -> tuple[int, int]:
     """Estimate the bytes that an item needs in the database, and in the WAL and the log together.
 
-    Parts are stored in the database until their transaction is applied, all at once. So a part needs room for
-    itself, and for applying everything up to it.
+    Parts are stored in the database until their transaction is applied, all at once. A part therefore needs space for
+    its own bytes, and for applying all parts so far.
     """
     size = len(item.payload)
     if item.kind is ItemKind.SEEN and item.payload[0] == ItemKind.PARTED_TRANSACTION:

@@ -1,4 +1,4 @@
-"""Turns outcomes, refusals and missing answers into exceptions for the caller."""
+"""Conversion of outcomes, refusals and timeouts into exceptions for the caller."""
 
 from __future__ import annotations
 
@@ -25,8 +25,10 @@ from .integrity.suspect import unavailable as suspect
 
 
 def raise_unless_done(outcome: Outcome) -> None:
-    """Raise what a request's outcome means to its author: StatementError, LeaseLost, LockLost, WriteAborted,
-    OperationalError or CommitOutcomeUnknown."""
+    """Raise the exception that corresponds to a request's outcome, unless the status is DONE.
+
+    Raises StatementError, LeaseLost, LockLost, WriteAborted, Unavailable, OperationalError or CommitOutcomeUnknown.
+    """
     match outcome.status:
         case Status.DONE:
             return
@@ -59,7 +61,7 @@ def raise_unless_done(outcome: Outcome) -> None:
 def of_refusal(
     refused: RequestRefused | TurnDenied, view: RaftView, address: str, busy: object = None
 ) -> Error | LeaseLost:
-    """The leader refused, or this node before it asked; the request is surely not in the log."""
+    """Return the error for a request that the leader or this node refused, and that is certainly not in the log."""
     if refused.reason in _OF_THIS_NODE:
         return _OF_THIS_NODE[refused.reason](str(refused))
     match refused.reason:
@@ -92,17 +94,17 @@ _OF_THIS_NODE: Mapping[str, Callable[[str], Error]] = {
 
 
 def locked(holder: str, busy: object = None) -> LeaseTimeout:
-    """Return the error for a lease that did not come in time."""
+    """Return the error for a write lease that was not granted in time."""
     return LeaseTimeout(f"database is locked: the write lease is held by {holder}{_busy_with(busy)}")
 
 
 def unavailable(
     what: str, view: RaftView, address: str, busy: object = None, lacking: Collection[str] = ()
 ) -> Unavailable:
-    """``what`` did not happen in time; why, as far as this node, ``address``, can see.
+    """Return the error for a timeout: the text ``what``, and the cause as seen from this node, ``address``.
 
-    ``busy`` is the long statement that keeps this node or the leader, if there is one; ``lacking`` are the members
-    without whose copy of the database nothing can be committed.
+    ``busy`` is the long statement that occupies this node or the leader, if any. ``lacking`` lists the members that
+    need a copy of the database before anything can be committed.
     """
     if view.role == "failed":
         return Unavailable(f"{what}: this node stopped itself: {view.reason}", "failed")
@@ -125,7 +127,10 @@ def unavailable(
 
 
 def unknown(why: object, busy: object = None, lacking: Collection[str] = ()) -> CommitOutcomeUnknown:
-    """The request went out, and nothing came back; ``busy`` and ``lacking`` as for :func:`unavailable`."""
+    """Return the error for a request that was sent but got no answer.
+
+    ``busy`` and ``lacking`` have the same meaning as in :func:`unavailable`.
+    """
     if lacking:
         why = f"{why}; {waits_for_copies(lacking)}"
     return CommitOutcomeUnknown(

@@ -1,4 +1,4 @@
-"""Reports events of a node to the application, one after the other, outside of the consensus threads."""
+"""The events of a node, and their delivery to the application, in order and outside the consensus threads."""
 
 from __future__ import annotations
 
@@ -13,12 +13,15 @@ from ..common.clock import monotonic
 logger = logging.getLogger("django_raftsqlite.node")
 
 WAITING = 1000
-"""Events that may wait for an observer; beyond it, the newest are dropped, and the log says so."""
+"""The most events that may be queued for the observers. Further events are dropped with a warning."""
 
 
 @dataclass(frozen=True, slots=True)
 class LeaderChanged:
-    """``node`` (an address, as all of them) has learnt of another leader, in ``term``; ``previous`` may be None."""
+    """The event that ``node`` has learned of a new leader in ``term``.
+
+    ``node``, ``leader`` and ``previous`` are addresses, and ``previous`` may be None.
+    """
 
     node: str
     leader: str
@@ -28,7 +31,7 @@ class LeaderChanged:
 
 @dataclass(frozen=True, slots=True)
 class NodeReady:
-    """``node`` has applied all that was committed when its process began to host it, and serves."""
+    """The event that ``node`` serves, having applied everything that was committed when its host started."""
 
     node: str
     leader: str
@@ -37,8 +40,11 @@ class NodeReady:
 
 @dataclass(frozen=True, slots=True)
 class MemberChanged:
-    """``change`` says what became of ``member`` at log index ``index``: "added", "promoted" (to a voter), "learner"
-    (a voter no longer), "readmitted" (with another disk, as a newcomer), or "removed"."""
+    """The event that the membership of ``member`` changed at log index ``index``.
+
+    ``change`` is "added", "promoted" (to a voter), "learner" (no longer a voter), "readmitted" (with another disk, as
+    a newcomer), or "removed".
+    """
 
     node: str
     member: str
@@ -50,9 +56,9 @@ Observer = Callable[[object], object]
 
 
 class Events:
-    """Calls the observers with each event, in order, in a thread of its own, which begins with the first one.
+    """A queue that delivers each event to the observers, in order, on a thread that starts with the first event.
 
-    However slow an observer is, or whatever it raises, nobody else waits for it. Any thread may :meth:`emit`.
+    A slow or failing observer never blocks the node. Any thread may call :meth:`emit`.
     """
 
     def __init__(self, observers: Sequence[Observer], *, name: str) -> None:
@@ -64,7 +70,7 @@ class Events:
         self._closed = False
 
     def emit(self, event: object) -> None:
-        """Have the observers told of it; never waits, never raises."""
+        """Queue an event for the observers. Never waits or raises."""
         if not self._observers or self._closed:
             return
         if self._queue.qsize() >= WAITING:
@@ -79,7 +85,7 @@ class Events:
                     self._thread = thread
 
     def close(self, timeout: float) -> None:
-        """Tell nothing more, and wait (seconds) for what is being told; idempotent."""
+        """Accept no more events, and wait up to ``timeout`` seconds for the delivery of queued ones. Idempotent."""
         with self._mutex:
             self._closed = True
             thread = self._thread

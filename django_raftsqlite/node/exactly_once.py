@@ -1,7 +1,7 @@
-"""A process's requests: each of them ends exactly once, whichever process hosts the node meanwhile.
+"""Exactly-once execution of a process's requests, even if the node's host changes meanwhile.
 
-:class:`Origin` is the name under which the process writes; :class:`RequestSender` sends what it has numbered until
-the outcome is known.
+:class:`Origin` is the identity under which the process numbers requests. :class:`RequestSender` resends each request
+until the outcome is known.
 """
 
 from __future__ import annotations
@@ -34,17 +34,20 @@ from .telemetry import tracing
 Encode = Callable[[RequestId, int], Encoded]
 
 IDLE_SECONDS = 1800.0
-"""Seconds without a request after which a new origin is safer: the group may be about to forget the old one."""
+"""The idle seconds after which a process takes a new origin, because the cluster may soon forget the old one."""
 
 
 class Origin:
-    """One process's origin on one node: the same whether the process hosts the node or is attached, and when hosts
-    change.
+    """The identity under which one process numbers its requests to one node.
 
-    ``id`` is 16 random bytes; sequences count from 1; the low-water mark is the oldest request still open, and
-    what is below it may be forgotten by the group. Invariants: a number is given once; an id that was given up is
-    never used again, and what is still open under it is never answered to the new one, since ids name their origin.
-    All methods may be called from any thread. A forked child must have another Origin.
+    The origin is the same whether the process hosts the node or is attached, and survives a change of hosts. ``id``
+    is 16 random bytes, and sequence numbers count from 1. The low-water mark is the oldest open request, and the
+    cluster may forget all requests below the mark.
+
+    Invariants: a number is assigned once, and an abandoned id is never reused. A request that is still open under an
+    abandoned id is never answered under the new id, because a request's id includes the origin.
+
+    Any thread may call any method. A forked child must create another Origin.
     """
 
     def __init__(self) -> None:
@@ -59,19 +62,22 @@ class Origin:
         self.id = secrets.token_bytes(16)
 
     def mark_opened(self, origin: bytes) -> None:
-        """Note that the group knows ``origin``; harmless if it is no longer the present one."""
+        """Record that the cluster has registered ``origin``. Does nothing if that id has been replaced."""
         with self._mutex:
             if self.id == origin:
                 self.opened = True
 
     def renew(self, old: bytes) -> None:
-        """Go on under a new id, unless another thread has replaced ``old`` already."""
+        """Switch to a new id, unless another thread has already replaced ``old``."""
         with self._mutex:
             if self.id == old:
                 self._begin()
 
     def renew_if_idle(self) -> bytes | None:
-        """Go on under a new id after a long time without a request; the old one, which the group may forget."""
+        """Switch to a new id after IDLE_SECONDS without a request.
+
+        Return the replaced id if the cluster had registered it, so that the caller can close it; otherwise None.
+        """
         with self._mutex:
             if self._open or monotonic() - self._used <= IDLE_SECONDS:
                 return None
@@ -82,7 +88,10 @@ class Origin:
     def create(
         self, encode: Callable[[RequestId, int], Encoded], *, solo: bool, lease: bytes | None = None
     ) -> Request:
-        """Number a transaction and remember it. ``encode(id, low_water)`` writes it down; raises what that raises."""
+        """Number a request, encode it with ``encode(id, low_water)``, and record it as open.
+
+        Exceptions from ``encode`` propagate.
+        """
 
         def fill(request: Request, low_water: int) -> None:
             encoded = encode(request.id, low_water)
@@ -93,7 +102,10 @@ class Origin:
         return self._number(fill, solo=solo, lease=lease)
 
     def part(self, whole: Request, number: int) -> Request:
-        """Number a part of a transaction, which stays open meanwhile, and with it all of its parts."""
+        """Create the request for one part of ``whole``.
+
+        ``whole`` stays open meanwhile, which keeps the low-water mark from passing any of the parts.
+        """
 
         def fill(request: Request, low_water: int) -> None:
             request.kind = ItemKind.PART
@@ -119,18 +131,19 @@ class Origin:
         return request
 
     def forget(self, request: Request) -> None:
-        """Its outcome is known, or its author gave up: the low-water mark may pass it."""
+        """Let the low-water mark pass a request whose outcome is known, or whose caller gave up."""
         with self._mutex:
             if self._open.get(request.id.sequence) is request:
                 del self._open[request.id.sequence]
 
 
 class RequestSender:
-    """Numbers this process's requests (``origin``) and sends each of them, under its one id, to one backend after the
-    other until its outcome is known or its deadline passes.
+    """The sender of this process's requests, which ``origin`` numbers.
 
-    Invariant: a request is given another id only when it surely was not executed under the one it had. Thread-safe:
-    what is shared is in ``origin`` and the backends.
+    Each request is sent under one id to successive backends, until the outcome is known or the deadline passes.
+    Invariant: a request gets a new id only if it was certainly not executed under the old id.
+
+    Thread-safe, because all shared state is in ``origin`` and the backends.
     """
 
     def __init__(self, config: NodeConfig, backends: Backends) -> None:
@@ -150,8 +163,9 @@ class RequestSender:
         groups: Sequence[int] = (),
         fences: Sequence[Fence] = (),
     ) -> Encode:
-        """Return the function that encodes a transaction for :meth:`settle`; it raises DataError if that is too
-        large.
+        """Return a function that encodes a transaction for :meth:`settle`.
+
+        The function raises DataError if the transaction is too large.
         """
         if self._fences:
             self._need_locks()
@@ -173,7 +187,7 @@ class RequestSender:
         return encode
 
     def _need_locks(self) -> None:
-        """Raise NotSupportedError where the group does not know what a fence is."""
+        """Raise NotSupportedError if the cluster's protocol has no locks, and therefore no fences."""
         readers = self._backends.readers
         reader = readers.acquire()
         try:
@@ -195,10 +209,10 @@ class RequestSender:
         session: BackendSession | None = None,
         lease: bytes | None = None,
     ) -> Outcome:
-        """Number what was encoded and bring it to its outcome, which is DONE; ``session`` is the one that it
-        commits. Without one, ``lease`` may name the hold on the write lease for whose end it does not wait.
+        """Number, encode and send a request, and return the outcome, whose status is always DONE.
 
-        Raises as Node.submit and WriteSession.commit say.
+        ``session`` is the session that the request commits. Without a session, ``lease`` may name a claim on the
+        write lease whose end the request does not wait for. Raises the errors of Node.submit and WriteSession.commit.
         """
         with tracing.span(tracing.COMMIT, self._config, autocommit=session is None):
             return self._settle(encode, solo=solo, deadline=deadline, session=session, lease=lease)
@@ -206,7 +220,7 @@ class RequestSender:
     def _settle(
         self, encode: Encode, *, solo: bool, deadline: float, session: BackendSession | None, lease: bytes | None
     ) -> Outcome:
-        deadline_clock = left(deadline)
+        timeout = left(deadline)
         while True:
             if session is None:
                 self.need_origin(deadline)
@@ -215,10 +229,10 @@ class RequestSender:
                 if request.pieces:
                     if session is not None and not self._seal(session):
                         session = None
-                    self._send_parts(request, deadline_clock)
-                    deadline = monotonic() + deadline_clock
+                    self._send_parts(request, timeout)
+                    deadline = monotonic() + timeout
                 outcome = self._execute(request, deadline, session)
-            except OriginClosed:  # surely not executed, so it may have another number
+            except OriginClosed:  # certainly not executed, so the request may get a new id
                 self.origin.renew(request.id.origin)
                 session = None
                 continue
@@ -230,25 +244,25 @@ class RequestSender:
             return outcome
 
     def _seal(self, session: BackendSession) -> bool:
-        """End a session's statements; whether its host is still there to commit it."""
+        """Seal a session, and return whether the session's host is still there to commit."""
         try:
             session.seal()
         except HostLost:
             return False
         return True
 
-    def _send_parts(self, request: Request, deadline_clock: float) -> None:
-        """Have the parts of a transaction applied, so that it can name them.
+    def _send_parts(self, request: Request, timeout: float) -> None:
+        """Have the parts of a transaction applied, so that the final request can refer to them.
 
-        One after the other, so that others' writes go between them and no message is long in the way of a heartbeat.
-        Each of them may take ``patience`` seconds. Raises as :meth:`Backend.execute`, but never CommitOutcomeUnknown,
-        since parts alone change nothing.
+        The parts are sent one at a time, so that other writes can go between them and no message delays a heartbeat
+        for long. Each part may take ``timeout`` seconds. Raises like :meth:`Backend.execute`, but never
+        CommitOutcomeUnknown, because parts alone change nothing.
         """
         for number in range(len(request.pieces)):
             part = self.origin.part(request, number)
             request.pieces[number] = b""
             try:
-                outcome = self._execute(part, monotonic() + deadline_clock, None)
+                outcome = self._execute(part, monotonic() + timeout, None)
             except CommitOutcomeUnknown as error:
                 raise Unavailable(
                     f"the transaction was not executed, because a part of it was not replicated: {error}",
@@ -262,7 +276,7 @@ class RequestSender:
                 raise OriginClosed
 
     def _execute(self, request: Request, deadline: float, session: BackendSession | None) -> Outcome:
-        """Have one host after the other execute it, always under the same id."""
+        """Execute the request, and resend it under the same id whenever the host is lost."""
         while True:
             try:
                 if session is not None:
@@ -279,7 +293,7 @@ class RequestSender:
                 raise Unavailable(f"the write was not sent: {error}", "too slow") from error
 
     def _backend_for(self, request: Request, deadline: float) -> Backend:
-        """Any backend; where the request may be in the log, only the deadline ends the search."""
+        """Return the current backend. If the request may already be in the log, keep trying until the deadline."""
         while True:
             try:
                 return self._backends.current(deadline)
@@ -291,7 +305,7 @@ class RequestSender:
                 time.sleep(RETRY_SECONDS)
 
     def need_origin(self, deadline: float) -> None:
-        """Return when the group knows this process's origin."""
+        """Register this process's origin with the cluster if necessary, and wait until that is done."""
         old = self.origin.renew_if_idle()
         if old is not None:
             self._backends.call_idempotent(lambda backend, _left: backend.close_origin(old), deadline)
@@ -305,14 +319,14 @@ class RequestSender:
             try:
                 self._backends.call_idempotent(open_origin, deadline)
             except LeaseTimeout as error:
-                # Another thread of this process, which asked first, may have had less time.
+                # Another thread of this process may have sent the registration first, with an earlier deadline.
                 if deadline - monotonic() < MIN_WAIT_SECONDS:
                     raise
                 held = error
             except Unavailable as error:
                 if held is None:
                     raise
-                raise held from error  # what little time was left did not do for an answer: this is still why
+                raise held from error  # the retry ran out of time, and the held lease is still the cause
             except HostLost as error:
                 raise Unavailable(
                     f"this process could not register with the cluster for its first write: {error}", "too slow"

@@ -1,4 +1,4 @@
-"""A node hosted in this process: its threads, its files and its place in the group."""
+"""A node that this process hosts: the node's threads, files and membership in the cluster."""
 
 from __future__ import annotations
 
@@ -81,15 +81,15 @@ if TYPE_CHECKING:
 logger = logging.getLogger("django_raftsqlite.node")
 
 TICK_SECONDS = 0.05
-"""Seconds between two looks around while somebody waits, or the group is settling."""
+"""The seconds between two ticks while a caller waits, or shortly after a change of roles or sessions."""
 IDLE_TICK_SECONDS = 0.5
-"""At all other times."""
+"""The seconds between two ticks at all other times."""
 APPLY_INTERVAL_SECONDS = 0.025
-"""Seconds for which committed entries collect on a node where nobody waits, so that they share a transaction."""
+"""The seconds for which committed entries accumulate while no caller waits, so that they are applied as one batch."""
 SETTLE_SECONDS = 3.0
-"""Seconds after a change of roles or sessions: members hear of each other, agree on a protocol, and get ready."""
+"""The seconds of fast ticks after a change of roles or sessions, while members report and agree on a protocol."""
 KEEP_UNUSED_LEASE_SECONDS = 0.4
-"""Seconds after which a follower gives an unused write lease back, so that its loss would hold up no writer."""
+"""The seconds after which a follower releases an unused write lease, so that losing the follower blocks no writer."""
 EXPIRE_INTERVAL_SECONDS = 60.0
 ORIGINS_KEPT = 64
 STOP_TIMEOUT_SECONDS = 5.0
@@ -97,32 +97,33 @@ OBSERVER_TIMEOUT_SECONDS = 2.0
 
 
 class HostedNode(Calls):
-    """One node, alive in this process: a :class:`~django_raftsqlite.node.api.Backend`.
+    """A node that runs in this process. Implements :class:`~django_raftsqlite.node.api.Backend`.
 
-    It makes the node's parts, is their :class:`~.messages.Host`, and is the driver's
-    :class:`~django_raftsqlite.raft.delivery.Listener`. Those two protocols document its callbacks.
+    The object creates the node's parts, and serves as their :class:`~.messages.Host` and as the driver's
+    :class:`~django_raftsqlite.raft.delivery.Listener`. Those two protocols document the callbacks.
 
     Threads: the *loop* thread (the driver's) runs consensus and :class:`LeaderClient`. The *apply* thread is the only
     one that changes the database, and settles the requests of this process and of attached ones. Callers' threads run
     their own statements on scratch, through the lane, and wait for the two others with a deadline (:class:`Calls`).
     The only SQL that runs on the loop is that of brief entries (:class:`Applier`).
 
-    =======  ==============================  ==========================================  =====================
-    a node   because                         it still                                    reads and writes
-    =======  ==============================  ==========================================  =====================
-    stuck    it cannot apply the next entry  stores and votes, leads if nobody else can  local reads only
-    suspect  its file is not to be relied    stores and votes, leaves leading to others  neither
-             on (:class:`FileHealth`)
-    failed   its log cannot be written, or   keeps its lock; after a full disk, it is    local reads only
-             has lost something              reopened (:mod:`.reopening`)
-    =======  ==============================  ==========================================  =====================
+    =======  ==============================  ===========================================  ================
+    state    cause                           the node still                               reads and writes
+    =======  ==============================  ===========================================  ================
+    stuck    the next entry cannot be        stores and votes; leads if no other member   local reads only
+             applied                         can
+    suspect  the file cannot be trusted      stores and votes; leaves leading to others   neither
+             (:class:`FileHealth`)
+    failed   the log cannot be written, or   keeps the folder's lock; is reopened after   local reads only
+             has lost data                   a full disk (:mod:`.reopening`)
+    =======  ==============================  ===========================================  ================
 
-    A refused write raises :class:`Unavailable`. A stuck node tries the entry again and again. A suspect one is sound
-    again when its file is replaced by another member's. ``suspect`` and ``failed`` have the reasons.
+    A refused write raises :class:`Unavailable`. A stuck node keeps retrying the entry. A suspect node recovers when
+    its file is replaced by another member's copy. The attributes ``suspect`` and ``failed`` hold the reasons.
     """
 
     def __init__(self, config: NodeConfig, lock: FolderLock, backends: Backends | None = None) -> None:  # noqa: PLR0915
-        """``backends`` has this process's readers."""
+        """Create the node's parts. ``backends`` provides this process's readers and the reopener."""
         super().__init__(config)
         self._lock, self._backends = lock, backends
         self.failed: str | None = None
@@ -248,7 +249,7 @@ class HostedNode(Calls):
         machine.file.observe_checkpoints(self._note.written_back)
 
     def start(self) -> None:
-        """Open the port, join the group. Raises OperationalError when that cannot be done."""
+        """Open the port and join the cluster. Raises OperationalError on failure."""
         self._applier.start()
         try:
             self._driver.start()
@@ -273,7 +274,7 @@ class HostedNode(Calls):
         self._driver.call(self._on_timer)
 
     def close(self, *, hand_over: bool = True) -> None:
-        """Stop hosting: leadership handed over, everything closed, the lock free. Idempotent."""
+        """Stop hosting: hand leadership over, close all parts, and release the folder's lock. Idempotent."""
         if self._closing:
             return
         self._closing = True
@@ -333,7 +334,7 @@ class HostedNode(Calls):
             self._leader_client.open_origin(PendingItem(os.urandom(16), deadline, ItemKind.VERIFY))
 
     def on_commit_announced(self) -> None:
-        """Have committed entries applied: at once if somebody here may wait for them, else in a group."""
+        """Have committed entries applied: at once if a local caller may be waiting, otherwise later as a batch."""
         if not self._applier.collected:
             return
         now = monotonic()
@@ -372,9 +373,9 @@ class HostedNode(Calls):
 
     def _on_leader_client_message(self, peer: str, kind: str, message: Message) -> None:
         if kind == "node.submit":
-            # What no node could decode must not get into the log: it would stop them all, for good.
+            # An item that no node can decode must not enter the log, where it would stop all nodes permanently.
             check_item(ItemKind(message["kind"]), message["data"], message["id"], message.get("solo"))
-            if not message.get("budget", 0.0) >= 0:  # NaN is neither more nor less
+            if not message.get("budget", 0.0) >= 0:  # written this way to reject NaN too
                 raise ValueError("a request has so many seconds")
         elif kind == "node.progress" and is_log_time(reached := message.get("log_time")):
             self._log_time.advance(reached)
@@ -382,7 +383,7 @@ class HostedNode(Calls):
         if kind == "node.progress" and message.get("paused"):
             self._preference.adopt_pause(message["paused"])
         if kind == "node.progress" and any(map(message.get, ("paused", "stuck", "suspect"))):
-            self._update_successors()  # at once: this node may be about to lead
+            self._update_successors()  # before the next tick, because this node may be about to lead
 
     def on_view(self, view: RaftView) -> None:
         if view.role == "failed":
@@ -415,7 +416,7 @@ class HostedNode(Calls):
             self._note.compared()
             self._verification.forget()
             self._leader_client.trust()
-        elif self.suspect is not None:  # it became so meanwhile
+        elif self.suspect is not None:  # the node became suspect during the installation
             self._driver.halt()
         self._leader_client.resend_requests()
 
@@ -424,7 +425,7 @@ class HostedNode(Calls):
             return
         try:
             self._tick()
-        finally:  # whatever went wrong is logged by the loop, and must not be the last thing that is done
+        finally:  # the loop logs any exception, and the ticks must continue
             settles = monotonic() - self._placed < SETTLE_SECONDS
             self._schedule_tick(TICK_SECONDS if settles or self._has_waiters() else IDLE_TICK_SECONDS)
 
@@ -435,17 +436,17 @@ class HostedNode(Calls):
         self._timer = self._driver.loop.call_later(until_multiple(seconds) if self._idle else seconds, self._on_timer)
 
     def _has_waiters(self) -> bool:
-        """For what only a look around may bring about."""
+        """Return whether a caller depends on the next tick."""
         lease_queue = self._lease_queue
         waits = self._leader_client.waits or self._member_changes.waits or self._aborts.standing is not None
         return waits or lease_queue.holder is not None or lease_queue.wanted
 
     def _tick(self) -> None:
-        view, heard = self._driver.view, self._leader_client.reports()
+        view, reports = self._driver.view, self._leader_client.reports()
         self._deadline_clock.tick(busy=self._busy.anywhere() is not None)
-        self._preference.tick(view, heard, protocol=self._protocol.used, at_work=self._report.at_work() is not None)
+        self._preference.tick(view, reports, protocol=self._protocol.used, at_work=self._report.at_work() is not None)
         self._update_successors()
-        self._driver.allow_promotion(promotable(heard))
+        self._driver.allow_promotion(promotable(reports))
         self._protocol.tick(view)
         self._aborts.tick(view)
         self._disk_space.tick()
@@ -454,7 +455,7 @@ class HostedNode(Calls):
         version = self._applier.state.base.version
         self._measures.tick(self._serving.when_caught_up, version=version, applied=self._applied.index)
         own = {"applied": self._applied.index, "receiving": self._upkeep.receiving}
-        self._catching_up.tick({**heard, self.config.address: own}, view.commit_index)
+        self._catching_up.tick({**reports, self.config.address: own}, view.commit_index)
         self._member_changes.tick()
         self._agreement.tick()
         self._note_members(view)
@@ -463,22 +464,22 @@ class HostedNode(Calls):
             self._member_lookup.tick(view)
         if self._archiver is not None:
             self._archiver.tick(view)
-        self._divergence.tick(view, heard, suspect=self.suspect is not None)
-        self._verification.tick(view, heard)
-        self._startup_comparison.tick(view, heard)
+        self._divergence.tick(view, reports, suspect=self.suspect is not None)
+        self._verification.tick(view, reports)
+        self._startup_comparison.tick(view, reports)
         self._clock_file.tick()
         now = monotonic()
-        in_the_way = self._lane.limit(wanted=self._lease_queue.wanted)
+        overtime = self._lane.limit(wanted=self._lease_queue.wanted)
         holder = self._lease_queue.holder
-        if in_the_way is not None and holder is not None:
-            self._lease_queue.revoke(holder, in_the_way)  # only this node waits for its end
+        if overtime is not None and holder is not None:
+            self._lease_queue.revoke(holder, overtime)  # only this node waits for the statement to end
         if self._lease_queue.wanted:
             self._revoke_idle_turn(now)
         if self._lease_queue.holder is not None:
             self._leader_client.touch()
         elif view.role != "leader" and now - self._lease_queue.finished > KEEP_UNUSED_LEASE_SECONDS:
             self._lease_queue.spare()
-        applying = self._busy.here() is not None or any(told.get("applying") for told in heard.values())
+        applying = self._busy.here() is not None or any(report.get("applying") for report in reports.values())
         behind = self._applied.index < view.last_index
         if self._overdue_locks.tick_is_due(now, counting=view.role == "leader" and not applying, behind=behind):
             self._leader_client.leader.tick_locks()
@@ -494,18 +495,21 @@ class HostedNode(Calls):
         self._driver.prefer(self._preference.successors(self._leader_client.willing(), sound=sound))
 
     def _decline_to_lead(self) -> None:
-        """Tell the others that this node applies nothing, before it hands over. Otherwise they would hand back."""
+        """Report that this node applies nothing, and then hand leadership over.
+
+        Without the report, the other members would hand leadership back.
+        """
         if not self._closing:
             self._leader_client.announce()
             self._update_successors()
 
     def _revoke_idle_turn(self, now: float) -> None:
-        """A transaction that does nothing while others wait loses its turn; it may be run again."""
+        """Revoke the turn of a transaction that is idle while others wait. The transaction may be run again."""
         turn, limit = self._lease_queue.holder, self.config.lease_timeout
         if turn is None or limit is None or turn.busy or self._lane.turn is not turn:
             return
         if turn.pause < inf:
-            limit += turn.pause  # it steps aside by itself, and keeps its ids
+            limit += turn.pause  # give the transaction time to step aside, which preserves its ids
         if now - turn.used >= max(limit, turn.allowance.idle):
             self._lease_queue.revoke(
                 turn, f"it was idle for {now - turn.used:.1f} s while others waited for the write lease"
@@ -516,11 +520,11 @@ class HostedNode(Calls):
     def on_stuck_changed(self, stuck: Stuck | None) -> None:
         address = self.config.address
         if stuck is None:
-            told = {"raft_event": "node_goes_on", "raft_node": address}
-            logger.warning("node %s is no longer stuck", address, extra=told)
+            extra = {"raft_event": "node_goes_on", "raft_node": address}
+            logger.warning("node %s is no longer stuck", address, extra=extra)
         elif stuck.tries == 1:
-            told = {"raft_event": "node_stuck", "raft_node": address}
-            logger.error("node %s is stuck, and keeps retrying: %s", address, stuck, extra=told)
+            extra = {"raft_event": "node_stuck", "raft_node": address}
+            logger.error("node %s is stuck, and keeps retrying: %s", address, stuck, extra=extra)
         reason, index = (None, 0) if stuck is None else (str(stuck), stuck.index)
         self._driver.call(self._leader_client.set_stuck, reason, index)
         if stuck is not None and stuck.tries == 1:
@@ -529,8 +533,8 @@ class HostedNode(Calls):
 
     def on_aborted(self, abort: Abort) -> None:
         address = self.config.address
-        told = {"raft_event": "write_aborted", "raft_node": address, "raft_index": abort.entry}
-        logger.error("node %s, log entry %d: %s", address, abort.entry, abort, extra=told)
+        extra = {"raft_event": "write_aborted", "raft_node": address, "raft_index": abort.entry}
+        logger.error("node %s, log entry %d: %s", address, abort.entry, abort, extra=extra)
         self._measures.figures.aborted_writes += 1
         self._aborts.latest = {"index": abort.entry, "time": time.time(), "text": str(abort)}
 
@@ -556,7 +560,7 @@ class HostedNode(Calls):
 
     @property
     def suspect(self) -> str | None:
-        """Why the node is suspect, None while it is not."""
+        """The reason why the node is suspect, or None."""
         return self._file_health.suspect
 
     @property

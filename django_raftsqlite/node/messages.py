@@ -1,4 +1,4 @@
-"""The messages between members, the port through which they travel, and the host that a node's parts report to."""
+"""The type of messages between members, and the interfaces through which a node's parts call Raft and the node."""
 
 from __future__ import annotations
 
@@ -20,25 +20,25 @@ Outcomes = list[tuple[RequestId, Outcome]]
 
 
 class RaftPort(Protocol):
-    """What the core needs of the consensus layer (the driver, or a simulation)."""
+    """The methods that a node's parts need from the consensus layer, which is the driver or a simulation."""
 
     @property
     def view(self) -> RaftView: ...
 
     @property
     def has_quorum_contact(self) -> bool:
-        """Whether this member leads and has heard of a quorum so lately that no other can have been elected since."""
+        """Whether this member leads, and heard from a quorum so recently that no other leader can be elected yet."""
 
     def receiving(self, peer: str) -> float:
-        """Return the seconds since bytes of a peer arrived that did not complete a message; infinite if none did."""
+        """Return the seconds since bytes of an incomplete message arrived from a peer; infinite if none did."""
 
     def propose(self, payload: bytes) -> tuple[int, int] | None: ...
 
     def awaited_by(self, peer: str) -> None:
-        """Somebody on this member waits for the log up to its present end."""
+        """Send a peer the current entries and their commit without delay, because a caller on that peer waits."""
 
     def expect_protocol(self, protocol: int) -> None:
-        """An entry that raises the protocol to this version is about to be proposed."""
+        """Admit no new member for now, because an entry that raises the protocol to this version will be proposed."""
 
     def send(self, peer: str, message: Message) -> bool: ...
 
@@ -46,48 +46,48 @@ class RaftPort(Protocol):
 
 
 class Host(Protocol):
-    """What the parts of a node need of the whole: :class:`~.host.HostedNode`. No method waits for another thread."""
+    """The methods that a node's parts call on the :class:`~.host.HostedNode`. No method waits for another thread."""
 
     # Any thread
 
     view: RaftView
-    """The member's place in the group as last announced; the role is "failed" once the node has failed."""
+    """The latest announced view of this member's Raft state. The role is "failed" once the node has failed."""
     failed: str | None
-    """Why the node stopped itself."""
+    """The reason why the node stopped itself, or None."""
 
     @property
     def term(self) -> int:
-        """The newest term that this member has heard of, even before ``view`` has it."""
+        """The newest term that this member has seen, even before ``view`` shows that term."""
 
     @property
     def protocol_used(self) -> int:
-        """The group's version of the protocol, as of the applied state."""
+        """The cluster's protocol version, as of the applied state."""
 
     def alone(self) -> bool:
         """Return whether there is no other member."""
 
     def oldest_snapshot(self) -> Snapshot | None:
-        """Return what this process has been reading for longest."""
+        """Return the oldest snapshot that a reader of this process holds, if any."""
 
     def fail(self, reason: str) -> None:
-        """Stop the node for good: its disk has lost something."""
+        """Stop this hosted node permanently, because its disk has lost data or cannot be written."""
 
     def distrust(self, reason: str, index: int | None = None) -> None:
         """Make the node suspect; ``index`` is the log entry at which a comparison found the difference."""
 
     def stop_applying(self) -> None:
-        """Apply nothing after the present entry."""
+        """Apply nothing after the current entry."""
 
     def on_suspect(self, reason: str) -> None:
-        """The node has become suspect, and that is written down."""
+        """Handle the node having become suspect, which is already recorded on disk."""
 
     # The write lease; any thread. Claims reach the loop in order with COMMITs.
 
     def claim_lease(self, claim: bytes, who: str, nowait: bool) -> None:
-        """Ask the leader for the lease."""
+        """Request the write lease from the leader."""
 
     def release_lease(self, claim: bytes) -> None:
-        """Give the lease back, behind what was committed under it."""
+        """Release the write lease, after the COMMITs that were made under the lease."""
 
     def defer_lease(self, claim: bytes, index: int) -> None:
         """Let others use the lease until ``index`` is applied here."""
@@ -98,36 +98,36 @@ class Host(Protocol):
     # The loop thread
 
     def progress(self) -> Message:
-        """Return what this node reports to the others."""
+        """Return this node's report to the other members."""
 
     def may_propose(self) -> bool:
-        """Return False while apply lags far behind, or leadership is about to be handed over."""
+        """Return False while applying lags far behind, or while leadership is about to be handed over."""
 
     def order_verification(self) -> None:
         """Have all members compare their contents."""
 
     def on_installed(self, resync: bool) -> None:
-        """The file holds another node's state; ``resync``: it was not to be relied on before."""
+        """Handle the installation of another node's copy. ``resync`` means that the replaced file was suspect."""
 
     # The apply thread
 
     def settle(self, outcomes: Outcomes) -> None:
-        """An entry is applied, and this is what became of its requests. Also called on the loop."""
+        """Pass the outcomes of an applied entry to the waiting requests. Also called on the loop thread."""
 
     def on_stuck_changed(self, stuck: Stuck | None) -> None:
-        """Called after each failed try to apply an entry, and with None when that is over."""
+        """Handle a failed attempt to apply an entry, or, with None, the end of the failures."""
 
     def on_aborted(self, abort: Abort) -> None:
-        """An entry was applied without a request that the group has aborted."""
+        """Handle an entry that was applied without one of its requests, which the cluster had aborted."""
 
     def on_wrong_file(self, error: Distrust) -> None:
-        """The file is not to be relied on. Nothing more is applied until a copy is installed over it."""
+        """Handle a file that cannot be trusted. Nothing more is applied until a copy is installed over the file."""
 
     def on_adopted(self, reason: str, index: int) -> None:
-        """Another program wrote to the file of a node that is alone, and its changes were accepted."""
+        """Handle the adoption of changes that another program made to the file of a single-node cluster."""
 
     def on_verify(self, verification: bytes, index: int) -> None:
-        """The entry ``index`` orders a verification."""
+        """Start the verification that the entry ``index`` orders."""
 
     def on_protocol(self, version: int) -> None:
-        """The group uses this version of the protocol from now on."""
+        """Handle the cluster's switch to this protocol version."""

@@ -1,4 +1,4 @@
-"""Which version of the protocol the group uses: the newest that all its members speak, by a log entry."""
+"""The cluster's protocol version: the newest that all members support, as set by a log entry."""
 
 from __future__ import annotations
 
@@ -13,34 +13,37 @@ if TYPE_CHECKING:
     from .cluster.leader_client import LeaderClient
 
 VERIFY = 2
-"""Verifications in the log."""
+"""The first protocol version with verifications in the log."""
 RESTORE = 2
-"""The content of the whole group replaced by a file's."""
+"""The first protocol version in which a file can replace the whole cluster's content."""
 ARCHIVE = 2
-"""Archives of the log, which an entry begins."""
+"""The first protocol version with archives of the log, each of which a log entry starts."""
 CLAIM_BACKUP = 3
-"""Databases that know which backups are theirs."""
+"""The first protocol version in which a database records which backups belong to it."""
 SHARED_CLOCK = 4
-"""Members that tell each other their log time."""
+"""The first protocol version in which members report their log time to each other."""
 RECEIPTS = 4
-"""Members that tell the author of a cache write when they have applied it."""
+"""The first protocol version in which members confirm to a cache write's author that the write is applied."""
 LOCKS = 3
-"""Locks of the group."""
+"""The first protocol version with cluster-wide locks."""
 LEAVE_ARCHIVE = 3
-"""Another archive in the place of one into which another database writes."""
+"""The first protocol version in which a new archive can replace one that another database writes to."""
 HELD = 2
-"""Claims on the write lease that say since when it is held."""
+"""The first protocol version in which a claim on the write lease says since when the lease is held."""
 
 
 class Protocol:
-    """The group's version of the protocol, and what it waits for before it uses the next one.
+    """The part that tracks the cluster's protocol version, and raises the version when all members support a newer
+    one.
 
-    What a version brings (kinds of log entries and of messages, fields) is used by nobody before an entry has said
-    that the group uses that version, and is used by all from there on. The leader puts that entry into the log while
-    it is in touch with every member, and each of them speaks the version. It is part of the state, never goes back,
-    and from then on nobody is let in who does not speak it: a member that was downgraded since stops at that entry.
+    No member uses a version's features (kinds of log entries, kinds of messages, fields) before a log entry has
+    switched the cluster to that version, and all members use them from that entry on. The leader proposes the entry
+    while every member is in contact and supports the version. The version is part of the replicated state and never
+    decreases. From then on, a node without support for the version is not admitted, and a member that was downgraded
+    stops at that entry.
 
-    ``speaks`` are the oldest and the newest version of this node. Loop thread, but for that and :attr:`used`.
+    ``supported`` holds this node's oldest and newest version. Any thread may read ``supported`` and :attr:`used`;
+    everything else belongs to the loop thread.
     """
 
     def __init__(
@@ -55,11 +58,11 @@ class Protocol:
 
     @property
     def used(self) -> int:
-        """The version that the group uses; any thread."""
+        """The version that the cluster uses. Any thread may read this property."""
         return self._host.protocol_used
 
     def tick(self, view: RaftView) -> None:
-        """As the leader, let the group use what all members speak."""
+        """On the leader, raise the cluster's version to the newest that all members support."""
         if view.role != "leader" or not view.established:
             return
         wanted = self._common()
@@ -68,11 +71,14 @@ class Protocol:
             self._leader_client.leader.use_protocol(wanted, lambda: self._confirm(wanted))
 
     def _common(self) -> int:
-        """The newest version that all members speak; 0 while one is not heard."""
+        """Return the newest version that all members support, or 0 while a member's report is missing."""
         return min((newest or 0 for newest in self._supported_by_members().values()), default=0)
 
     def _confirm(self, wanted: int) -> bool:
-        """Whether all members still speak it. A node may have been admitted since; then it is tried again."""
+        """Return whether all members still support ``wanted``, and if so, suspend admissions.
+
+        A node may have been admitted since the tick. In that case a later tick tries again.
+        """
         if self._common() < wanted:
             self._raised = None
             return False
@@ -80,8 +86,10 @@ class Protocol:
         return True
 
     def blockers(self, protocol: int) -> dict[str, int | None]:
-        """Why the group does not use this version: the members that do not speak it, and the newest that each of them
-        speaks, None where it was not heard of."""
+        """Return the members that keep the cluster from using this version, each with its newest supported version.
+
+        The value is None for a member whose report is missing.
+        """
         if self.used >= protocol:
             return {}
         return {
@@ -91,7 +99,7 @@ class Protocol:
         }
 
     def status(self) -> dict[str, Any]:
-        """For the node's status."""
+        """Return the protocol's section of the node's status."""
         return {
             "used": self.used,
             "speaks": list(self.supported),
@@ -99,15 +107,15 @@ class Protocol:
         }
 
     def _supported_by_members(self) -> dict[str, int | None]:
-        heard = self._leader_client.reports()
+        reports = self._leader_client.reports()
         return {
-            member: self.supported[1] if member == self._address else _newest(heard.get(member))
+            member: self.supported[1] if member == self._address else _newest(reports.get(member))
             for member in self._raft.view.members.by_address
         }
 
 
 def describe_blockers(lacking: Mapping[str, int | None]) -> list[str]:
-    """Return them in words."""
+    """Describe each member that blocks the protocol upgrade."""
     return [
         f"{member} has not been heard from" if newest is None else f"{member} speaks {newest} at most"
         for member, newest in lacking.items()

@@ -22,7 +22,7 @@ _nodes: dict[Path, ProcessNode] = {}
 
 
 def open_node(config: NodeConfig) -> ProcessNode:
-    """This process's node for ``config.name``; two aliases with one file share it."""
+    """Return this process's node for ``config.name``, creating it if necessary. Aliases of one file share a node."""
     forking.notice()
     key = Path(os.path.realpath(config.name))
     with _mutex:
@@ -39,9 +39,9 @@ def find_node(config: NodeConfig) -> ProcessNode | None:
 
 
 def attach_node(config: NodeConfig) -> AttachedNode | None:
-    """The node as its host's guest, to look at it: None when no process hosts it. The caller closes it.
+    """Attach to the node as a visitor, for inspection. Return None if no process hosts the node.
 
-    Raises OperationalError where this process may not use the node's files.
+    The caller must close the result. Raises OperationalError if this process may not use the node's files.
     """
     try:
         return AttachedNode(config, wire.connect(config.folder, config.timeout), visitor=True)
@@ -73,12 +73,12 @@ def close_nodes() -> None:
 
 
 def _forget_in_child() -> None:
-    """A forked child opens nodes of its own."""
-    global _mutex  # noqa: PLW0603 - it may be held by a thread that does not exist here
+    """Forget the parent's nodes, so that a forked child opens its own."""
+    global _mutex  # noqa: PLW0603 - a thread of the parent may have held the mutex during the fork
     _mutex = threading.Lock()
     _nodes.clear()
 
 
 atexit.register(close_nodes)
-atexit.register(logs.close)  # which is called first
+atexit.register(logs.close)  # registered last, so called first
 os.register_at_fork(after_in_child=_forget_in_child)

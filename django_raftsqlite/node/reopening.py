@@ -1,4 +1,4 @@
-"""Decides when a node whose Raft log met a full disk is opened again."""
+"""Reopening of a node whose Raft log failed on a full disk."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ logger = logging.getLogger("django_raftsqlite.node")
 
 FIRST_PAUSE_SECONDS = 0.5
 LONGEST_PAUSE_SECONDS = 30.0
-"""The pause before a node is reopened doubles if its log fails again soon: a large entry may still not fit."""
+"""The longest pause before reopening. The pause doubles if the log soon fails again, as a large entry may not fit."""
 POLL_SECONDS = 0.25
 
 
 class Reopener:
-    """Calls ``reopen`` once the disk has room again, unless ``closed()`` becomes true first.
+    """A waiter that calls ``reopen`` once the disk has free space again, unless ``closed()`` becomes true first.
 
-    The log has rolled its last write back, while the node's memory still holds that write. So the node never
-    continues from memory: it is closed and opened, and recovers from its files as after a restart.
+    The log has rolled back its last write, while the node's memory still holds that write. The node therefore never
+    continues from memory, but is closed and reopened, and recovers from the files as after a restart.
 
-    :meth:`schedule` is called once for each host, by any thread. The thread that it starts owns the attributes.
+    Any thread may call :meth:`schedule`, once for each host. The thread that the call starts owns the attributes.
     """
 
     def __init__(self, config: NodeConfig, *, reopen: Callable[[], object], closed: Callable[[], bool]) -> None:
@@ -37,7 +37,7 @@ class Reopener:
         self._reopened = -inf
 
     def schedule(self) -> None:
-        """Start to wait for room, on a thread that ends with the wait."""
+        """Start a thread that waits for free disk space, reopens the node, and ends."""
         threading.Thread(target=self._run, name=f"raftsqlite-reopen {self._config.name.name}", daemon=True).start()
 
     def _run(self) -> None:

@@ -1,4 +1,4 @@
-"""Requests: what is sent again and again under one id until its outcome is known, and who waits for it here."""
+"""Write requests, which are resent under one id until the outcome is known, and the table of pending requests."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ Settlement = Outcome | Exception
 
 
 class Pieces(Protocol):
-    """What is sent in parts; a part that was sent is replaced by nothing."""
+    """The pieces of a request that is sent in parts. A piece that was sent is replaced by empty bytes."""
 
     def __len__(self) -> int: ...
 
@@ -28,21 +28,24 @@ class Encoded(Protocol):
     def pieces(self) -> Pieces: ...
 
     def named(self, request: RequestId, low_water: int) -> tuple[ItemKind, bytes]:
-        """Return the item for the log once it is numbered; if it is not a TRANSACTION, it follows the pieces."""
+        """Return the kind and payload of the numbered log item. Any kind but TRANSACTION is sent after the pieces."""
 
 
 class OriginClosed(Exception):
-    """The group does not know the request's origin, and the request was surely not executed."""
+    """The request's origin is not registered with the cluster, and the request was certainly not executed."""
 
 
 class Request:
-    """One transaction, or a part of one, on its way to its one outcome, whichever processes host the node meanwhile.
+    """A transaction, or a part of one, that gets exactly one outcome, even if the node's host changes meanwhile.
 
-    It is numbered and encoded once, by its author's process. ``kind`` says what ``payload`` is: a transaction, a part
-    of one, or what names all parts; those are the ``pieces``, to be sent before. ``lease`` is the claim that its
-    COMMIT ends, None for an autocommit statement. ``sent`` says whether it may have left for a leader, through this
-    host or an earlier one; while it is false the request was surely not executed. ``seen`` is what the host saw the
-    transaction change that it commits. Owned by its author's thread.
+    The author's process numbers and encodes the request once, and the author's thread owns the object.
+
+    - ``kind`` says whether ``payload`` is a transaction, a part, or an item that refers to all parts. In the last
+      case the parts are in ``pieces``, and must be sent first.
+    - ``lease`` is the claim that the COMMIT ends, or None for an autocommit statement.
+    - ``sent`` says whether the request may have gone to a leader, through this host or an earlier one. While ``sent``
+      is false, the request was certainly not executed.
+    - ``seen`` describes the changes that the host saw the transaction make.
     """
 
     __slots__ = ("id", "kind", "lease", "payload", "pieces", "seen", "sent", "solo")
@@ -74,11 +77,11 @@ class Request:
 
 
 class PendingRequest(Latch[Settlement]):
-    """A request under way through this host, and the thread that waits for it.
+    """One attempt to execute a request through this host, and the latch on which the caller's thread waits.
 
-    ``deadline`` is in seconds of the host's patience. ``sent`` counts how often it left for a leader: with 0 its
-    author knows that it was surely not executed; with 1 a leader's refusal is definite; with more only apply knows.
-    The apply thread or the loop settles it, whichever is first.
+    ``deadline`` is in seconds on the host's DeadlineClock. ``sent`` counts how often the request went to a leader.
+    With 0, the request was certainly not executed. With 1, a leader's refusal is final. With more, only applying the
+    log reveals the outcome. The apply thread or the loop thread sets the latch, whichever is first.
     """
 
     __slots__ = ("deadline", "request", "sent", "sent_to")
@@ -87,20 +90,20 @@ class PendingRequest(Latch[Settlement]):
         super().__init__()
         self.request = request
         self.deadline = deadline
-        self.sent = 2 if request.sent else 0  # how often an earlier host sent it is not known
+        self.sent = 2 if request.sent else 0  # an earlier host may have sent the request any number of times
         self.sent_to: tuple[str, int] | None = None
 
     @property
     def id(self) -> RequestId:
-        """The request's."""
+        """The request's id."""
         return self.request.id
 
 
 class Requests:
-    """The attempts under way through this host: of its own process and of those that are attached, by request id.
+    """The pending attempts of the hosting process and of the attached processes, by request id.
 
-    A request may be here twice: an attached process that lost its connection sends it again while the first attempt
-    is under way. Both get the one outcome. All methods may be called from any thread.
+    A request may have two attempts, because an attached process that lost its connection resends the request while
+    the first attempt is pending. Both attempts get the same outcome. Any thread may call any method.
     """
 
     def __init__(self) -> None:
@@ -111,13 +114,14 @@ class Requests:
         return len(self._open)
 
     def add(self, attempt: PendingRequest) -> None:
-        """Remember it until it is settled or forgotten. To be called before it is sent."""
+        """Record an attempt until it is settled or forgotten. Must be called before the request is sent."""
         with self._mutex:
             self._open[attempt.id] = (*self._open.get(attempt.id, ()), attempt)
 
     def settle(self, request_id: RequestId, settlement: Settlement) -> None:
-        """Give all attempts of the request its outcome; harmless when there are none."""
-        # Most of what is applied is other nodes'. An attempt is added before it is sent, so the look is safe.
+        """Pass the outcome to all attempts of the request, if there are any."""
+        # Most applied requests come from other nodes. Checking without the mutex is safe, because an attempt is added
+        # before the request is sent.
         if request_id not in self._open:
             return
         with self._mutex:
@@ -126,12 +130,12 @@ class Requests:
             attempt.set(settlement)
 
     def refuse(self, attempt: PendingRequest, refusal: Exception) -> None:
-        """Settle this attempt alone."""
+        """Settle one attempt with a refusal, and leave other attempts of the same request pending."""
         self.forget(attempt)
         attempt.set(refusal)
 
     def forget(self, attempt: PendingRequest) -> None:
-        """Its thread gave up or has its answer."""
+        """Remove an attempt whose thread gave up or has its answer."""
         with self._mutex:
             left = tuple(other for other in self._open.get(attempt.id, ()) if other is not attempt)
             if left:
@@ -140,10 +144,10 @@ class Requests:
                 self._open.pop(attempt.id, None)
 
     def find(self, request_id: RequestId) -> tuple[PendingRequest, ...]:
-        """The attempts of a request."""
+        """Return the pending attempts of a request."""
         return self._open.get(request_id, ())
 
     def open(self) -> list[PendingRequest]:
-        """All attempts under way, oldest first."""
+        """Return all pending attempts, oldest first."""
         with self._mutex:
             return [attempt for attempts in self._open.values() for attempt in attempts]

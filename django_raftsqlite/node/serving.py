@@ -1,4 +1,4 @@
-"""What a node can serve at the moment. Reads, writes, the services and the readiness probes all depend on this."""
+"""The rules for which calls a node can serve. Reads, writes, the services and the readiness probes depend on them."""
 
 from __future__ import annotations
 
@@ -25,7 +25,9 @@ NEW = (
 
 
 class Outage(NamedTuple):
-    """A time without a leader. ``since`` is on the deadline clock; ``grace`` is the seconds that an election gets."""
+    """A period without a leader. ``since`` is on the deadline clock; ``grace`` is the seconds allowed for an
+    election.
+    """
 
     since: float
     grace: float
@@ -33,7 +35,7 @@ class Outage(NamedTuple):
 
 
 class Serving:
-    """Decides whether the node's file may be read, and for how long a call may wait for a leader.
+    """The part that decides whether the node's file may be read, and how long a call may wait for a leader.
 
     =================================  ===============================  =============================================
     the node                           local reads                      calls that need the leader, and sent nothing
@@ -46,7 +48,7 @@ class Serving:
     =================================  ===============================  =============================================
 
     Waiting is right during an election. In an outage, waiting writes would occupy all threads of the web server, and
-    starve the pages that only read. A request that was sent is never cut short, since its outcome would be unknown.
+    starve the pages that only read. A sent request is never abandoned early, since its outcome would be unknown.
 
     The loop thread calls :meth:`begin`, :meth:`on_view`, :meth:`tick`, :meth:`when_caught_up` and
     :meth:`availability`. Any thread may call the others. ``unavailable`` adds the cause to an error's text.
@@ -79,14 +81,14 @@ class Serving:
         self._outage: Outage | None = Outage(clock.now(), inf, quorum=False)
 
     def begin(self) -> None:
-        """Begin to look for a leader, now that the log is open."""
+        """Start the gates and the wait for a leader, now that the log is open."""
         self._read_gate.begin(self._config.address, self._driver, self._leader_client.barrier)
         self._start_gate.begin(self._config.address)
         self._outage = None
         self.on_view(self._driver.view)
 
     def on_view(self, view: RaftView) -> None:
-        """Note when an outage begins or ends. It begins anew when a quorum comes back, which may elect a leader."""
+        """Record the start or end of an outage. The outage restarts when a quorum returns and can elect a leader."""
         self._start_gate.on_view(view)
         if view.role == "leader" or view.leader in view.connected:
             self._outage, self._had_leader = None, True
@@ -100,7 +102,9 @@ class Serving:
         return not view.waiting and members.quorum(members.voters & {*view.connected, self._config.address})
 
     def tick(self, view: RaftView) -> None:
-        """Open the gates whose time has come. A slow link to a leader is no outage."""
+        """Open the gates that are due. Data that is still arriving from a leader over a slow link restarts the
+        outage.
+        """
         if self._outage is not None and is_receiving(self._driver, view):
             self._outage = self._outage._replace(since=self._clock.now())
         self._read_gate.tick()
@@ -125,9 +129,9 @@ class Serving:
         return "election" if self._reaches_quorum(view) else "down"
 
     def seconds_for_leader(self, timeout: float) -> float:
-        """Return how much longer a call with this timeout may wait for a leader; infinite while there is one.
+        """Return how much longer a call with this timeout may wait for a leader; infinite while there is a leader.
 
-        The outage counts against the timeout, so a caller that chose a longer one than the node's keeps waiting.
+        The outage counts against the timeout, so a caller whose timeout is longer than the node's keeps waiting.
         """
         outage = self._outage
         if outage is None:
@@ -148,16 +152,16 @@ class Serving:
         return left
 
     def require_leader(self, what: str, timeout: float) -> None:
-        """Raise Unavailable, which says ``what`` did not happen, if it is of no use to wait for a leader."""
+        """Raise Unavailable with the text ``what`` if the outage has lasted too long to wait for a leader."""
         if (
             self.seconds_for_leader(timeout) <= 0 and self._leader_client.suspect is None
-        ):  # that has an error of its own
+        ):  # a suspect node raises a different error
             raise self._unavailable(what)
 
     # ---- local reads
 
     def permit_reads(self, timeout: float) -> None:
-        """Return when the node's file may be read. Raises Unavailable."""
+        """Wait until the node's file may be read. Raises Unavailable."""
         left = self.countdown(timeout)
         self._await_complete_file(left)
         self.require_content(left, patient=True)
@@ -168,9 +172,9 @@ class Serving:
             )
 
     def require_content(self, left: Callable[[], float], *, patient: bool) -> None:
-        """Return when the node has caught up with its cluster once in its life. Raises Unavailable.
+        """Wait until the node has caught up with its cluster at least once. Raises Unavailable.
 
-        A ``patient`` caller also waits while no leader is in sight, since the other founders may be starting.
+        A ``patient`` caller also waits while no leader is known, because the other founders may be starting.
         """
         gate = self._start_gate
         if self._note.new and not gate.wait(

@@ -1,7 +1,7 @@
-"""The keys of a node's status and figures, for the type checker. At run time they are plain dicts.
+"""The keys of a node's status and figures, for the type checker. At run time the values are ordinary dicts.
 
-They describe what this release reports. During an upgrade, a process of an older release may host the node, and its
-status lacks the newer keys. Durations are in seconds and sizes in bytes.
+The types describe this release's status. During an upgrade, a process of an older release may host the node, and the
+status then lacks the newer keys. Durations are in seconds and sizes in bytes.
 """
 
 # Without "from __future__ import annotations", which would hide NotRequired at run time.
@@ -9,7 +9,7 @@ from typing import NotRequired, TypedDict
 
 
 class ProtocolStatus(TypedDict):
-    """The protocol that the group uses, the oldest and newest that this node speaks, and who delays the newest."""
+    """The cluster's protocol version, this node's range of versions, and the members that delay an upgrade."""
 
     used: int
     speaks: list[int]
@@ -25,17 +25,17 @@ class ApplyingStatus(TypedDict):
 
 
 class LaterWritesStatus(TypedDict):
-    """What an abort would do to the writes behind its request. ``dependent`` of them were based on the request."""
+    """The effect of an abort on the writes after the request. ``dependent`` counts those based on the request."""
 
     dependent: int
     text: str
 
 
 class UndecidedStatus(TypedDict):
-    """A request that no voter in reach has applied, and that the group cannot abort by itself.
+    """A request that no reachable voter has applied, and that the cluster cannot abort automatically.
 
-    ``text`` says why, and what to do. ``abortable`` means that ``raft abort`` can abort it.
-    ``later_writes`` is missing until the node has counted them, which needs a leader.
+    ``text`` gives the reason and the remedy. ``abortable`` means that ``raft abort`` can abort the request.
+    ``later_writes`` is missing until the node has counted the later writes, which needs a leader.
     """
 
     index: int
@@ -46,7 +46,7 @@ class UndecidedStatus(TypedDict):
 
 
 class AbortedStatus(TypedDict):
-    """The latest request that was aborted while the present process hosted the node. ``time`` is Unix time."""
+    """The latest request that was aborted while the current process hosted the node. ``time`` is Unix time."""
 
     index: int
     time: float
@@ -54,10 +54,10 @@ class AbortedStatus(TypedDict):
 
 
 class CatchingUpStatus(TypedDict):
-    """The progress of a member that catches up.
+    """The progress of a member that is catching up.
 
-    ``entries`` is the number of log entries that it lacks. ``bytes``, ``size`` and ``phase`` describe the copy of the
-    database that it receives, if there is one. ``seconds`` estimates the time that it still needs.
+    ``entries`` is the number of log entries that the member lacks. ``bytes``, ``size`` and ``phase`` describe the
+    copy of the database that the member is receiving, if any. ``seconds`` estimates the remaining time.
     """
 
     entries: int
@@ -68,7 +68,7 @@ class CatchingUpStatus(TypedDict):
 
 
 class VerificationStatus(TypedDict):
-    """A member's latest verification. ``digest`` and ``problem`` are both None while it is running."""
+    """A member's latest verification. ``digest`` and ``problem`` are both None until the verification ends."""
 
     id: str
     index: int
@@ -81,9 +81,9 @@ class VerificationStatus(TypedDict):
 class SpaceStatus(TypedDict, total=False):
     """The sizes of a member's files, and the free space on their disk. Unknown sizes are missing.
 
-    ``size`` is the disk's, ``reusable`` that of the database's free pages, and ``floor`` is kept free for cleanup.
-    Only a member with a recent report has ``pending``, the bytes that were committed since, and ``room``, the bytes
-    that its database may still take before writes are refused.
+    ``size`` is the size of the disk, ``reusable`` that of the database's free pages, and ``floor`` is kept free for
+    cleanup. Only a member with a recent report has ``pending``, the bytes committed since the report, and ``room``,
+    the bytes that the database may still take before writes are refused.
     """
 
     database: int
@@ -107,9 +107,9 @@ class MemberMeasures(TypedDict):
 
 
 class MemberStatus(MemberMeasures):
-    """A member as this node knows it. ``heard`` is the age of the member's latest report.
+    """A member's status as seen from this node. ``heard`` is the age of the member's latest report.
 
-    ``promotion_waits``: it is a newcomer that does not become a voter, because a management command hosts its node.
+    ``promotion_waits`` marks a newcomer that does not become a voter, because a management command hosts its node.
     """
 
     address: str
@@ -134,7 +134,7 @@ class MemberStatus(MemberMeasures):
 
 
 class HostStatus(TypedDict):
-    """The process that hosts the node, and the ids of the processes that are attached to it."""
+    """The process that hosts the node, and the ids of the attached processes."""
 
     pid: int
     reluctant: bool
@@ -154,7 +154,7 @@ class TransactionStatus(TypedDict):
 
 
 class LockStatus(TypedDict):
-    """A lock that is held or waited for. ``seconds`` is what remains of its lease."""
+    """A lock that is held or waited for. ``seconds`` is the remaining time of the lock's lease."""
 
     name: str
     token: int | None
@@ -165,10 +165,10 @@ class LockStatus(TypedDict):
 
 
 class ArchiveStatus(TypedDict):
-    """The archive of the log. ``index`` is its newest entry, and ``behind`` counts the entries that it lacks.
+    """The archive of the log. ``index`` is the newest archived entry, and ``behind`` counts the entries not archived.
 
-    ``unshared`` has the error of each member that cannot read what the leader writes, and ``unset`` the members that
-    have no archive. ``drills`` has the Unix time of the last drill that "passed", "failed" or was "skipped".
+    ``unshared`` has the error of each member that cannot read the leader's archive, and ``unset`` lists the members
+    that have no archive. ``drills`` has the Unix time of the last drill that "passed", "failed" or was "skipped".
     """
 
     name: str | None
@@ -235,7 +235,7 @@ class BackupStatus(TypedDict):
 
 
 class NodeMeasures(TypedDict):
-    """The measured part of a node's status. ``ready`` means that it has caught up once since its start."""
+    """The measured part of a node's status. ``ready`` means that the node has caught up once since starting."""
 
     ready: bool
     last_backup: BackupStatus | None
@@ -245,7 +245,7 @@ class NodeMeasures(TypedDict):
 
 
 class NodeStatus(NodeMeasures):
-    """A node and its group, as ``manage.py raft status --format json`` prints them."""
+    """The status of a node and its cluster, as printed by ``manage.py raft status --format json``."""
 
     node: str
     name: str
@@ -306,8 +306,8 @@ class HistogramFigures(TypedDict):
 class RecentPoint(TypedDict):
     """A period of ``seconds`` that ended ``ago`` seconds ago.
 
-    ``writes`` counts the commits of the whole group, and ``commits`` those of this node. ``p50`` and ``p99`` are
-    quantiles of how long the latter took.
+    ``writes`` counts the commits of the whole cluster, and ``commits`` those of this node. ``p50`` and ``p99`` are
+    quantiles of the duration of this node's commits.
     """
 
     ago: float
@@ -319,7 +319,7 @@ class RecentPoint(TypedDict):
 
 
 class Totals(TypedDict):
-    """What a node has counted since its present host began. ``writes`` counts them by how they ended."""
+    """A node's counts since the current host started. ``writes`` counts the writes by result."""
 
     counters: dict[str, int]
     writes: dict[str, int]

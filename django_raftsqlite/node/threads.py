@@ -1,4 +1,4 @@
-"""What the threads of a node wait for: a value, an applied log index, and jobs that wait for the disk."""
+"""Helpers with which a node's threads wait for a value, for an applied log index, or for a job on the disk."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ T = TypeVar("T")
 
 
 class Latch(Generic[T]):
-    """Set at most once, by any thread; waited for by one.
+    """A value that any thread may set once, and that one thread waits for.
 
-    After a wait that ended in None it can no longer be set, so that the setter knows whether it was heard.
+    After a wait has returned None, the latch can no longer be set, so the setter knows whether the value arrived.
     """
 
     __slots__ = ("_first", "_value", "_wake")
@@ -28,7 +28,7 @@ class Latch(Generic[T]):
         self._wake.acquire()
 
     def set(self, value: T) -> bool:
-        """Set the value; False when it has one already or the waiter has gone."""
+        """Set the value. Return False if the latch is already set or the waiter has given up."""
         if not self._first.acquire(blocking=False):
             return False
         self._value = value
@@ -36,29 +36,32 @@ class Latch(Generic[T]):
         return True
 
     def give_up(self) -> None:
-        """Nobody waits for it any more; harmless when it is set."""
+        """Record that the waiter has given up. Does nothing if the latch is already set."""
         self._first.acquire(blocking=False)
 
     def reset(self) -> None:
-        """Begin again; only for the waiter, after a wait that returned a value."""
+        """Make the latch usable again. Only the waiter may call this, after a wait that returned a value."""
         assert self._value is not None
         self._value = None
         self._first.release()
 
     @property
     def decided(self) -> bool:
-        """Whether it is set, or its waiter has gone."""
+        """Whether the latch is set, or the waiter has given up."""
         return self._first.locked()
 
     def comes_within(self, seconds: float) -> bool:
-        """Wait for it to be set; when it was not, it may still be waited for."""
+        """Wait up to ``seconds``, and return whether the latch is decided. A timeout leaves the latch usable."""
         if self.decided or not self._wake.acquire(timeout=seconds):
             return self.decided
         self._wake.release()
         return True
 
     def wait(self, left: float | Callable[[], float]) -> T | None:
-        """The value, or None when the time is up: after ``left`` seconds, or when that says that none are left."""
+        """Wait for the value and return it, or return None after a timeout.
+
+        ``left`` is the timeout in seconds, or a function that returns the remaining seconds.
+        """
         seconds = left if isinstance(left, float | int) else left()
         while True:
             if self._wake.acquire(timeout=max(seconds, 0)):
@@ -74,7 +77,7 @@ class Latch(Generic[T]):
 class Applied:
     """The newest log index that is applied on this node.
 
-    The thread that applies advances it; any thread may wait for an index.
+    The applying thread advances the index, and any thread may wait for an index.
     """
 
     def __init__(self, index: int) -> None:
@@ -89,33 +92,33 @@ class Applied:
 
     @property
     def awaited(self) -> bool:
-        """Whether a thread waits for more."""
+        """Whether a thread is waiting in :meth:`wait` or :meth:`wait_for`."""
         return self._waiters > 0
 
     def advance(self, index: int) -> None:
-        """``index`` is applied."""
+        """Record that ``index`` is applied, and wake the waiters. The index never decreases here."""
         with self._changed:
             self._index = max(self._index, index)
             if self._waiters:
                 self._changed.notify_all()
 
     def jump(self, index: int) -> None:
-        """The file holds the state after ``index`` now, whatever it was before."""
+        """Set the index, even to a lower one, because the file now holds the state after entry ``index``."""
         with self._changed:
             self._index = index
             self._changed.notify_all()
 
     def recheck(self) -> None:
-        """Wake those who wait: what they need may be there although nothing was applied."""
+        """Wake the waiters, whose conditions may have become true although nothing was applied."""
         with self._changed:
             self._changed.notify_all()
 
     def wait(self, index: int, left: Callable[[], float]) -> bool:
-        """Wait until ``index`` is applied; False when ``left`` says first that no seconds are left."""
+        """Wait until ``index`` is applied. Return False if ``left()``, the remaining seconds, reaches zero first."""
         return self.wait_for(lambda: self._index >= index, left)
 
     def wait_for(self, reached: Callable[[], bool], left: Callable[[], float]) -> bool:
-        """Wait until ``reached()``, which is asked after each entry, as :meth:`wait` does."""
+        """Wait like :meth:`wait`, but for the condition ``reached()``, which is checked after each entry."""
         if reached():
             return True
         with self._changed:
@@ -130,15 +133,14 @@ class Applied:
 
 
 class Stopped(Exception):
-    """The node is being stopped, and with it a job that takes long."""
+    """A long job was interrupted because the node is being stopped."""
 
 
 class Worker:
-    """A thread for jobs that would keep the loop waiting for the disk.
+    """A thread for jobs that would block the loop thread on the disk.
 
-    It runs them one after the other, and hands their results to the driver's loop.
-
-    A job that takes long asks ``stopping`` now and then, and raises :class:`Stopped` when it is true.
+    The thread runs the jobs one at a time, and passes their results to the driver's loop. A long job checks
+    ``stopping`` regularly, and raises :class:`Stopped` when that flag is true.
     """
 
     def __init__(self, name: str, driver: RaftDriver) -> None:
@@ -152,7 +154,10 @@ class Worker:
         self._thread.start()
 
     def run(self, job: Callable[[], T], done: Callable[[T | Exception], object]) -> None:
-        """Have ``job()`` run, and then ``done`` on the loop, with what it returned or raised. Any thread."""
+        """Queue ``job``, after which ``done`` is called on the loop thread with the job's result or exception.
+
+        Any thread may call this method.
+        """
 
         def both() -> None:
             result: T | Exception
@@ -165,7 +170,7 @@ class Worker:
         self._jobs.put(both)
 
     def close(self, timeout: float | None = None) -> None:
-        """End the thread: the present job is waited for (``timeout`` seconds), those that wait are dropped."""
+        """End the thread: wait up to ``timeout`` seconds for the running job, and drop the queued jobs."""
         self.stopping = True
         self._jobs.put(None)
         if self._thread.is_alive():

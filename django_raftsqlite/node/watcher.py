@@ -1,4 +1,4 @@
-"""The thread that tells a process's concurrent transactions when others wait for them."""
+"""The thread that notifies a process's concurrent transactions when other transactions wait for them."""
 
 from __future__ import annotations
 
@@ -12,14 +12,15 @@ from ..exceptions import OperationalError
 from .backends import RETRY_SECONDS, Backends
 
 POLL_SECONDS = 0.5
-"""How long one question to the host stays open."""
+"""The timeout of one long poll of the host."""
 
 
 class TurnWatcher:
-    """Asks the host which of this process's transactions should step aside, and lets each do so in a new thread.
+    """A poller that learns from the host which of this process's transactions should give up their turn.
 
-    A transaction names ``id`` as its author's watcher. The watcher's thread runs only while transactions are watched,
-    and is woken only when others wait. All methods are thread-safe.
+    Each such transaction's callback runs in a new thread. A transaction names ``id`` as its author's watcher. The
+    polling thread runs only while transactions are watched, and the host answers early only when other transactions
+    wait. All methods are thread-safe.
     """
 
     def __init__(self, backends: Backends) -> None:
@@ -31,7 +32,7 @@ class TurnWatcher:
         self._closed = False
 
     def watch(self, transaction: str, step_aside: Callable[[], object]) -> None:
-        """Call ``step_aside`` whenever the transaction holds others up. It must end in time, and not raise."""
+        """Call ``step_aside`` whenever the transaction blocks others. The callback must not hang or raise."""
         with self._mutex:
             self.id = self.id or secrets.token_bytes(8).hex()
             self._watched[transaction] = step_aside
@@ -57,7 +58,7 @@ class TurnWatcher:
                     lambda backend, left: backend.next_to_step_aside(self.id, timeout=left),
                     monotonic() + POLL_SECONDS,
                 )
-            except OperationalError:  # there is no host, so nobody has a turn
+            except OperationalError:  # without a host, no transaction has a turn
                 time.sleep(RETRY_SECONDS)
                 continue
             if (step_aside := self._watched.get(transaction)) is not None:
