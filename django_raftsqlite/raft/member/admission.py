@@ -1,4 +1,4 @@
-"""A node that is not a member, or not yet: whom it asks, what it hears, and what its log remembers of that."""
+"""A node's own admission to the cluster and removal from the cluster, as recorded in the log's metadata."""
 
 from __future__ import annotations
 
@@ -17,46 +17,49 @@ logger = logging.getLogger("django_raftsqlite.raft")
 
 CLUSTER = "cluster_id"
 UNLOGGED = "taken_over"
-"""Key of the index up to which the state machine has something that never came through the log."""
+"""The metadata key for the index up to which the database has content that never passed through the log."""
 RENAMED = "renamed"
-"""Key of the note that the only member has another address now, which no entry tells yet."""
+"""The metadata key that is set while a member's address has changed, but no log entry records the change yet."""
 ADDRESS = "address"
-"""Key of the address whose member this log is."""
+"""The metadata key for the address of the member that owns this log."""
 _ADMITTED = "admitted"
-"""Key of the index of the configuration with which this log was admitted to the group."""
+"""The metadata key for the index of the configuration that admitted this log to the cluster."""
 _CONTACTS = "contacts"
 _ESTRANGED = "estranged"
-"""Key of the note that the group knows this address with another id, as of a configuration with this index: this
-node's disk is not the one it was."""
+"""The metadata key for the index of a configuration that has this address with another log id.
+
+The key is set when this node's disk has been replaced, or when a would-be founder meets an existing cluster.
+"""
 _REMOVED = "removed"
 
 
 def cluster_id(peers: Collection[str]) -> bytes:
-    """16 bytes that name the group that begins with these: all of them have the same list, in any order."""
+    """Return the 16-byte id of the cluster that ``peers`` found. The order of the addresses does not matter."""
     return hashlib.sha256("\n".join(sorted(peers)).encode()).digest()[:16]
 
 
 def forget_admission(log: RaftLog) -> None:
-    """Delete the log's notes on how this node came to its group. Durable after the next sync."""
+    """Delete the log's records of this node's admission and removal. The change is durable after the next sync."""
     for key in (_ADMITTED, _CONTACTS, _ESTRANGED, _REMOVED):
         log.set_meta(key, b"")
 
 
 def is_joining(log: RaftLog) -> bool:
-    """Whether this log has met an existing group and has none of its configurations yet."""
+    """Return whether this log has met an existing cluster, but holds none of that cluster's configurations yet."""
     return log.members.founding and bool(log.get_meta(_ESTRANGED) or log.get_meta(_ADMITTED))
 
 
 class Admission:
-    """What one member knows about its own membership; the log keeps it.
+    """The state of this node's own membership, which is stored in the log.
 
-    ``waiting``: the group has not admitted this log yet. Until it does, the node only asks for admission. It neither
-    votes nor accepts entries, since it may have voted and acknowledged with a disk that is now gone. ``told_leader``
-    is the leader that other members named. ``removed`` is the reason why this node no longer belongs to the group,
-    once that is final. ``named`` are addresses that a lookup returned while it ran, and ``search`` says what was
-    wrong with that answer.
+    While ``waiting``, the node only requests admission. A waiting node neither votes nor accepts entries, since the
+    node may have voted and acknowledged with a disk that is now gone.
 
-    Belongs to the loop's thread, as the log does.
+    ``reported_leader`` is the leader that other members have named. ``removed`` is the reason why this node no longer
+    belongs to the cluster, once the removal is final. ``named`` holds the addresses that a lookup returned at run
+    time, and ``search`` describes any problem with that result.
+
+    Like the log, this object belongs to the loop thread.
     """
 
     def __init__(self, config: RaftConfig, log: RaftLog) -> None:
@@ -73,21 +76,21 @@ class Admission:
 
     @property
     def estranged(self) -> bool:
-        """The group knows this address with another disk."""
+        """Whether the cluster has this address on record with another disk, and has not readmitted this node yet."""
         return bool(self._log.get_meta(_ESTRANGED)) and not self.admitted_at
 
     @property
     def waiting(self) -> bool:
-        """See above."""
+        """Whether the cluster has yet to admit this log."""
         return not self.admitted_at and (self.estranged or not self._log.members.index)
 
     @property
     def begins(self) -> bool:
-        """This log knows of nothing but its own beginning."""
+        """Whether the log has only the founding configuration and no admission."""
         return not self.admitted_at and self._log.members.founding
 
     def join_request(self) -> dict[str, Any] | None:
-        """The question to be let in, if there is one to be asked."""
+        """Return the message that requests admission, or None if this node need not or must not send one."""
         if not self.waiting or self.removed is not None:
             return None
         if self.estranged and not self._config.readmit:
@@ -95,13 +98,13 @@ class Admission:
                 'this node\'s disk is not the one that the cluster knows, and OPTIONS["readmit"] is off'
             )
             return None
-        # A node that found the group through DNS may never have been a member, so it must not claim to return.
+        # A node that found the cluster through DNS may never have been a member, and so must not claim to return.
         again = self.estranged and not self._config.seeks
         return {"type": "join", "again": again, "learner": self._config.learner}
 
     @property
     def contacts(self) -> frozenset[str]:
-        """Return whom to connect to: the known members, or else the addresses that were named."""
+        """The addresses to connect to: the known members, or else the configured and reported addresses."""
         known = {member.address for member in self._log.members}
         if not known:
             known = {
@@ -116,11 +119,11 @@ class Admission:
         return frozenset(known - {self._config.address})
 
     def introduce(self, leader: str) -> None:
-        """Accept sessions with a leader that a member has named, if this log does not know it as a member."""
+        """Accept sessions with a leader that a member has named, if this log does not list the leader."""
         self.reported_leader = "" if leader in self._log.members else leader
 
     def review_introduction(self, *, led_by_member: bool) -> None:
-        """Forget the named leader once the log decides about it, so that it gets no session after its removal."""
+        """Forget the reported leader once the configuration suffices, so that a removed leader gets no session."""
         if self.reported_leader and not self.waiting and (led_by_member or self.reported_leader in self._log.members):
             self.reported_leader = ""
 
@@ -145,17 +148,15 @@ class Admission:
         return True
 
     def on_not_member(self, peer: str, message: dict[str, Any]) -> None:
-        """Handle a member's notice that the committed configuration ``index`` lacks this node, or has another log's
-        ``id``.
-        """
+        """Handle a notice that the committed configuration at ``index`` lacks this node, or has another ``id``."""
         if message["id"] == self._log.member_id:
-            return  # It is one: only its session began before that, and is about to begin again.
+            return  # This node is a member. The session predates the admission, and is about to restart.
         index, other = message["index"], bool(message["id"])
         estranged = int(self._log.get_meta(_ESTRANGED) or b"0")
         members = self._log.members
         newest = max(members.index, self.admitted_at, estranged)
         if index == newest == members.index and self._config.address not in members:
-            newest = 0  # Its own log has the entry that removed it, and now it hears that this is committed.
+            newest = 0  # This log has the entry that removed this node, which is now known to be committed.
         if self.removed is not None or index <= newest or (self.waiting and (other or not estranged)):
             return
         if self.begins and (other or self._config.seeks):
@@ -185,9 +186,9 @@ class Admission:
         self.leave(reason)
 
     def abandon_founding(self) -> bool:
-        """This node has met a member of a group that has begun. Return whether it asks for admission from now on.
+        """Give up founding after meeting a running cluster. Return whether this node now requests admission.
 
-        That group does not tell a founder to do so if it already expects it, as after `raft add`.
+        A cluster that already expects this node, as after `raft add`, sends no notice with the same effect.
         """
         if not self._config.seeks or not self.begins or self.waiting or self._log.last_index > 1:
             return False
@@ -196,18 +197,18 @@ class Admission:
         return True
 
     def leave(self, reason: str) -> None:
-        """Record that this node has been removed for good."""
+        """Record that this node has been permanently removed."""
         self.removed = reason
         self._log.set_meta(_REMOVED, reason.encode())
 
     def founders(self) -> Members | None:
-        """The configuration to begin with, where the log knows none and this node is one of the founders."""
+        """Return the initial configuration if this node is a founder whose log has no configuration, or else None."""
         if self._log.members.index or self.admitted_at or self.estranged or not self._config.peers:
             return None
         return Members.founders(self._config.peers)
 
     def meet(self, named: frozenset[str], search: str | None) -> None:
-        """Store a lookup's addresses until this node is admitted; ``search`` says why they are unusable, if so."""
+        """Keep a lookup's addresses until this node is admitted. ``search`` describes any problem with the result."""
         if search is not None and search != self.search:
             logger.warning("%s", search)
         self.named, self.search = named, search

@@ -1,4 +1,4 @@
-"""How a member's log begins, and what the log and the settings must agree on before it is opened."""
+"""Checks of a member's log against the settings at startup, and changes to the log of a stopped node."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from ..storage.log import CONFIGURATION, RaftLog
 from .admission import ADDRESS, CLUSTER, RENAMED, UNLOGGED, cluster_id, forget_admission
 
 _DECIDED = "decided"
-"""Key of the log's note that people decided how one of its entries ends: its index."""
+"""The metadata key for the index of a log entry whose outcome an operator has decided."""
 
 
 def check_members(config: RaftConfig, log: RaftLog) -> None:
-    """Compare the settings with the log's members, which take precedence. Raises ValueError if they contradict."""
+    """Compare the settings with the log's members, which take precedence. Raise ValueError on a contradiction."""
     stored = log.members
     address = (log.get_meta(ADDRESS) or config.address.encode()).decode()
     if stored.voters and len(stored.all) == 1 and config.address not in stored:
-        # Nobody else knows it by its address.
+        # The address of a sole member can change freely, since no other member has stored the old one.
         stored = Members(stored.index, tuple(replace(member, address=config.address) for member in stored))
         log.found(stored)
         log.set_meta(RENAMED, b"1")
@@ -48,22 +48,21 @@ def check_members(config: RaftConfig, log: RaftLog) -> None:
 
 
 def note_unlogged(log: RaftLog, index: int) -> None:
-    """The database has something that the log lacks up to ``index``: whoever joins needs a copy."""
-    # The first entry of a log stands for what was before, and its second one is the first that somebody gets.
-    wanted = max(index - 1, 1) if index else 0
-    if wanted > int(log.get_meta(UNLOGGED) or 0):
-        log.set_meta(UNLOGGED, b"%d" % wanted)
+    """Record that the database has content up to ``index`` that the log lacks, so that new members need a copy."""
+    # A log's first entry stands for all earlier history. The second entry is the first that a follower receives.
+    unlogged = max(index - 1, 1) if index else 0
+    if unlogged > int(log.get_meta(UNLOGGED) or 0):
+        log.set_meta(UNLOGGED, b"%d" % unlogged)
         log.sync()
 
 
 def leads_to_all(log: RaftLog) -> bool:
-    """Whether the database can be made again from the log alone."""
+    """Return whether the database can be rebuilt from the log alone."""
     return log.first_index == 1 and not log.get_meta(UNLOGGED)
 
 
 def note_decision(log: RaftLog, index: int) -> None:
-    """Record that an operator is about to decide the outcome of entry ``index``, so that the state departs from the
-    log.
+    """Record that an operator is deciding the outcome of entry ``index``, so that the state will depart from the log.
 
     The node must not run until :func:`reset_to_single_voter` has followed, since the other members would apply that
     entry as written.
@@ -73,13 +72,16 @@ def note_decision(log: RaftLog, index: int) -> None:
 
 
 def decided(log: RaftLog, applied: int) -> int:
-    """The entry that was noted so, if the state machine has ``applied`` it; otherwise 0."""
+    """Return the index recorded by :func:`note_decision` if ``applied`` has reached that index, or else 0."""
     index = int(log.get_meta(_DECIDED) or b"0")
     return index if applied >= index else 0
 
 
 def check_decision(log: RaftLog, applied: int | None) -> None:
-    """Raises ValueError for a node that has yet to begin a new group, after its state was decided."""
+    """Raise ValueError if a recovery has decided an entry's outcome, but has not started the new cluster.
+
+    A decision that never reached the state machine is discarded.
+    """
     if not log.get_meta(_DECIDED):
         return
     if index := decided(log, applied or 0):
@@ -90,10 +92,10 @@ def check_decision(log: RaftLog, applied: int | None) -> None:
 
 
 def readdress(log: RaftLog, addresses: Mapping[str, str], address: str) -> Members:
-    """Know members by new addresses, of which this one's is ``address``; on the disk when this returns.
+    """Durably change the members' addresses in the log. ``address`` is this member's new address.
 
-    To be done on all members while none of them runs. They stay one group: its first leader writes the addresses
-    down. Raises ChangeRefused.
+    This must be done on all members while all are stopped. The members remain one cluster, whose next leader writes
+    the new addresses into a log entry. Raises ChangeRefused.
     """
     members = log.members
     for old, new in addresses.items():
@@ -110,7 +112,7 @@ def readdress(log: RaftLog, addresses: Mapping[str, str], address: str) -> Membe
     if own is None or own.id != log.member_id:
         raise ChangeRefused(f'OPTIONS["node"] of this member is {address}, which is not its new address')
     log.readdress({member.id: member.address for member in moved})
-    # A vote names an address: in this term, one member could have two.
+    # A vote names an address, so in the current term a member with two addresses could get two votes.
     log.setCurrentTerm(log.getCurrentTerm() + 1, None)
     log.set_meta(ADDRESS, address.encode())
     log.set_meta(RENAMED, b"1")
@@ -121,14 +123,14 @@ def readdress(log: RaftLog, addresses: Mapping[str, str], address: str) -> Membe
 def reset_to_single_voter(
     log: RaftLog, address: str, others: Collection[str], payload: bytes, *, behind: int = 0
 ) -> Members:
-    """Make the log that of a new group with this member as the only voter, and ``others`` as newcomers.
+    """Start a new cluster in this log, with this member as the only voter and ``others`` as newcomers.
 
-    For a group that has lost its quorum for good; only while the node is stopped.
+    This is for a cluster that has permanently lost its quorum. The node must be stopped.
 
-    All its entries are kept, and count as committed once it leads: also those of which nobody can know whether they
-    were. Those up to ``behind`` go: the others get a copy of this node's state after it.
-    ``payload`` is the new group's first entry. The group has another id, so that members of the old one, if
-    they come back, are strangers. On the disk when this returns.
+    All entries are kept and count as committed once this member leads, including entries whose fate is unknown. Only
+    the entries up to ``behind`` are truncated, so that the other members get a copy of this node's state after that
+    index. ``payload`` is the new cluster's first entry. The cluster gets a new id, so returning members of the old
+    cluster are treated as strangers. The change is durable on return.
     """
     log.setRaftCommitIndex(behind)
     while log.first_index < behind:
@@ -148,7 +150,7 @@ def reset_to_single_voter(
     log.add(CONFIGURATION + members.encode(), log.last_index + 1, term)
     log.add(REGULAR + payload, log.last_index + 1, term)
     log.set_meta(CLUSTER, secrets.token_bytes(16))
-    log.set_meta(ADDRESS, address.encode())  # nobody of the new group knows it by another one
+    log.set_meta(ADDRESS, address.encode())  # the new cluster knows this member by no other address
     forget_admission(log)
     log.sync()
     return members

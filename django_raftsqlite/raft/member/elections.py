@@ -1,6 +1,6 @@
-"""When a member stands for election, and when it helps another one to be elected.
+"""The rules for when a member stands for election, and when a member supports another candidate.
 
-Before an election it asks whether that could be won: PreVote (Raft thesis section 9.6).
+Before an election, a member checks with PreVote that the election can be won (Raft thesis section 9.6).
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from .handover import Reluctance
 
 
 class PreVote:
-    """One member's question to its peers: would you vote for me in ``term``?
+    """One round of pre-votes, in which the peers say whether they would vote for this member in ``term``.
 
-    A member that was cut off therefore comes back with the term it left with and deposes nobody (audit R14).
-    ``enough`` says whether the peers it is given, and this member, may begin the election.
+    With pre-votes, a partitioned member returns with an unchanged term and does not depose the leader (audit R14).
+    ``enough`` returns whether the given peers and this member suffice to begin the election.
     """
 
     def __init__(self, enough: Callable[[Set[str]], bool]) -> None:
@@ -32,31 +32,31 @@ class PreVote:
 
     @property
     def won(self) -> bool:
-        """Enough of its peers would vote for it."""
+        """Whether enough peers would vote for this member."""
         return self.term is not None and self._enough(self._granted)
 
     def begin(self, term: int) -> None:
-        """Start a new round of questions."""
+        """Start a new round of pre-votes for ``term``."""
         self.term = term
         self._granted = set()
 
     def grant(self, peer: str, term: int) -> None:
-        """A peer would vote for this member in ``term``."""
+        """Record that ``peer`` would vote for this member in ``term``."""
         if term == self.term:
             self._granted.add(peer)
 
     def end(self) -> None:
-        """The question is settled: a leader was heard of, the term moved on, or the election begins."""
+        """End the round, because a leader was heard from, the term has advanced, or the election begins."""
         self.term = None
         self._granted = set()
 
 
 class Elections:
-    """Keeps a working leader in office, and lets an election begin only if it can be won.
+    """Keeps a working leader in office, and allows only elections that can be won.
 
-    pysyncobj draws the deadlines and counts the votes; an election begins when its deadline has passed and
-    :meth:`gate` has allowed it. Deadlines only decide how soon a lost leader is replaced. Members may have different
-    election timeouts, and nothing is safe because of them.
+    pysyncobj draws the deadlines and counts the votes. An election begins when the deadline has passed and
+    :meth:`gate` has allowed the election. Deadlines only decide how soon a lost leader is replaced. Members may have
+    different election timeouts, and safety never depends on a timeout.
 
     On a slow link, one message can take longer than an election timeout. So the bytes of an incomplete message count
     as signs of life, too (:meth:`bytes_arrived`).
@@ -83,18 +83,18 @@ class Elections:
         self._pre_vote = prevote
         self._reluctance = reluctance
         self._leader_heard = float("-inf")
-        self._followed: tuple[str, int] | None = None  # the latest leader and its term, even after a timeout
+        self._followed: tuple[str, int] | None = None  # the latest leader and term, even after a timeout
         self._grace_given = False
         self._committed, self._committed_term, self._committed_there = 0, 0, ""
 
     @property
     def leader_alive(self) -> bool:
-        """There is a leader that works, so nobody else should be elected (Raft thesis section 4.2.3)."""
+        """Whether a working leader exists, so that no other member should be elected (Raft thesis section 4.2.3)."""
         raft = self._raft
         if raft.is_leader:
             return self.heard_quorum(raft.least_timeout)
         moment = clock.now() - raft.least_timeout
-        # A leader whose link is known to be closed is not waited for.
+        # A leader whose session has closed counts as lost at once.
         return self._latest_leader in self._peers.sessions and self._leader_heard > moment
 
     @property
@@ -104,16 +104,17 @@ class Elections:
         return followed[0] if followed is not None and followed[1] == self._raft.term else None
 
     def heard_quorum(self, seconds: float) -> bool:
-        """Leader only: whether a quorum was heard of in the latest ``seconds``."""
+        """Return whether this leader has heard from a quorum in the last ``seconds``."""
         moment = clock.now() - seconds
         return self._raft.log.members.quorum(self._raft.heard_since(moment))
 
     def note_peer_commit(self, peer: str, index: int, term: int) -> tuple[int, int] | None:
-        """A member of this group has committed entry ``index`` of ``term``.
+        """Record that another member of this cluster has committed entry ``index`` of ``term``.
 
-        Nobody who has less may lead from now on. In Raft none would be elected; but people put disks back to old
-        images, and a majority that forgot would take the rest from those that have it. Where this member leads
-        already, these are two histories: where they part, as :func:`~..net.history.parting` tells it.
+        From now on, a member with a shorter log must not lead. Raft would never elect such a member, but operators
+        restore disks from old images, and a majority that has lost entries would erase the entries on the other
+        members. If this member already leads with a shorter log, the two logs have diverged. In that case, return the
+        range of the divergence like :func:`~..net.history.parting`, and otherwise None.
         """
         raft = self._raft
         if raft.is_leader and raft.last_index < index and 0 < term <= raft.term:
@@ -123,7 +124,10 @@ class Elections:
         return None
 
     def forgot(self) -> bool:
-        """Whether a group has gone on without what a member told; then that one is of another history."""
+        """Return whether the cluster has moved to a later term without the entries that a peer reported as committed.
+
+        That peer then has a diverged history, and the peer's report is discarded.
+        """
         raft = self._raft
         commit = raft.commit_index
         if commit >= self._committed or (raft.term_at(commit) or 0) <= self._committed_term:
@@ -137,12 +141,12 @@ class Elections:
         return self._raft.last_index < self._committed
 
     def missing_entries(self) -> str | None:
-        """Return advice if this member lacks committed entries, and the member that has them is unreachable."""
+        """Return advice if this member lacks committed entries that an unreachable member has reported."""
         source, reachable = self._committed_there, self._peers.recognised
         if not self.lacks_entries or source in reachable:
             return None
         if self._raft.log.members.quorum({*reachable, self._config.address}):
-            # The reachable members may have these entries, and a leader.
+            # The reachable members may have the entries, and a leader.
             advice = "If no member has a leader, see docs/runbook.md#no-quorum"
         else:
             advice = "If a majority is gone for good, run `manage.py raft recover` on the most up-to-date node"
@@ -160,7 +164,7 @@ class Elections:
         self._reluctance.led()
 
     def answered(self) -> None:
-        """A follower was heard of: the leader's silence is over."""
+        """Record a follower's reply, which entitles the leader to a new grace period after a stall."""
         self._grace_given = False
 
     def follower_alive(self, peer: str, moment: float) -> None:
@@ -179,17 +183,18 @@ class Elections:
         return True
 
     def disconnected(self, peer: str) -> None:
-        """A session is over."""
+        """Bring the election deadline forward if the session that ended was the leader's."""
         raft = self._raft
         if peer == raft.leader:
-            # Most often its process ended. PreVote and stickiness keep this from deposing a leader that lives.
+            # Usually the leader's process has ended. PreVote and leader stickiness protect a leader that is alive.
             soon = clock.now() + (raft.election_timeout() - raft.least_timeout) / 2
             raft.election_deadline = min(raft.election_deadline, soon)
 
     def allow_for_stall(self, now: float) -> None:
-        """Give the loop one heartbeat's time to read what the peers sent while it stood still.
+        """Extend the deadlines by one heartbeat, so that the loop can read the messages that arrived during a stall.
 
-        Once per silence: a machine that is always late must still hold elections and step down (audit R15).
+        The extension is granted once per period of silence: a machine that is always late must still hold elections
+        and step down (audit R15).
         """
         raft, grace = self._raft, self._config.heartbeat
         if self._grace_given or raft.alone:
@@ -202,7 +207,7 @@ class Elections:
             raft.election_deadline = now + grace
 
     def gate(self) -> None:
-        """Let an election begin only if the leader asked for it or PreVote says that it can be won."""
+        """Allow an election only if the leader has requested a transfer, or this member has won the pre-vote."""
         raft = self._raft
         if raft.is_leader:
             return
@@ -231,30 +236,30 @@ class Elections:
         raft, term = self._raft, self._raft.term + 1
         self._pre_vote.begin(term)
         for peer in sorted(self._peers.recognised & raft.log.members.voters):
-            question = {
+            request = {
                 "type": "pre_vote",
                 "term": term,
                 "last_log_index": raft.last_index,
                 "last_log_term": raft.term_at(raft.last_index),
             }
-            self._outbox.send(peer, question)
+            self._outbox.send(peer, request)
 
     def granted(self, peer: str, term: int) -> bool:
-        """A peer would vote for this member; whether the election is to begin."""
+        """Record a peer's pre-vote for this member, and return whether the election should begin."""
         self._pre_vote.grant(peer, term)
         if self._pre_vote.won:
             self._raft.election_deadline = float("-inf")
         return self._pre_vote.won
 
     def answer(self, peer: str, message: Message) -> None:
-        """Tell a peer whether this member would vote for it."""
+        """Handle a pre-vote request, and grant the pre-vote if this member would vote for the peer."""
         raft = self._raft
         if message["term"] <= raft.term:
             self._outbox.send(peer, {"type": "higher_term", "term": raft.term})
             return
         if peer == self._latest_leader:
-            self._followed = None  # It has stepped down, and may still be sending a copy of the database.
-        theirs = (message["last_log_term"], message["last_log_index"])
-        mine = (raft.term_at(raft.last_index), raft.last_index)
-        if not self.leader_alive and theirs >= mine and message["last_log_index"] >= self._committed:
+            self._followed = None  # The leader has stepped down, but may still be sending a copy of the database.
+        candidate_end = (message["last_log_term"], message["last_log_index"])
+        own_end = (raft.term_at(raft.last_index), raft.last_index)
+        if not self.leader_alive and candidate_end >= own_end and message["last_log_index"] >= self._committed:
             self._outbox.send(peer, {"type": "pre_vote_reply", "term": message["term"]})

@@ -1,4 +1,4 @@
-"""What a founder with an empty log waits for: its group may be new, or its disk may be."""
+"""The precautions of a founder with an empty log, which may mean either a new cluster or a replaced disk."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from .admission import Admission
 
 
 class Founding:
-    """Keeps a founder that lost its disk from beginning a second group, or electing a member that lacks entries.
+    """Keeps a founder with a lost disk from starting a second cluster, or from electing a member that lacks entries.
 
-    It cannot tell a lost disk from a first start, so these rules hold for both (ADR 11). They end with the log's
-    first entry. Belongs to the loop's thread.
+    A founder cannot distinguish a lost disk from a first start, so the rules apply to both (ADR 11). The rules end
+    when the log receives an entry. This object belongs to the loop thread.
     """
 
     def __init__(self, config: RaftConfig, log: RaftLog, peers: Peers, admission: Admission) -> None:
@@ -27,9 +27,9 @@ class Founding:
 
     @property
     def under_way(self) -> bool:
-        """Whether this member's group is yet to begin, as far as its log knows.
+        """Whether the cluster has yet to start, according to this member's log.
 
-        Then it asks *all* founders for their votes beforehand: one that has data does not give its own.
+        A candidate then needs the pre-votes of *all* founders, and a founder that has data refuses.
         """
         return self._log.last_index <= 1 and self._admission.begins
 
@@ -38,11 +38,11 @@ class Founding:
         return self._log.members.voters - {self._config.address}
 
     def missing(self) -> frozenset[str]:
-        """Return the founders that are not there yet: a new group has its first leader when all of them are.
+        """Return the founders that are not connected yet. A new cluster elects no leader until all are connected.
 
-        A majority of nodes with new disks would found an empty group beside the one that they belonged to, whose data
-        the others still have. And founders that were looked up may have been told different names: each stores its
-        list and never changes it, so two overlapping lists cannot both become a group.
+        Otherwise a majority of nodes with new disks would found an empty cluster beside the old one, whose data the
+        other members still have. Also, founders that were discovered by a lookup may have received different lists of
+        names. Each founder stores one list permanently, so two overlapping lists cannot both become a cluster.
         """
         return self._others - self._peers.recognised if self.under_way else frozenset()
 
@@ -51,31 +51,32 @@ class Founding:
         return self._config.founding_delay > 0 and self.under_way and not self._others
 
     def callers(self) -> frozenset[str]:
-        """Return the members of an existing group that have dialled this sole founder: they know its address."""
+        """Return the members of an existing cluster that have dialled this sole founder, and so know this address."""
         return frozenset({*self._peers.strangers, *self._peers.refusals} if self._listens_first else ())
 
     @property
     def may_stand(self) -> bool:
-        """Whether nothing is left to wait for before an election."""
+        """Whether the founding rules allow this member to stand for election now."""
         if self._listens_first:
             return clock.now() >= self._began + self._config.founding_delay and not self.callers()
         return not self.missing()
 
     def note_peer_log_end(self, peer: str, term: int, index: int) -> None:
-        """Note the last entry that a peer named in its handshake."""
+        """Record the last log entry that a peer named in the handshake."""
         self._log_ends[peer] = (term, index)
 
     def met(self, peer: str) -> None:
-        """Note a session with a member. One of the first release does not say where its log ends."""
+        """Record a session with a member. If the handshake named no last entry, the member's log counts as empty."""
         self._log_ends.setdefault(peer, (0, 0))
 
     def may_vote(self, request: Message) -> bool:
-        """Whether the candidate has whatever this founder may have acknowledged with an earlier disk.
+        """Return whether the candidate has every entry that this founder may have acknowledged with an earlier disk.
 
-        A candidate that has not stored the founders' ids yet cannot see that the disk is new, and would count the
-        vote. Anything committed is on another founder too, so the candidate must have as much as each of them.
+        A candidate that has not stored the founders' ids yet cannot detect the new disk, and would count the vote.
+        Every committed entry is on another founder too, so the candidate's log must be as up to date as each
+        founder's.
         """
-        if not self.under_way or request["last_log_index"] <= 1:  # an empty candidate asks all founders itself
+        if not self.under_way or request["last_log_index"] <= 1:  # an empty candidate needs all founders anyway
             return True
-        theirs = (request["last_log_term"], request["last_log_index"])
-        return all(peer in self._log_ends and self._log_ends[peer] <= theirs for peer in self._others)
+        candidate_end = (request["last_log_term"], request["last_log_index"])
+        return all(peer in self._log_ends and self._log_ends[peer] <= candidate_end for peer in self._others)

@@ -1,7 +1,7 @@
-"""How a leader has another voter take over (Raft thesis section 3.10), and the member that prefers not to lead.
+"""Leadership transfer (Raft thesis section 3.10), and the rules for a member that prefers not to lead.
 
-:class:`Reluctance` is pure bookkeeping: when such a member stands for election all the same, and when it gives way.
-:class:`Handover` asks the heir.
+:class:`Reluctance` decides when such a member stands for election anyway, and when to hand leadership over.
+:class:`Handover` sends the request to the successor.
 """
 
 from __future__ import annotations
@@ -13,19 +13,22 @@ from ..engine.consensus import Consensus
 from ..engine.peers import Peers
 
 HOLD_BACK_TIMEOUTS = 4.0
-"""How many election timeouts a reluctant member leaves to the others: a group of its like gets a leader, too."""
+"""The number of election timeouts for which a reluctant member leaves an election to the other members.
+
+The wait is finite, so that a cluster of only reluctant members gets a leader, too.
+"""
 CLOSE = 256
-"""How many entries an heir may lack when the leader begins to give way: what a moment without new ones brings it."""
+"""The most entries that a successor may lack when a handover begins. A short pause in proposals closes such a gap."""
 RETRY_TIMEOUTS = 10.0
-"""Election timeouts between two attempts: each costs the group a moment in which it takes nothing."""
+"""The number of election timeouts between two handover attempts, each of which briefly pauses writes."""
 
 
 class Reluctance:
-    """What a member remembers while a short-lived process hosts it, or while it applies nothing.
+    """The state of a member that avoids leading, because the host process is short-lived or no entries are applied.
 
-    ``timeout`` is the shortest election timeout, which may change; times are monotonic seconds. ``willing`` are the
-    peers known not to be reluctant; an unknown peer is not counted among them. A member that is not ``reluctant``
-    never holds back and never gives way. ``idle``: its state machine applies nothing.
+    ``timeout`` is the shortest election timeout, which may change. Times are monotonic seconds. ``willing`` holds the
+    peers that are known not to be reluctant; an unknown peer is not included. ``idle`` means that the state machine
+    applies no entries. A member that is not ``reluctant`` never delays an election or starts a handover of this kind.
     """
 
     def __init__(self, timeout: float, *, reluctant: bool) -> None:
@@ -38,17 +41,18 @@ class Reluctance:
 
     @property
     def reluctant(self) -> bool:
-        """Whether it leaves leading to others, as long as there is somebody else."""
+        """Whether this member leaves leadership to other members where possible."""
         return self._always or self.idle
 
     def led(self) -> None:
-        """A leader was heard of: the next silence is a new one."""
+        """Record a message from a leader, which resets the delay before this member stands for election."""
         self._stands_at = None
 
     def holds_back(self, now: float, drawn: float) -> bool:
-        """Whether an election is still left to the others; ``drawn`` is a random election timeout.
+        """Return whether this member should still leave the election to other members.
 
-        The time runs from the first call, which comes when the usual timeout has passed and a peer is in reach.
+        ``drawn`` is a random election timeout. The delay starts with the first call, which comes when the usual
+        timeout has passed and a peer is connected.
         """
         if not self.reluctant:
             return False
@@ -57,13 +61,13 @@ class Reluctance:
         return now < self._stands_at
 
     def yielding(self, now: float) -> bool:
-        """Whether the leader takes nothing new, so that an heir gets all it has."""
+        """Return whether the leader should pause new proposals, so that a successor can receive the whole log."""
         return self._attempt is not None and now < self._attempt + self.timeout
 
     def successor(self, now: float, last_index: int, matches: Iterable[tuple[str, int]]) -> str | None:
-        """The peer that is to take over now; for an established leader.
+        """Return the peer that should take over from this established leader now, or None.
 
-        ``matches`` tells how far the peers in reach have the log on their disks.
+        ``matches`` pairs each connected voter with the last log index on that voter's disk.
         """
         if not self.reluctant:
             return None
@@ -79,15 +83,15 @@ class Reluctance:
         return peer if match == last_index and self.yielding(now) else None
 
     def deposed(self) -> None:
-        """This member does not lead."""
+        """Forget the handover attempt, because this member is not an established leader."""
         self._attempt = None
 
 
 class Handover:
-    """Transfers of one member's leadership, whether an operator asks for them or its own reluctance.
+    """Transfers this member's leadership, at an operator's request or because the member is reluctant.
 
-    Only a member with the whole log is asked, so it may take several attempts while entries come in; ``giving_way``
-    keeps new ones away. The view shows whether somebody took over.
+    Only a member with the whole log can take over, so a transfer may need several attempts while new entries arrive.
+    :attr:`yielding` signals that proposals should pause. The view shows whether another member has taken over.
     """
 
     def __init__(self, raft: Consensus, peers: Peers, reluctance: Reluctance) -> None:
@@ -97,15 +101,15 @@ class Handover:
         self._request: tuple[str | None, int, float] | None = None
 
     def begin(self, to: str | None) -> None:
-        """Leader only: hand over to a voter, or to the most suitable one, within an election timeout.
+        """Try for one election timeout to hand over to the voter ``to``, or to the best voter if None. Leader only.
 
-        Nothing new should be proposed meanwhile (:attr:`yielding`), so that it gets all there is.
+        No entries should be proposed meanwhile (see :attr:`yielding`), so that the successor can get the whole log.
         """
         self._request = (to, self._raft.term, clock.now() + self._raft.least_timeout)
         self._advance()
 
     def tick(self, now: float) -> None:
-        """Let time pass."""
+        """Start a handover if this leader is reluctant, and retry or expire a requested transfer."""
         self._yield_leadership(now)
         self._advance()
 
@@ -121,8 +125,9 @@ class Handover:
             self._raft.transfer(to)
 
     def to_whoever_is_ready(self) -> bool:
-        """Ask a connected voter with the whole log to take over, preferably a willing one. Returns whether one was
-        asked.
+        """Request a connected voter with the whole log to take over, and return whether a request was sent.
+
+        Voters that are not reluctant are preferred.
         """
         if not self._raft.is_leader:
             return False
@@ -131,17 +136,17 @@ class Handover:
         return self._raft.transfer(min(ready, default=None))
 
     def prefer(self, willing: frozenset[str]) -> None:
-        """Which peers are known to be not reluctant: leadership goes to one of them, if possible."""
+        """Set the peers that are known not to be reluctant. A handover prefers one of these peers."""
         self._reluctance.willing = willing
 
     @property
     def under_way(self) -> bool:
-        """A voter is to take over, or may be asked to at any time."""
+        """Whether a transfer was requested, or may start at any time because this leader is reluctant."""
         return self._request is not None or (self._raft.is_leader and self._reluctance.reluctant)
 
     @property
     def yielding(self) -> bool:
-        """The leader is about to hand over: for a moment nothing new should be proposed."""
+        """Whether the leader is about to hand over, so that proposals should pause briefly."""
         if not self._raft.is_leader:
             return False
         if self._request is not None or not self._raft.is_voter:
@@ -149,7 +154,7 @@ class Handover:
         return self._reluctance.yielding(clock.now())
 
     def _yield_leadership(self, now: float) -> None:
-        """Hand a reluctant leader's office to a willing member."""
+        """Transfer a reluctant leader's leadership to a willing member."""
         if not self._raft.established:
             self._reluctance.deposed()
             return

@@ -1,4 +1,4 @@
-"""How a member continues behind a snapshot that its state machine takes, and what it does until then."""
+"""The installation of a snapshot on a member, and the member's behaviour while waiting for a snapshot."""
 
 from __future__ import annotations
 
@@ -12,16 +12,18 @@ if TYPE_CHECKING:
     from .replica import Replica
 
 REPLACED = "replaced"
-"""Key of the index at which the log ended when a file that was not to be relied on was last replaced."""
+"""The metadata key for the log's last index at the time when an unreliable database file was last replaced."""
 
 
 class Installation:
-    """Whether the state machine's file is to be relied on, and what may be handed over to it.
+    """Tracks whether the state machine's file is reliable, and whether committed entries may be delivered.
 
-    ``halted``: what was handed over last may not have been applied, and nothing more is handed over until a snapshot
-    is installed. The member still stores, votes and acknowledges, but leaves leadership to others. It does the same
-    while its state machine cannot apply an entry (:meth:`set_stuck`), except that entries handed over wait.
-    ``under_way``: a snapshot is being installed, and nothing is handed over meanwhile.
+    ``halted`` means that the entries delivered last may not have been applied, so no more are delivered until a
+    snapshot is installed. A halted member still stores entries, votes and acknowledges, but leaves leadership to
+    other members. The same holds while the state machine cannot apply an entry (:meth:`set_stuck`), except that the
+    delivered entries then wait.
+
+    ``under_way`` means that a snapshot is being installed. No entries are delivered meanwhile.
     """
 
     def __init__(self, replica: Replica, raft: Consensus, reluctance: Reluctance, *, halted: bool) -> None:
@@ -37,28 +39,28 @@ class Installation:
         self._reluctance.idle = self.halted or self._stuck_at > 0
 
     def halt(self) -> None:
-        """The file is not to be relied on any more."""
+        """Mark the database file as unreliable, which stops the delivery of entries until a snapshot is installed."""
         self.halted = True
         self._leave_leading()
 
     def set_stuck(self, index: int) -> None:
-        """The state machine cannot apply the entry ``index``; 0: it can again."""
+        """Record that the state machine cannot apply entry ``index``. An index of 0 clears the condition."""
         self._stuck_at = index
         self._leave_leading()
 
     @property
     def least(self) -> int:
-        """The least index at which a snapshot is of use."""
+        """The lowest log index at which a snapshot is useful to this member."""
         if self.halted:
             return self._raft.applied
         return self._stuck_at or self._raft.applied + 1
 
     def begin(self, index: int, term: int, members: Members) -> bool:
-        """The state machine is about to take the state after entry ``index`` of ``term``, as a member has sent it;
-        ``members`` is the configuration that was in force there.
+        """Prepare to install a snapshot taken after entry ``index`` of ``term``, and return whether to proceed.
 
-        False: it is before :attr:`least`, and must not be taken (audit R4). True: the log remembers it durably, and
-        nothing is handed over before :meth:`done` or :meth:`failed`.
+        ``members`` is the configuration that was in force at that entry. After False the snapshot must not be
+        installed: another installation is under way, or the index is below :attr:`least` (audit R4). After True the
+        log has durably recorded the installation, and no entries are delivered until :meth:`done` or :meth:`failed`.
         """
         if self.under_way or not self._raft.begin_install(index, term, members, least=self.least):
             return False
@@ -69,13 +71,13 @@ class Installation:
         return True
 
     def done(self, index: int, term: int) -> None:
-        """Continue behind the new state, which is on the state machine's disk."""
+        """Continue the log after the installed snapshot, which must already be on the state machine's disk."""
         self._raft.installed(index, term)
         self.halted = False
         self._leave_leading()
         self.failed()
 
     def failed(self) -> None:
-        """Continue as before: the state machine's file was not changed."""
+        """Resume the delivery of entries after an installation that left the state machine's file unchanged."""
         self.under_way = False
         self._replica.request_flush()

@@ -1,7 +1,7 @@
-"""Changes of the group's members: what a leader writes down, one change at a time, and what it tells the others.
+"""Changes of the cluster's members, which the leader writes one at a time, and the messages about membership.
 
-The rules are pure (:class:`CatchUp`, :func:`check`, :func:`unbound`, :func:`admitted`); :class:`Membership` applies
-them.
+The rules (:class:`CatchUp`, :func:`check`, :func:`unbound`, :func:`admitted`) do no I/O. :class:`Membership` applies
+the rules.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ if TYPE_CHECKING:
 logger = logging.getLogger("django_raftsqlite.raft")
 
 JOIN_INTERVAL_SECONDS = 0.2
-"""Seconds between two questions to be admitted."""
+"""The interval between two requests for admission."""
 INTRODUCE_SECONDS = 2.0
-"""Seconds between two messages in which a follower names its leader to another follower."""
+"""The interval at which a follower names the leader to the other followers."""
 REQUESTS_KEPT = 64
-"""For how many requests a leader remembers when they came. One that is forgotten counts as new."""
+"""The number of operator requests whose arrival the leader remembers. A forgotten request counts as new."""
 _NO_ADMISSION: Message = {
     "type": "join_reply",
     "index": 0,
@@ -45,11 +45,11 @@ _NO_ADMISSION: Message = {
 
 
 class CatchUp:
-    """Whether newcomers have the log (Raft thesis section 4.2.1).
+    """Decides when a newcomer has caught up with the log (Raft thesis section 4.2.1).
 
-    A newcomer is sent the log in rounds: each ends when it has what the leader had when the round began. It has
-    caught up when one took less than an election timeout, its distance apart: then what it still lacks keeps nobody
-    waiting for longer.
+    A newcomer receives the log in rounds. A round ends when the newcomer has all entries that the leader had at the
+    start of the round. The newcomer has caught up when a round took less than an election timeout, not counting the
+    network delay. The remaining entries then cannot delay a commit for longer than that timeout.
     """
 
     def __init__(self, timeout: float) -> None:
@@ -57,8 +57,11 @@ class CatchUp:
         self._rounds: dict[str, tuple[int, float]] = {}
 
     def caught_up(self, peer: str, match: int, last_index: int, now: float, *, distance: float = 0.0) -> bool:
-        """To be asked again and again; ``match`` is what the newcomer has on its disk, ``distance`` the round trip to
-        it, in seconds, of which a round takes two: the entries may wait for room on their way."""
+        """Return whether the newcomer ``peer`` has caught up. The leader calls this repeatedly.
+
+        ``match`` is the last index on the newcomer's disk, and ``distance`` is the round trip in seconds. A round may
+        take two round trips, because flow control can hold entries back.
+        """
         target, began = self._rounds.setdefault(peer, (last_index, now))
         if match < target:
             return False
@@ -66,15 +69,16 @@ class CatchUp:
         return now - began < self._timeout + 2 * distance
 
     def keep(self, peers: Set[str]) -> None:
-        """Forget all others."""
+        """Forget the rounds of all newcomers except ``peers``."""
         self._rounds = {peer: known for peer, known in self._rounds.items() if peer in peers}
 
 
 def check(members: Members, changed: Members, *, commit_index: int, established: bool, heard: Set[str]) -> None:
-    """Raise ChangeRefused unless the leader may write ``changed`` now.
+    """Raise ChangeRefused unless the leader may write the configuration ``changed`` now.
 
-    ``heard`` are the members it has heard of lately, and itself. One change at a time, after an entry of its own
-    term is committed (the fault in the first description of single-server changes, Raft thesis section 4.1).
+    ``heard`` holds the leader and the members that have replied recently. Only one change may be pending, and only
+    after an entry of the leader's own term is committed. The second rule fixes the fault in the first description of
+    single-server changes (Raft thesis section 4.1).
     """
     if not established:
         raise ChangeRefused("the leader has just been elected; try again", passing=True)
@@ -88,18 +92,18 @@ def check(members: Members, changed: Members, *, commit_index: int, established:
     if members.index > commit_index:
         raise ChangeRefused("another change of the members is under way; try again when it is done", passing=True)
     if not changed.quorum(heard):
-        there = len(changed.voters & heard)
+        live = len(changed.voters & heard)
         raise ChangeRefused(
-            f"the cluster would have {len(changed.voters)} voters, of which only {there} are reachable, so nothing "
+            f"the cluster would have {len(changed.voters)} voters, of which only {live} are reachable, so nothing "
             "could be committed. Start the others first"
         )
 
 
 def unbound(members: Members, ids: Mapping[str, bytes]) -> dict[str, bytes]:
-    """Return the log ids to write down, of connected members whose ids were not known.
+    """Return the log ids to record for connected members whose ids are not in the configuration yet.
 
-    For a founding group, return the ids of all members or none. As soon as one id is written down, voters without an
-    id are no longer recognised, and if one more voter failed, the remaining majority could not elect a leader.
+    For a founding cluster, return the ids of all members or none. As soon as one id is recorded, voters without an id
+    are no longer recognised, and if one more voter failed, the remaining majority could not elect a leader.
     """
     missing = [member.address for member in members if not member.id]
     if members.founding and not all(ids.get(address) for address in missing):
@@ -108,7 +112,7 @@ def unbound(members: Members, ids: Mapping[str, bytes]) -> dict[str, bytes]:
 
 
 def admitted(members: Members, address: str, member_id: bytes, *, learner: bool, again: bool) -> Members | None:
-    """Return the entry for a node that asks to be admitted; None if it is a member already. Raises ChangeRefused."""
+    """Return the configuration that admits a node, or None if the node is already a member. Raises ChangeRefused."""
     member: Member | None = members.get(address)
     if member is None:
         if again:
@@ -124,11 +128,11 @@ def admitted(members: Members, address: str, member_id: bytes, *, learner: bool,
 
 
 class Membership:
-    """Changes of the members, one at a time (Raft thesis chapter 4), and the messages about membership.
+    """Changes the members one at a time (Raft thesis chapter 4), and handles the messages about membership.
 
-    A configuration is in force as soon as it is written. ``sessions_stale``: this node
-    has just become part of a group, so all its sessions must begin again. ``closed_in`` is a term in which this
-    leader admits nobody for now, since it is raising the protocol and cannot yet refuse who does not speak it.
+    A configuration is in force as soon as the entry is written. ``sessions_stale`` means that all sessions must
+    restart, usually because this node has just become part of a cluster. ``closed_in`` is a term in which this leader
+    admits no members for now, because the leader is raising the protocol version and cannot yet refuse older nodes.
     """
 
     def __init__(
@@ -166,10 +170,10 @@ class Membership:
         self._promotable: frozenset[str] | None = None
 
     def change(self, make: Callable[[Members], Members], *, request: bytes | None = None) -> int:
-        """Leader only: write what ``make`` makes of the members; the index of the entry, in force at once.
+        """Append the configuration that ``make`` derives from the current one, and return the entry's index.
 
-        ``request`` identifies an operator's request, which is repeated while the refusal is a passing one.
-        Raises ChangeRefused, also where this member does not lead.
+        The new configuration is in force at once. ``request`` identifies an operator's request, which is repeated
+        while the refusal is temporary. Raises ChangeRefused, also if this member is not the leader.
         """
         raft = self._raft
         if not raft.is_leader:
@@ -181,7 +185,7 @@ class Membership:
         if len(changed.all) > len(members.all) and self.must_truncate:
             raise ChangeRefused("the log does not have all of the database yet, and is being truncated", passing=True)
         heard = raft.heard_since(clock.now() - 2 * raft.least_timeout)
-        # Of whom the answers will count, so that the change can be committed.
+        # Keep only the peers whose acknowledgements will count, so that the change can be committed.
         ids = self._peers.bindable
         heard &= {self._address, *(peer for peer in ids if changed.recognises(peer, ids[peer]))}
         check(members, changed, commit_index=raft.commit_index, established=raft.established, heard=heard)
@@ -193,9 +197,9 @@ class Membership:
         return place[0]
 
     def _confirm(self, request: bytes, changed: Members, heard: Set[str]) -> None:
-        """Raise ChangeRefused until a majority of ``changed`` has answered a message sent after the request came.
+        """Raise ChangeRefused until a majority of ``changed`` has answered a message sent after the request arrived.
 
-        A machine that has just lost its power still counts as heard. Heartbeats bring the answers.
+        This is needed because a machine that has just lost power still counts as heard. Heartbeats bring the replies.
         """
         first_seq = self._requests.setdefault(request, self._outbox.seq + 1)
         if len(self._requests) > REQUESTS_KEPT:
@@ -207,13 +211,15 @@ class Membership:
 
     @property
     def must_truncate(self) -> bool:
-        """The database has what never came through the log: the log has to begin after that before anybody joins, so
-        that who comes gets a snapshot."""
+        """Whether the log must be truncated before a member joins.
+
+        This is the case if the database has content that never passed through the log: a new member needs a snapshot.
+        """
         return self._log.first_index <= int(self._log.get_meta(UNLOGGED) or 0)
 
     def tick(self, now: float) -> None:
-        """Let time pass."""
-        # A session from before this node recorded its founders proves nothing; it is about to end.
+        """Do the periodic work: request admission, promote newcomers, notify non-members, and detect removal."""
+        # A session from before this node recorded the founders proves nothing, and is about to end.
         if self._peers.strangers and not self.sessions_stale and self._admission.abandon_founding():
             self._log.sync()
             self._replica.review()
@@ -228,16 +234,14 @@ class Membership:
     def _request_admission(self, now: float) -> None:
         if not self._admission.waiting or now - self._requested_at < JOIN_INTERVAL_SECONDS:
             return
-        question = self._admission.join_request()
-        if question is not None:
+        request = self._admission.join_request()
+        if request is not None:
             self._requested_at = now
             for peer in sorted(self._peers.sessions):
-                self._outbox.send(peer, dict(question))
+                self._outbox.send(peer, dict(request))
 
     def _lead(self, now: float) -> None:
-        """As the leader: write down ids that were not known, promote newcomers that have caught up, and leave if
-        removed.
-        """
+        """As the leader, record missing log ids, promote newcomers that have caught up, and resign if removed."""
         members, raft = self._log.members, self._raft
         if not raft.established or members.index > raft.commit_index:
             return
@@ -263,19 +267,19 @@ class Membership:
                     self.change(lambda members, peer=peer: members.promote(peer))  # type: ignore[misc]
                     return
         except ChangeRefused:
-            pass  # Soon again.
+            pass  # A later tick tries again.
 
     def allow_promotion(self, peers: frozenset[str]) -> None:
-        """Promote only these peers from now on. Before the first call, every newcomer may be promoted."""
+        """Promote only ``peers`` from now on. Before the first call, every newcomer may be promoted."""
         self._promotable = peers
 
     @property
     def _settled(self) -> bool:
-        """Whether this node is admitted and its newest configuration is committed."""
+        """Whether this node is admitted and the newest configuration is committed."""
         return not self._admission.waiting and 0 < self._log.members.index <= self._raft.commit_index
 
     def excluded_at(self, address: str) -> int:
-        """Return the log index of the configuration if it is committed and lacks ``address``, or else 0."""
+        """Return the index of the current configuration if that is committed and lacks ``address``, or else 0."""
         members = self._log.members
         return members.index if self._settled and address not in members else 0
 
@@ -284,7 +288,7 @@ class Membership:
         self.receive(peer, "not_member", {"index": index, "id": b""})
 
     def _notify_non_members(self) -> None:
-        """Those that are no members any more, or have another disk, are told once in a session and configuration."""
+        """Notify the peers that are not members, or have another disk, once per session and configuration."""
         members, peers = self._log.members, self._peers
         if not self._settled:
             return
@@ -293,20 +297,20 @@ class Membership:
             if self._noticed.get(peer) == members.index:
                 continue
             if member is not None and not member.id and peer not in peers.strangers:
-                continue  # It is about to be written down.
-            # After `raft add`, a node whose peers are not the founders would wait for them to found a cluster.
+                continue  # The leader is about to record this peer's id.
+            # After `raft add`, a node whose peers setting differs from the founders would wait to found a cluster.
             expected = member is not None and not member.id and not members.founding
             if members.recognises(peer, peers.id_of(peer)) and not expected:
-                continue  # Its session began as a stranger's, and is about to begin again.
+                continue  # The session began before the peer was admitted, and is about to restart.
             self._noticed[peer] = members.index
             known_as = b"" if member is None else member.id or bytes(ID_BYTES)
             self._outbox.send(peer, {"type": "not_member", "index": members.index, "id": known_as})
 
     def _introduce_leader(self, now: float) -> None:
-        """Without a secret, name the leader to the other followers now and then.
+        """Periodically name the leader to the other followers, if the cluster has no secret.
 
-        A member that was away may not know the leader as a member. It would refuse the leader's sessions, and so
-        never get the entry that says otherwise.
+        A member that was offline may not have the leader in its configuration. Such a member would refuse the
+        leader's sessions, and so never receive the entry that adds the leader.
         """
         leader = self._raft.leader
         due = self._certificates_only and now - self._introduced >= INTRODUCE_SECONDS
@@ -317,19 +321,25 @@ class Membership:
             self._outbox.send(peer, {**_NO_ADMISSION, "leader": leader})
 
     def _check_removal(self) -> None:
-        """The committed configuration may be one that this node does not belong to."""
-        members, known = self._log.members, self._admission
-        if known.waiting or known.removed is not None or members.index <= known.admitted_at or self._raft.is_leader:
+        """Record this node's removal if the committed configuration lacks this node."""
+        members, admission = self._log.members, self._admission
+        if (
+            admission.waiting
+            or admission.removed is not None
+            or members.index <= admission.admitted_at
+            or self._raft.is_leader
+        ):
             return
         if members.index <= self._raft.commit_index and self._address not in members:
-            known.leave(f"{self._address} was removed from the cluster (log entry {members.index})")
+            admission.leave(f"{self._address} was removed from the cluster (log entry {members.index})")
             self._log.sync()
 
     def meet(self, named: frozenset[str], *, found: bool, search: str | None) -> None:
-        """While this node waits to be admitted: whom it is to look for. ``search`` says what is amiss with that.
+        """Set the addresses that this node contacts while waiting for admission.
 
-        ``found``: where its log knows of no group, these and itself are to begin one. That is for good: it is not
-        undone by other names, told later.
+        ``search`` describes any problem with the lookup. With ``found``, a node whose log has no cluster founds one
+        with the ``named`` addresses. Founding is permanent: later calls with other addresses do not change the
+        founders.
         """
         admission, log = self._admission, self._log
         if not admission.waiting or admission.removed is not None:
@@ -348,16 +358,16 @@ class Membership:
             self._raft.found(Members.founders(founders))
             log.sync()
             logger.info("This node is a founder of the cluster of %s", ", ".join(sorted(founders)))
-            # Begun by a node of no group, they let nothing pass.
+            # The existing sessions began without a cluster id, and so carry only messages about membership.
             self.sessions_stale = True
         self._replica.review()
 
     def disconnected(self, peer: str) -> None:
-        """Notify this peer again in its next session."""
+        """Forget that ``peer`` was notified of not being a member, so that the next session repeats the notice."""
         self._noticed.pop(peer, None)
 
     def receive(self, peer: str, kind: str, message: Message) -> None:
-        """Handle a message about membership (see ADMISSION), perhaps from a node of another group."""
+        """Handle a message about membership (see ADMISSION), which may come from a node of another cluster."""
         match kind:
             case "join":
                 self._outbox.send(peer, self._answer_join(peer, message))
@@ -368,7 +378,7 @@ class Membership:
                 if self._admission.on_reply(message):
                     self._raft.forget_members()
                     self._log.sync()
-                    # Begun as a stranger's, they let nothing else pass.
+                    # The existing sessions began before the admission, and so carry only messages about membership.
                     self.sessions_stale = True
             case "not_member":
                 self._admission.on_not_member(peer, message)
@@ -390,7 +400,7 @@ class Membership:
             )
             if changed is not None:
                 if self.closed_in == self._raft.term:
-                    return reply  # it asks again
+                    return reply  # the node repeats the request
                 self.change(lambda _: changed)
         except ChangeRefused as refused:
             return {**reply, "refused": str(refused)[:500]}

@@ -1,6 +1,6 @@
-"""ReadIndex (Raft thesis section 6.4): proof that a leader still led after a read began.
+"""ReadIndex (Raft thesis section 6.4): the proof that a member was still the leader after a read began.
 
-:class:`ReadIndex` is pure bookkeeping, :class:`ReadRounds` asks the peers.
+:class:`ReadIndex` does the bookkeeping, and :class:`ReadRounds` sends probes to the peers.
 """
 
 from __future__ import annotations
@@ -13,22 +13,23 @@ from ..engine.outbox import Outbox
 from ..engine.peers import Peers
 
 Done = Callable[[int | None], None]
-"""Told the index up to which the state must be applied before the read, or None: leadership was lost."""
+"""A read's callback. The argument is the index to apply before reading, or None if leadership was lost."""
 
 
 class ReadIndex:
-    """The reads that wait for one leadership's confirmation.
+    """The reads that wait for the confirmation of one term's leadership.
 
-    A round takes the commit index, asks all peers, and is confirmed when a quorum (this member included) answered a
-    question sent after the round began, in this term or a lower one of theirs: then no later leader can have
-    committed anything before the round began. Reads that come during a round wait for the next: it could have begun
-    before something that they must see was committed.
+    A round records the commit index and probes all peers. The round is confirmed when a quorum, including this
+    member, has answered a request sent after the round began, and none of that quorum is in a higher term. Then no
+    later leader can have committed an entry before the round began. A read that arrives during a round waits for the
+    next round, because the current one may have begun before a commit that the read must see.
 
-    Receipt times prove nothing, since an answer may have been under way for long (audit R16); questions are numbered.
+    Requests are numbered. Times of receipt prove nothing, since a reply may have been in transit for long (audit
+    R16).
 
-    ``quorum`` says whether the peers it is given, and this member, are a majority.
+    ``quorum`` returns whether the given peers and this member form a majority.
 
-    Invariant: a round is in flight only while its reads wait. Callbacks may add reads.
+    Invariant: a round is in flight only while reads wait for that round. Callbacks may add reads.
     """
 
     def __init__(self, quorum: Callable[[Set[str]], bool]) -> None:
@@ -41,23 +42,23 @@ class ReadIndex:
 
     @property
     def in_flight(self) -> bool:
-        """A round was begun and is not confirmed."""
+        """Whether a round has begun and is not confirmed yet."""
         return bool(self._round)
 
     @property
     def waiting(self) -> bool:
-        """Reads wait for a round to begin."""
+        """Whether any reads are waiting for a round to begin."""
         return bool(self._waiting)
 
     def add(self, done: Done) -> None:
-        """A read arrives."""
+        """Queue a read for the next round."""
         self._waiting.append(done)
 
     def begin(self, first_seq: int, commit_index: int) -> None:
-        """Begin a round for all waiting reads; its questions are numbered from ``first_seq`` on.
+        """Begin a round for all waiting reads. The round's requests are numbered from ``first_seq`` on.
 
-        The caller has made sure that an entry of its own term is committed: before that its commit index may be
-        behind what an earlier leader acknowledged.
+        The caller must ensure that an entry of the leader's own term is committed. Until then, the leader's commit
+        index may be behind the entries that an earlier leader acknowledged.
         """
         assert not self._round
         self._round, self._waiting = self._waiting, []
@@ -66,23 +67,23 @@ class ReadIndex:
         self.confirm()
 
     def echo(self, peer: str, seq: int) -> None:
-        """A peer answered question ``seq`` and knows no higher term."""
+        """Record that ``peer`` has answered request ``seq`` and is not in a higher term."""
         if self._round and seq >= self._first_seq:
             self._echoed.add(peer)
             self.confirm()
 
     def unconfirmed(self, peer: str) -> bool:
-        """The round in flight still lacks this peer's answer."""
+        """Return whether the round in flight still lacks a reply from ``peer``."""
         return bool(self._round) and peer not in self._echoed
 
     def fail(self) -> None:
-        """Leadership was lost: all reads are told."""
+        """Fail all pending reads, because leadership was lost."""
         failed, self._round, self._waiting = self._round + self._waiting, [], []
         for done in failed:
             done(None)
 
     def confirm(self) -> None:
-        """Look whether the round is confirmed; even when a majority has become another one."""
+        """Complete the round's reads if a quorum has replied. Also called when the set of voters may have changed."""
         if self._round and self._quorum(self._echoed):
             confirmed, self._round = self._round, []
             for done in confirmed:
@@ -90,10 +91,10 @@ class ReadIndex:
 
 
 class ReadRounds:
-    """One member's rounds of probes; what they prove is :class:`ReadIndex`'s matter.
+    """Sends the probes with which a leader confirms reads. :class:`ReadIndex` evaluates the replies.
 
-    An answer to any question that was asked since a round began counts for it, so that the acknowledgements of
-    entries confirm reads, too.
+    A reply to any request sent since a round began counts for that round, so acknowledgements of entries confirm
+    reads, too.
     """
 
     def __init__(self, reads: ReadIndex, raft: Consensus, peers: Peers, outbox: Outbox, *, heartbeat: float) -> None:
@@ -105,19 +106,19 @@ class ReadRounds:
         self._sent_at = 0.0
 
     def add(self, done: Done) -> None:
-        """A read arrives at a member that leads."""
+        """Queue a read on the leader, and begin a round if possible."""
         self._reads.add(done)
         self.begin()
 
     def begin(self) -> None:
-        """Begin a round if reads wait for one, and an entry of the leader's own term is committed."""
+        """Begin a round if reads are waiting and an entry of the leader's own term is committed."""
         while self._reads.waiting and not self._reads.in_flight and self._raft.established:
             first_seq = self._outbox.seq + 1
             self._send_round(sorted(self._peers.recognised))
             self._reads.begin(first_seq, self._raft.commit_index)
 
     def resend(self, now: float) -> None:
-        """Repeat a question that may have been lost with its session; the round continues with new ones."""
+        """Send new probes to the peers that have not replied for a heartbeat. A probe can be lost with a session."""
         if self._reads.in_flight and now - self._sent_at >= self._heartbeat:
             self._send_round([peer for peer in sorted(self._peers.recognised) if self._reads.unconfirmed(peer)])
 

@@ -1,6 +1,6 @@
-"""One member of a Raft group without threads, sockets or asyncio: the transport and the driver are around it.
+"""One member of a Raft cluster, without threads, sockets or asyncio, which the transport and the driver provide.
 
-:class:`MemberCondition` is what the driver and the other parts of the node see of it.
+:class:`MemberCondition` describes the member's state to the driver and the other parts of the node.
 """
 
 from __future__ import annotations
@@ -28,32 +28,34 @@ from .reads import Done, ReadIndex, ReadRounds
 from .roundtrips import Pings, RoundTrips
 
 REST = 4
-"""Heartbeats between two ticks of a member that has nothing to do."""
+"""The number of heartbeats between two ticks of an idle member."""
 _DEADLINE_MARGIN_SECONDS = 0.0001
-"""Seconds: a deadline has passed when it is later than that."""
+"""The delay of a tick after a deadline, which ensures that the deadline has passed."""
 NOTE_INTERVAL_SECONDS = 1.0
-"""Seconds after which the commit index is stored in the log; a power failure may lose that much of it."""
+"""The interval at which the commit index is stored in the log. A power failure may lose that much progress."""
 
 
 class Replica:
-    """A member as its driver sees it: messages and time go in, messages and committed entries come out.
+    """A Raft member as a state machine: messages and ticks go in, and messages and committed entries come out.
 
-    ``send(peer, message)`` takes a dict of msgpack-able plain types and says whether the peer has a session that
-    took it; it must not call back. Messages of one session arrive in order and at most once, and none of an earlier
-    session arrives after a later one began (audit T1). ``on_commit(index, term, payload)`` gets every index once, in
-    order, from ``applied + 1`` on, but for those that an installed snapshot has; an empty payload is an entry of
-    Raft's own, which only moves the applied index. It must not raise and must not call back. ``room()`` False holds
-    back what is committed. ``receiving(peer)`` returns the seconds since bytes of an incomplete message arrived.
+    ``send(peer, message)`` takes a dict of built-in types that msgpack can encode, and returns whether a session with
+    the peer accepted the message. ``send`` must not call back. The messages of one session arrive in order and at
+    most once, and no message of an earlier session arrives after a later session has begun (audit T1).
 
-    Parts of it are for others to use: ``admission``, ``founding`` and ``membership`` (who belongs to the group),
-    ``handover`` (who takes over from it as the leader), ``installation`` (snapshots) and ``standing`` (its state as
-    others see it). Sessions, the outbox, elections, reads and pings are private. Nothing that promises durability
-    leaves before the log is synced, by :meth:`flush` or :meth:`tick`.
+    ``on_commit(index, term, payload)`` receives every index once and in order, from ``applied + 1`` on, except for
+    the indexes that an installed snapshot covers. An empty payload marks an internal Raft entry, which only advances
+    the applied index. ``on_commit`` must not raise or call back. While ``room()`` returns False, committed entries
+    are held back. ``receiving(peer)`` returns the seconds since bytes of an incomplete message arrived.
 
-    ``eventful`` becomes true after a message, a tick or a change of the sessions, since each of these may change the
-    member's place in the group. A proposal or a read leaves it as it is. The driver resets it.
+    The public parts are ``admission``, ``founding`` and ``membership`` (the cluster's members), ``handover``
+    (leadership transfer), ``installation`` (snapshots) and ``standing`` (the member's visible state). Sessions, the
+    outbox, elections, reads and pings are private. A message that promises durability is only sent after
+    :meth:`flush` or :meth:`tick` has synced the log.
 
-    LogFault may come out of every method; then this member has stopped and nothing more is promised.
+    ``eventful`` becomes true after a message, a tick or a change of the sessions, since each may change the member's
+    place in the cluster. Proposals and reads do not set the flag. The driver resets the flag.
+
+    Every method may raise LogFault. The member has then stopped, and gives no further guarantees.
 
     All methods belong to one thread.
     """
@@ -145,7 +147,7 @@ class Replica:
         )
         self.review()
 
-    # What the filter and the driver look at
+    # State that the filter and the driver read
 
     @property
     def term(self) -> int:
@@ -154,7 +156,7 @@ class Replica:
 
     @property
     def is_leader(self) -> bool:
-        """This member believes to lead; :meth:`read_index` makes sure."""
+        """Whether this member believes that it is the leader. :meth:`read_index` confirms the belief."""
         return self._raft.is_leader
 
     @property
@@ -164,7 +166,7 @@ class Replica:
 
     @property
     def commit_index(self) -> int:
-        """Entries up to here are committed, as far as this member knows."""
+        """The highest log index that this member knows to be committed."""
         return self._raft.commit_index
 
     @property
@@ -173,18 +175,18 @@ class Replica:
         return self.log.members
 
     def _quorum(self, peers: Set[str]) -> bool:
-        """Whether these and this member are a majority of the voters."""
+        """Return whether ``peers`` and this member are a majority of the voters."""
         return self.log.members.quorum({*peers, self.config.address})
 
     def _may_lead(self, peers: Set[str]) -> bool:
-        """Whether these would be enough to elect this member."""
+        """Return whether the votes of ``peers`` would be enough to elect this member."""
         if self.founding.under_way:
             return self.log.members.voters <= {*peers, self.config.address}
         return self._quorum(peers)
 
     @property
     def first_index(self) -> int:
-        """Where the log begins."""
+        """The index of the log's first entry."""
         return self.log.first_index
 
     @property
@@ -194,36 +196,38 @@ class Replica:
 
     @property
     def seq(self) -> int:
-        """The number of the newest question to anybody."""
+        """The sequence number of the latest request sent to any peer."""
         return self._outbox.seq
 
     @property
     def applied(self) -> int:
-        """Entries up to here were handed over."""
+        """The index of the last entry that was delivered to the state machine."""
         return self._raft.applied
 
     def term_at(self, index: int) -> int | None:
-        """The term of a log entry, None when the log does not hold it."""
+        """Return the term of a log entry, or None if the log does not hold the entry."""
         return self.log.term_at(index)
 
     def match(self, peer: str) -> int:
-        """Leader only: the last index known to be on a peer's disk."""
+        """Return the last index known to be on a peer's disk. Leader only."""
         return self._raft.match(peer)
 
     @property
     def leader_alive(self) -> bool:
-        """See :attr:`Elections.leader_alive`."""
+        """Whether a working leader exists, so that no other member should be elected."""
         return self._elections.leader_alive
 
     @property
     def has_quorum_contact(self) -> bool:
-        """This member leads, and heard of a quorum within the shortest election timeout that a member has, if their
-        settings are the same."""
+        """Whether this member leads and has heard from a quorum within the configured election timeout.
+
+        No member has a shorter timeout, provided that all members have the same settings.
+        """
         return self.is_leader and self._elections.heard_quorum(self.config.election_timeout)
 
     @property
     def distance(self) -> float:
-        """The seconds that the network adds to a question which the leader confirms with a majority."""
+        """The seconds that the network adds to a request which the leader confirms with a majority."""
         if self.leader is None:
             return 0.0
         majority = self._round_trips.to_majority(self.members.voters - {self.config.address})
@@ -231,15 +235,15 @@ class Replica:
 
     @property
     def view(self) -> RaftView:
-        """This member's place in the group."""
+        """This member's place in the cluster."""
         return self.standing.view
 
     # Sessions
 
     def connected(self, peer: str, member_id: bytes, *, same_group: bool = True) -> None:
-        """Begin a session with ``peer``, which ends an earlier one.
+        """Begin a session with ``peer``, and end any earlier session.
 
-        ``member_id`` is its log's id. Without ``same_group``, only messages about membership pass.
+        ``member_id`` is the id of the peer's log. Unless ``same_group`` is true, only messages about membership pass.
         """
         if peer in self._peers.sessions:
             self.disconnected(peer)
@@ -250,7 +254,7 @@ class Replica:
         self._after()
 
     def disconnected(self, peer: str) -> None:
-        """The session with ``peer`` is over; what it was to be sent is dropped."""
+        """End the session with ``peer``, and drop the messages that were queued for that peer."""
         if not self._peers.end(peer):
             return
         self.membership.disconnected(peer)
@@ -261,35 +265,35 @@ class Replica:
         self._after()
 
     def note_peer_commit(self, peer: str, index: int, term: int) -> tuple[int, int] | None:
-        """See :meth:`Elections.note_peer_commit`."""
+        """Record a peer's commit index. :meth:`Elections.note_peer_commit` describes the result."""
         return self._elections.note_peer_commit(peer, index, term)
 
     def refused(self, peer: str, why: str | None) -> None:
-        """Note why there is no session with ``peer``: one of the two refuses the other. None: that is over."""
+        """Record why this node and ``peer`` cannot have a session. None clears the reason."""
         if why is None:
             self._peers.refusals.pop(peer, None)
         else:
             self._peers.refusals[peer] = why
 
     def review(self) -> None:
-        """Check again which connected peers are the members that their addresses stand for."""
+        """Check again which connected peers match the members in the current configuration."""
         self._seen = members = self.log.members
-        gone, come = self._peers.review(members, waiting=self.admission.waiting)
-        for peer in gone:
+        lost, gained = self._peers.review(members, waiting=self.admission.waiting)
+        for peer in lost:
             self._raft.link_down(peer)
-        for peer in sorted(come):
+        for peer in sorted(gained):
             self._raft.link_up(peer)
         if self._reads.in_flight:
             self._reads.confirm()
 
     def belongs(self, peer: str) -> bool:
-        """Whether a peer with a session is a member, or the leader, whatever this log knows of the members."""
+        """Return whether a connected peer is a member, or is the leader, even one that this log does not list."""
         return peer in self._peers.recognised or (peer == self.leader and peer in self._peers.sessions)
 
     # Messages
 
     def receive(self, peer: str, message: dict[str, Any]) -> None:
-        """Take a message of the peer's present session. Raises ProtocolViolation for what no correct peer sends."""
+        """Handle a message of the peer's current session. Raise ProtocolViolation for an invalid message."""
         message = validated(message)
         kind: str = message["type"]
         peers, outbox = self._peers, self._outbox
@@ -303,13 +307,13 @@ class Replica:
             return
         first_seq = peers.sessions.get(peer)
         if first_seq is None or (kind in ANSWERS and message["re"] < first_seq):
-            return  # Of a session that is over (audit T1).
+            return  # The message belongs to a session that has ended (audit T1).
         if kind in ANSWERS:
             if message["re"] > outbox.seq:
                 raise ProtocolViolation(f"{kind}: answers a question that was never asked")
             peers.answered[peer] = message["re"]
         if peer not in peers.recognised and (kind in ANSWERS or kind == "higher_term"):
-            return  # Of no member, or of one with another disk: it counts for nothing.
+            return  # The sender is not a member, or has another disk, so the reply does not count.
         if kind == "response_vote" and (peer not in self.members.voters or self._elections.lacks_entries):
             return
         outbox.answering = message.get("seq")
@@ -329,8 +333,8 @@ class Replica:
 
     def _handle(self, peer: str, kind: str, message: Message) -> None:
         if kind in QUESTIONS and kind != "pre_vote" and message["term"] < self.term:
-            # Without this a member with a higher term could never be led again, since its votes are ignored while
-            # there is a leader.
+            # Without this reply, a member with a higher term could never follow a leader again, since that member's
+            # vote requests are ignored while a leader exists.
             self._outbox.send(peer, {"type": "higher_term", "term": self.term})
             return
         match kind:
@@ -370,9 +374,10 @@ class Replica:
 
     @property
     def next_tick_delay(self) -> float:
-        """In how many seconds :meth:`tick` is to be called.
+        """The seconds until :meth:`tick` should be called.
 
-        When the next heartbeat or an election may be due; every half heartbeat while something waits for time alone.
+        A tick is due when the next heartbeat or an election may be due, and every half heartbeat while entries wait
+        for delivery or an admission or handover is pending.
         """
         now = clock.now()
         ticked = now if self._last_tick is None else self._last_tick
@@ -412,18 +417,18 @@ class Replica:
                 self._pings.send(peer)
 
     def require_protocol(self, protocol: int) -> None:
-        """The group uses this version of the protocol."""
+        """Record the protocol version that the cluster uses, and resume admitting members."""
         self._pings.protocol = protocol
         self.membership.closed_in = None
 
     def expect_protocol(self) -> None:
-        """As the leader, admit nobody until :meth:`require_protocol`, or until the term ends."""
+        """As the leader, admit no members until :meth:`require_protocol` is called or the term ends."""
         self.membership.closed_in = self.term
 
     def flush(self) -> None:
-        """Make durable what was written, send what waited for it, and do what became possible; cheap if idle.
+        """Sync the log, send the messages that waited for the sync, and run any pending Raft work. Cheap when idle.
 
-        The caller passes on what was committed and then calls :meth:`announce`.
+        The caller passes the committed entries on, and then calls :meth:`announce`.
         """
         self._outbox.settle()
         if self._work or self._raft.commit_may_advance() or self._can_apply():
@@ -436,52 +441,57 @@ class Replica:
 
     @property
     def awaits_acknowledgement(self) -> bool:
-        """This member leads, and an entry of its log is not committed yet."""
+        """Whether this member leads and has an entry that is not committed yet."""
         return self._leadership is not None and self.log.last_index > self._raft.commit_index
 
     def announce(self) -> float:
-        """See :meth:`Consensus.announce`. A tick does it too."""
+        """Send the followers the entries and commit index that are due, and return the seconds until more are due.
+
+        Every tick does this, too.
+        """
         return self._raft.announce()
 
     def awaited_by(self, peer: str) -> None:
-        """See :meth:`Consensus.awaited_by`."""
+        """As the leader, send ``peer`` the current log without delay, because a caller on that peer is waiting."""
         self._raft.awaited_by(peer)
 
     def request_flush(self) -> None:
-        """Have the next :meth:`flush` look for work, such as entries that were held back."""
+        """Make the next :meth:`flush` check for work, such as entries that were held back."""
         self._work = True
 
     def _can_apply(self) -> bool:
         return self._raft.applied < self._raft.commit_index and self._raft.apply_fault is None
 
     def compact(self, index: int) -> None:
-        """See :meth:`RaftLog.compact`; no further than what was handed over.
+        """Truncate the start of the log towards ``index``, but not past the last delivered entry.
 
-        The file may be ahead of that for a moment, until :meth:`Installation.done`.
+        See :meth:`RaftLog.compact`. The database file may briefly be ahead of the delivered entries, until
+        :meth:`Installation.done`.
         """
         self.log.compact(min(index, self._raft.applied))
 
     # Leader's services
 
     def propose(self, payload: bytes) -> tuple[int, int] | None:
-        """Append an entry and send it; its (index, term), or None when this member does not lead.
+        """Append and send an entry. Return the entry's (index, term), or None if this member does not lead.
 
-        It is committed when ``on_commit`` gets this index with this term; another term there means it never will be.
-        Raises ValueError for an empty payload or one above MAX_ENTRY bytes.
+        The entry is committed when ``on_commit`` receives this index with this term. Another term at this index means
+        that the entry will never be committed. Raises ValueError if the payload is empty or exceeds MAX_ENTRY bytes.
         """
         if not 0 < len(payload) <= MAX_ENTRY:
             raise ValueError(f"an entry has 1 to {MAX_ENTRY} bytes, not {len(payload)}")
         return self._raft.append(payload)
 
     def move(self, step: Step, subject: int, payload: bytes) -> None:
-        """See :meth:`Consensus.append_motion`."""
+        """Append a motion, an entry that changes how the earlier entry ``subject`` is applied. Leader only."""
         self._raft.append_motion(step, subject, payload)
 
     def read_index(self, done: Done) -> None:
-        """Call ``done`` with an index such that a state that has applied it contains all that was committed before.
+        """Call ``done`` with a log index that covers every entry committed before this call.
 
-        With None at once if this member does not lead, and later if it turns out that it does not (ReadIndex, Raft
-        thesis section 6.4). In a group of one as soon as the leader is established.
+        ``done`` receives None at once if this member does not lead, or later if the leadership turns out to be lost
+        (ReadIndex, Raft thesis section 6.4). In a cluster of one, the index comes as soon as the leader is
+        established.
         """
         if not self.is_leader:
             done(None)
@@ -489,7 +499,7 @@ class Replica:
         self._rounds.add(done)
 
     def close(self) -> None:
-        """End: waiting reads are told, what was written is synced. The log stays open, it is its owner's."""
+        """Fail pending reads and sync the log. The log stays open, for the owner to close."""
         self._reads.fail()
         self._peers.clear()
         self._outbox.clear()
@@ -498,7 +508,7 @@ class Replica:
             self.log.sync()
 
     def _after(self) -> None:
-        """After anything that may have changed the member's place in the group."""
+        """Update the derived state after any event that may have changed the member's place in the cluster."""
         self.eventful = True
         if self.log.members is not self._seen:
             self.review()
@@ -514,11 +524,11 @@ class Replica:
 
 
 Place = tuple[str, int, str | None, frozenset[str], bool, Members, bool, str | None]
-"""Role, term, leader, connected peers, established, members, waiting to be admitted, problem."""
+"""A member's role, term, leader, connected peers, established flag, members, waiting flag and problem."""
 
 
 class MemberCondition:
-    """Looks at a member's parts and changes nothing."""
+    """A read-only description of a member's state, computed from the member's parts."""
 
     def __init__(
         self,
@@ -543,7 +553,7 @@ class MemberCondition:
 
     @property
     def place(self) -> Place:
-        """The part of the view whose changes are reported. It is cheap, since it is compared after every event."""
+        """The part of the view whose changes are reported. This must be cheap, being compared after every event."""
         raft = self._raft
         log = raft.log
         fault = log.fault
@@ -556,7 +566,7 @@ class MemberCondition:
         leader = raft.leader
         connected = self._peers.recognised
         if leader is not None and leader not in connected and leader in self._peers.sessions:
-            connected |= {leader}  # This log may not know it as a member yet.
+            connected |= {leader}  # This log may not list the leader as a member yet.
         return (
             role,
             raft.term,
@@ -569,7 +579,7 @@ class MemberCondition:
         )
 
     def _problem(self) -> str | None:
-        """Return what keeps this node from being a member, or its group from its first leader."""
+        """Return the reason why this node is not a member or the cluster has no leader, or None."""
         if self._admission.waiting:
             unheard = None if self._peers.sessions else self._refusals(self._admission.contacts)
             return self._admission.problem or self._admission.search or unheard
@@ -592,7 +602,7 @@ class MemberCondition:
         return "; ".join(f"no session with {peer}: {why}" for peer, why in sorted(refused.items())) or None
 
     def _lost_disks(self) -> str | None:
-        """Why there is no leader, if a majority would need voters that came back with another disk."""
+        """Explain the lack of a leader, if a majority would need voters that came back with another disk."""
         if self._raft.leader is not None or len(self._peers.sessions) == len(self._peers.recognised):
             return None
         members = self._raft.log.members
@@ -613,7 +623,7 @@ class MemberCondition:
 
     @property
     def view(self) -> RaftView:
-        """The member's place in the group, with the positions of its log and its peers."""
+        """The member's place in the cluster, with the log positions of this member and the peers."""
         raft = self._raft
         log = raft.log
         role, term, leader, connected, established, members, waiting, problem = self.place

@@ -1,6 +1,6 @@
-"""How far away the other members are, and the election timeout that follows from it.
+"""The round-trip times to the other members, and the election timeout that is derived from these times.
 
-:class:`RoundTrips` is pure bookkeeping, :class:`Pings` asks the peers.
+:class:`RoundTrips` does the bookkeeping, and :class:`Pings` sends pings to the peers.
 """
 
 from __future__ import annotations
@@ -16,25 +16,25 @@ from ..engine.peers import Peers
 from .handover import Reluctance
 
 SINCE = 2
-"""The version of the protocol that knows the question and its answer."""
+"""The first protocol version that has pings and pongs."""
 
 ROUND_TRIP_FACTOR = 10.0
-"""Round trips in an election timeout: "an order of magnitude" (Raft paper section 5.6)."""
+"""The number of round trips in an election timeout: "an order of magnitude" (Raft paper section 5.6)."""
 MAX_TIMEOUT_SECONDS = 4.0
-"""Seconds; beyond, a lost leader would cost more than an election too many."""
+"""The limit of a derived election timeout. Above this, a lost leader would cost more than a needless election."""
 
 _SAMPLES = 8
 _FIRST = 4
 _SOON, _LATER, _SELDOM, _GIVE_UP = 0.1, 1.0, 5.0, 10.0
 _NEAR_SECONDS = 0.01
-"""Seconds. A peer whose latest answer came sooner is asked seldom: no usual timeout depends on its round trip."""
+"""The round trip below which a peer is pinged seldom, since no usual timeout depends on so short a time."""
 
 
 class RoundTrips:
-    """Round trips that one member has measured on its sessions, in monotonic seconds.
+    """The round trips that a member has measured to each peer, in monotonic seconds.
 
-    The shortest of the latest eight counts: it is the network's, without what a busy process adds now and then. It is
-    kept when the session ends, since that is when it is needed.
+    The shortest of the latest eight samples counts, which excludes the occasional delays of a busy process. Samples
+    are kept when a session ends, since that is when the election timeout matters.
     """
 
     def __init__(self) -> None:
@@ -43,9 +43,10 @@ class RoundTrips:
         self._unanswered: set[str] = set()
 
     def due(self, peer: str, now: float) -> bool:
-        """Whether it is time to ask; for a peer with a session.
+        """Return whether a connected peer is due for a ping.
 
-        One question at a time, unless a peer does not answer: it may not know of its membership yet.
+        Only one ping is outstanding at a time. An unanswered ping is eventually replaced, since a peer that has not
+        learned of being admitted does not reply.
         """
         if peer not in self._pending:
             return True
@@ -56,42 +57,41 @@ class RoundTrips:
         return now - self._pending[peer][1] >= pause
 
     def ping_sent(self, peer: str, seq: int, now: float) -> None:
-        """Question ``seq`` was sent."""
+        """Record that the ping numbered ``seq`` was sent to ``peer``."""
         self._pending[peer] = seq, now
         self._unanswered.add(peer)
 
     def answered(self, peer: str, seq: int, now: float) -> None:
-        """The answer to question ``seq`` is here."""
+        """Record a sample if ``seq`` is the number of the outstanding ping to ``peer``."""
         if peer in self._unanswered and self._pending[peer][0] == seq:
             self._unanswered.discard(peer)
             samples = self._samples.setdefault(peer, deque(maxlen=_SAMPLES))
             samples.append(max(now - self._pending[peer][1], 0.0))
 
     def disconnected(self, peer: str) -> None:
-        """The session is over: the next one is asked at once."""
+        """Forget the last ping to ``peer``, so that the next session is pinged at once."""
         self._pending.pop(peer, None)
         self._unanswered.discard(peer)
 
     def to(self, peer: str) -> float | None:
-        """The round trip to a peer, None while it is not known."""
+        """Return the round trip to a peer, or None if no sample exists."""
         samples = self._samples.get(peer)
         return min(samples) if samples else None
 
     def to_majority(self, others: Collection[str]) -> float | None:
-        """The round trip within which the nearest majority answers, of ``others`` and this member; None while as many
-        are not known."""
+        """Return the round trip to the nearest majority of ``others`` and this member, or None if not known yet."""
         needed = (len(others) + 1) // 2
         known = sorted(trip for peer in others if (trip := self.to(peer)) is not None)
         return known[needed - 1] if 0 < needed <= len(known) else None
 
     def election_timeout(self, others: Collection[str], least: float) -> float:
-        """The least time without a leader's word before an election: ``least``, or more where a majority is far."""
+        """Return the shortest election timeout: ``least``, or more if the nearest majority is far away."""
         trip = self.to_majority(others) or 0.0
         return max(least, min(ROUND_TRIP_FACTOR * trip, MAX_TIMEOUT_SECONDS))
 
 
 class Pings:
-    """One member's pings; what follows from their answers is :class:`RoundTrips`'s matter."""
+    """Pings the peers, feeds the replies to :class:`RoundTrips`, and adjusts the election timeout."""
 
     def __init__(
         self,
@@ -112,7 +112,7 @@ class Pings:
         self.protocol = config.protocols[0]
 
     def tick(self, now: float) -> None:
-        """Let time pass."""
+        """Ping the peers that are due."""
         for peer in self._peers.recognised:
             if self._round_trips.due(peer, now) and self.send(peer):
                 self._round_trips.ping_sent(peer, self._outbox.seq, now)
@@ -122,7 +122,7 @@ class Pings:
         return self.protocol >= SINCE and self._outbox.send(peer, {"type": "ping"})
 
     def answered(self, peer: str, seq: int) -> None:
-        """A pong has come, which answers question ``seq``."""
+        """Handle the pong for ping ``seq``, and update the election timeout unless the settings fix the timeout."""
         self._round_trips.answered(peer, seq, clock.now())
         if not self._config.fixed_timeout:
             others = self._raft.log.members.voters - {self._config.address}
