@@ -1,4 +1,4 @@
-"""A member's TLS contexts, which are replaced when their files change."""
+"""A member's TLS contexts, which are replaced when the certificate files change."""
 
 from __future__ import annotations
 
@@ -19,17 +19,18 @@ logger = logging.getLogger("django_raftsqlite.raft")
 
 CHECK_INTERVAL_SECONDS = 1.0
 RETRY_INTERVAL_SECONDS = 30.0
-"""Seconds after which refused files are tried again although they are the same: they may have become valid."""
+"""The interval at which rejected files are tried again although unchanged: a certificate may have become valid."""
 _NO_CHECK_TIME = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which the ssl module has no name."""
 _FLIGHTS = 4
 
 
 class Certificates:
-    """The contexts for new connections; None without TLS. Open connections keep the ones that they began with.
+    """The TLS contexts for new connections, which are None without TLS. Open connections keep the old contexts.
 
-    ``expires`` is the Unix time at which the certificate in use ends, if that is known. ``problem`` says why changed
-    files are not in use. The loop's thread owns it, and any thread may read those two. Raises OSError.
+    ``expires`` is the Unix time at which the certificate in use expires, if known. ``problem`` says why changed files
+    are not in use. The object belongs to the loop thread, but any thread may read both attributes. The constructor
+    raises OSError if the files cannot be used.
     """
 
     def __init__(self, config: RaftConfig) -> None:
@@ -41,13 +42,13 @@ class Certificates:
         self.client = tls_context(config, server=False)
         self.problem: str | None = None
         self.expires: float | None = None
-        with suppress(OSError, ValueError):  # the peers decide whether it is good, and log why not
+        with suppress(OSError, ValueError):  # the peers validate the certificate, and log any refusal
             self.expires = _expiry(_presented(config, self.server, _ignoring_dates(config)))
 
     def refresh(self, now: float) -> None:
-        """Use changed files if they make a valid whole. ``now`` is monotonic time.
+        """Load the TLS files if the files have changed and are valid together. ``now`` is monotonic time.
 
-        Certificate and key are replaced one after the other, so a mixture of old and new is to be expected.
+        The certificate and the key are replaced one after the other, so a mixture of old and new files is expected.
         """
         if self.server is None or now < self._check_at:
             return
@@ -81,12 +82,12 @@ class Certificates:
 
 
 def _stamp(path: Path) -> tuple[int, ...] | None:
-    """Return what changes when the file is written, replaced, or given another owner or mode."""
+    """Return a value that changes when the file is written, replaced, or given another owner or mode."""
     try:
-        found = path.stat()
+        stat = path.stat()
     except OSError:
         return None
-    return found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
+    return stat.st_ino, stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns
 
 
 def _ignoring_dates(config: RaftConfig) -> ssl.SSLContext | None:
@@ -97,9 +98,9 @@ def _ignoring_dates(config: RaftConfig) -> ssl.SSLContext | None:
 
 
 def _presented(config: RaftConfig, server: ssl.SSLContext | None, client: ssl.SSLContext | None) -> Mapping[str, Any]:
-    """Connect this member to itself in memory, and return its certificate as a peer sees it.
+    """Perform a TLS handshake in memory, and return this member's certificate as a peer would see it.
 
-    Raises ValueError if the client's side refuses it.
+    Raises ValueError if the client side refuses the certificate.
     """
     if server is None or client is None:
         raise ValueError("there is no certificate")
@@ -123,19 +124,22 @@ def _expiry(certificate: Mapping[str, Any]) -> float:
 
 
 def tls_context(config: RaftConfig, *, server: bool) -> ssl.SSLContext | None:
-    """For one side of the connections between members; None without TLS. Raises OSError that names the files."""
+    """Return the TLS context for one side of a connection between members, or None without TLS.
+
+    Raises an OSError that names the files.
+    """
     if config.certificate is None or config.key is None or not config.authority:
         return None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.verify_mode = ssl.CERT_REQUIRED
     try:
-        # Only the group's authorities: the machine's trust store would let any web site's certificate in.
+        # Trust only the cluster's authorities. The machine's trust store would accept any web site's certificate.
         for authority in config.authority:
             with _pem(authority) as path:
                 context.load_verify_locations(path)
         with _pem(config.certificate) as certificate, _pem(config.key) as key:
-            # Without a password, OpenSSL would ask the terminal for that of an encrypted key, and block the node.
+            # Without a password, OpenSSL would prompt on the terminal for an encrypted key, and block the node.
             context.load_cert_chain(certificate, key, password="")
     except OSError as error:
         authorities = " and ".join(map(str, config.authority))
@@ -146,12 +150,12 @@ def tls_context(config: RaftConfig, *, server: bool) -> ssl.SSLContext | None:
 
 @contextmanager
 def _pem(path: Path) -> Iterator[Path]:
-    """A PEM file as OpenSSL reads it, which stumbles over an editor's byte-order mark; for as long as it is read."""
+    """Yield a temporarily valid path to a PEM file's content without a byte-order mark, which OpenSSL rejects."""
     data = path.read_bytes()
     if data[:1] < b"\x80" or not hasattr(os, "memfd_create"):
         yield path
         return
-    # OpenSSL takes a certificate and a key by a path only; no disk gets a copy of the key.
+    # OpenSSL loads certificates and keys only by path. A file in memory keeps the copy of the key off the disk.
     with os.fdopen(os.memfd_create("pem"), "wb") as plain:
         plain.write(files.text_of(data).encode())
         plain.flush()

@@ -1,4 +1,4 @@
-"""Length-prefixed msgpack frames: what one TCP session between two members carries."""
+"""The length-prefixed msgpack frames that a TCP session between two members carries."""
 
 from __future__ import annotations
 
@@ -11,34 +11,34 @@ MAX_FRAME = 16 * 1024 * 1024
 """The largest body (bytes) an authenticated peer may send."""
 
 MAX_HELLO = 4 * 1024
-"""The largest body (bytes) accepted from a peer that has not proven who it is."""
+"""The largest body (bytes) accepted from a peer that has not authenticated."""
 
 KEEPALIVE = b"\0\0\0\0"
-"""A frame without a body: nothing to say, but alive."""
+"""A frame without a body, which only shows that the sender is alive."""
 
 _LENGTH = struct.Struct(">I")
 _KEEP_PACKER = 1024 * 1024
 
 
 class FrameError(Exception):
-    """The peer sent bytes that are not frames of this protocol, or a message is too large to be one."""
+    """The peer sent bytes that are not frames of this protocol, or a message is too large for a frame."""
 
 
 class FrameEncoder:
-    """Turns messages into frames. One per thread: the packer's buffer is reused from call to call."""
+    """Encodes messages as frames. Each thread needs a separate encoder, because the packer's buffer is reused."""
 
     def __init__(self) -> None:
         self._packer = msgpack.Packer(use_bin_type=True)
 
     def encode(self, message: dict[str, Any]) -> bytes:
-        """The frame of ``message`` (plain types only).
+        """Return the frame for ``message``, which may contain only built-in types.
 
-        Raises FrameError when the body exceeds MAX_FRAME, TypeError, ValueError or OverflowError for what
-        msgpack cannot hold.
+        Raises FrameError if the body exceeds MAX_FRAME, and TypeError, ValueError or OverflowError for a value that
+        msgpack cannot encode.
         """
         body: bytes = self._packer.pack(message)
         if len(body) > _KEEP_PACKER:
-            # The packer never gives its buffer back; one large entry must not be held for the process's life.
+            # A packer never shrinks its buffer, so one large entry would hold memory until the process exits.
             self._packer = msgpack.Packer(use_bin_type=True)
         if len(body) > MAX_FRAME:
             raise FrameError(f"a message of {len(body)} bytes exceeds the limit of {MAX_FRAME}")
@@ -46,11 +46,11 @@ class FrameEncoder:
 
 
 class FrameDecoder:
-    """Cuts one peer's byte stream into messages.
+    """Splits one peer's byte stream into messages.
 
-    ``limit`` (bytes) is checked against the length a peer announces, before anything of the body is kept;
-    it may be raised between two frames. Invariant: at most ``limit`` bytes of an unfinished frame plus one
-    read of the socket are held.
+    The length that a peer announces is checked against ``limit`` (bytes) before any of the body is kept. The limit
+    may be raised between two frames. Invariant: the decoder holds at most ``limit`` bytes of an unfinished frame,
+    plus one read of the socket.
     """
 
     def __init__(self, limit: int = MAX_HELLO) -> None:
@@ -59,7 +59,7 @@ class FrameDecoder:
         self._at = 0
 
     def feed(self, data: bytes) -> None:
-        """Take bytes as they came from the socket."""
+        """Append bytes received from the socket."""
         if self._at:
             del self._data[: self._at]
             self._at = 0
@@ -71,9 +71,9 @@ class FrameDecoder:
         return len(self._data) > self._at
 
     def read(self) -> dict[str, Any] | None:
-        """The next message, or None when it is not complete yet. Keepalives are skipped.
+        """Return the next message, or None if no complete message has arrived. Keepalives are skipped.
 
-        Raises FrameError; the stream has no meaning after it.
+        Raises FrameError, after which the stream is unusable.
         """
         while len(self._data) - self._at >= _LENGTH.size:
             (length,) = _LENGTH.unpack_from(self._data, self._at)
@@ -90,8 +90,8 @@ class FrameDecoder:
 
 
 def _decode(body: memoryview, limit: int) -> dict[str, Any]:
-    # Every container is bounded by what could be inside the frame: msgpack allocates an array as soon as
-    # it has read the announced length.
+    # Limit every container to the number of items that the frame could hold, because msgpack allocates an array right
+    # after reading the announced length.
     items = min(len(body), limit // 8)
     try:
         message = msgpack.unpackb(
@@ -105,7 +105,7 @@ def _decode(body: memoryview, limit: int) -> dict[str, Any]:
             max_ext_len=0,
         )
     except (ValueError, TypeError, msgpack.UnpackException, RecursionError) as error:
-        # msgpack's own text may quote the peer's bytes, so only its kind is told.
+        # msgpack's error message may quote the peer's bytes, so only the exception's type is reported.
         raise FrameError(f"a frame of {len(body)} bytes is not msgpack ({type(error).__name__})") from None
     if type(message) is not dict:
         raise FrameError("a frame does not hold a map")

@@ -1,4 +1,4 @@
-"""How two members prove to each other who they are: both sides as state machines, without sockets.
+"""The mutual authentication of two members. Both sides are state machines without sockets.
 
 ::
 
@@ -8,23 +8,25 @@
       proof over both hellos              ->
                                           <-  proof over both hellos
 
-A proof is HMAC-SHA256, keyed by the group's secret, over a label of its direction and both hellos. It contains each
-side's fresh nonce, so a recorded handshake proves nothing later. The labels differ, so a proof sent back to its
-author proves nothing either. The dialer proves first, so somebody who merely connects learns no proof. Without a
-secret the key is public and the TLS certificate is the proof; with neither, nobody is let in.
+A proof is an HMAC-SHA256, keyed by the cluster's secret, over a label for the direction and both hellos. A proof
+covers each side's fresh nonce, so a recorded handshake cannot be replayed. The labels differ, so a proof cannot be
+reflected to the sender. The dialer proves first, so a client that merely connects learns no proof. Without a secret,
+the key is public and the TLS certificate is the proof. With neither, no peer is accepted.
 
-Without a secret, only the members that a node knows get a session. A former member of the cluster reads in the
-refusal that it was removed (``not_member``). Nothing that it says is believed.
+Without a secret, only the members that a node knows get a session. A former member of the cluster learns of the
+removal from the refusal (``not_member``). None of the former member's claims are trusted.
 
-While one secret is being replaced by another, a member has two. The dialer proves both (``also`` is the second), the
-acceptor takes either and answers with the same one: two members can connect if they have one in common.
+While one secret is being replaced by another, a member has two. The dialer proves both (``also`` is the second
+proof), and the acceptor accepts either and answers with the same one. So two members can connect if they share a
+secret.
 
-A hello names the oldest and the newest protocol version that its node speaks; two nodes can connect if they have one
-in common. Hellos and proofs have the same form in all versions, so that a refused node learns the reason. Anything
-new goes into the facts.
+A hello names the oldest and the newest protocol version that the sender supports, and two nodes need a version in
+common. Hellos and proofs have the same form in all versions, so that a refused node learns the reason. Any new data
+goes into the facts.
 
-The first release expects another value of ``functions``. Its hello is recognized by its facts, and the refusal says
-that the member is too old. A protocol number cannot tell: every new cluster begins at protocol 1.
+The first release expects another value of ``functions``. That release's hello is recognized by the set of facts, and
+the refusal says that the member is too old. The protocol number cannot show the release, because every new cluster
+begins at protocol 1.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ from .frames import MAX_HELLO
 MAGIC = "django-raftsqlite"
 
 LONGEST_FACT = 512
-"""Characters of the longest one that a hello may have."""
+"""The most characters that one fact in a hello may have."""
 
 _FIRST_FACTS = frozenset({"sqlite", "sqlite source", "architecture", "python", "django", "tz", "tzdata", "functions"})
 _FIRST_PROTOCOL = 2
@@ -57,10 +59,10 @@ _NEWEST_CONCEIVABLE = 2**31
 
 
 class HandshakeError(Exception):
-    """The other side is not, or not provably, the member it should be. The text is for the log.
+    """The other side is not, or not provably, the expected member. The message is for the log.
 
-    ``answer`` is sent before the connection is closed, so that the other side's operator reads why; it is None for
-    whoever does not even speak this protocol.
+    ``answer`` is sent before the connection is closed, so that the other side's operator can read the reason.
+    ``answer`` is None if no reply is due, as for a client that does not speak this protocol.
     """
 
     def __init__(self, text: str, *, tell: bool = False) -> None:
@@ -69,17 +71,17 @@ class HandshakeError(Exception):
 
 
 class OutOfTurn(HandshakeError):
-    """A member that this node dials has dialled it, to see whether this node still knows it."""
+    """A member that this node should dial has dialled instead, to check that this node still knows the member."""
 
 
 class Unfit(HandshakeError):
-    """The other side is the member that it should be, and runs on what this one must not work with."""
+    """The other side is the expected member, but runs in an environment that is incompatible with this node's."""
 
 
 class NotYetKnown(Unfit):
-    """The other side has a certificate for its address, but is not among the members that this node knows.
+    """The other side has a valid certificate for the claimed address, but is not among this node's known members.
 
-    ``index`` is the log index of a committed configuration that lacks the other side, or 0 if it is not to be named.
+    ``index`` is the log index of a committed configuration that lacks the other side, or 0 to withhold the index.
     """
 
     def __init__(self, text: str, index: int) -> None:
@@ -98,14 +100,14 @@ class NotMember(HandshakeError):
 
 @dataclass(frozen=True, slots=True)
 class Certificate:
-    """The names a peer's verified certificate carries (subjectAltName): what it may claim to be."""
+    """The names in a peer's verified certificate (subjectAltName), which are the hosts that the peer may claim."""
 
     dns: frozenset[str]
     ip: frozenset[str]
 
     @classmethod
     def from_ssl(cls, decoded: Mapping[str, Any] | None) -> Certificate:
-        """From what :meth:`ssl.SSLObject.getpeercert` returns."""
+        """Build a Certificate from the result of :meth:`ssl.SSLObject.getpeercert`."""
         dns, ip = set(), set()
         for kind, value in (decoded or {}).get("subjectAltName", ()):
             if kind == "DNS":
@@ -115,7 +117,10 @@ class Certificate:
         return cls(frozenset(dns), frozenset(ip))
 
     def covers(self, host: str) -> bool:
-        """True when the certificate names ``host``. Wildcards do not count: each would let one member be any."""
+        """Return whether the certificate names ``host``.
+
+        Wildcards do not count, because a wildcard would let one member pose as any other.
+        """
         try:
             return str(ipaddress.ip_address(host)) in self.ip
         except ValueError:
@@ -123,12 +128,12 @@ class Certificate:
 
 
 def dials(source: str, target: str) -> bool:
-    """True when ``source`` is the one of the two that connects: one session per pair, no race between two."""
+    """Return whether ``source`` is the side that dials. Only one side dials, so that two sessions cannot race."""
     return source > target
 
 
 class Facts(Mapping[str, str]):
-    """What a node runs on: ``lasting`` facts, and a function that is ``asked`` at each handshake."""
+    """A node's environment: ``lasting`` values, and functions (``asked``) that are called at each handshake."""
 
     def __init__(self, lasting: Mapping[str, str], asked: Mapping[str, Callable[[], str]]) -> None:
         self._lasting = lasting
@@ -145,7 +150,7 @@ class Facts(Mapping[str, str]):
 
 
 class Difference(NamedTuple):
-    """A difference between two members, in words. ``fatal``: they must not work together."""
+    """A description of a difference between two members. If ``fatal``, the members must not work together."""
 
     text: str
     fatal: bool = False
@@ -153,23 +158,23 @@ class Difference(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """What one member brings into every handshake.
+    """The data that a member presents and checks in every handshake.
 
     ``cluster``, ``others``, ``member``
-        The group's id (empty for a node that does not know it yet), the members that it knows, and its log's own id.
+        The cluster's id (empty if not known yet), the other known members, and the id of this member's log.
     ``fresh``
-        The log contains nothing but its own beginning, so it may have begun under another id than the group's. A
-        fresh node and one that is not talk to each other, but only about membership (``same_group`` False). Others of
-        different groups do not.
+        Whether the log has only the initial entry, and so may have begun under another id than the cluster's. If the
+        ids differ, a fresh node and a node that is not fresh get a session, but only for messages about membership
+        (``same_cluster`` is False). Other nodes of different clusters get no session.
     ``protocols``
-        The oldest and the newest version of the protocol that it speaks.
+        The oldest and the newest protocol version that this member supports.
     ``facts``, ``compare``
-        What it runs on, as plain text, at each handshake. ``compare`` gets this member's hello and the other's, once
-        that is proven, and returns the differences.
+        The member's environment as text, read at each handshake. ``compare`` receives this member's hello and the
+        other side's authenticated hello, and returns the differences.
     ``excluded_at``
-        Returns the log index of the configuration if it is committed and lacks the given address, or else 0.
+        Returns the index of the current configuration if that is committed and lacks the given address, or else 0.
     ``tls``
-        Each peer needs a certificate too.
+        Whether each peer also needs a certificate.
     ``secret``, ``second_secret``
         Either is accepted, so that one can replace the other.
 
@@ -201,12 +206,12 @@ class Identity:
 
     @property
     def keys(self) -> tuple[bytes, ...]:
-        """Return the keys to make proofs with: one or two."""
+        """The one or two keys with which proofs are made."""
         first = (self.secret or "").encode()
         return (first,) if self.second_secret is None else (first, self.second_secret.encode())
 
     def hello(self, to: str) -> Hello:
-        """Return a new hello with a nonce of its own."""
+        """Return a new hello with a fresh nonce."""
         return Hello(
             cluster=self.cluster,
             source=self.address,
@@ -236,11 +241,11 @@ class Hello:
 
     @property
     def of_first_release(self) -> bool:
-        """Whether the sender runs the first release. The version does not tell: the second one has the same."""
+        """Whether the sender runs the first release. The second release has the same version, so the facts decide."""
         return self.protocols[1] <= _FIRST_PROTOCOL and self.facts.keys() == _FIRST_FACTS
 
     def wire(self) -> dict[str, Any]:
-        """As sent."""
+        """Return the hello as a message to send."""
         return {
             "magic": MAGIC,
             "protocols": list(self.protocols),
@@ -255,14 +260,14 @@ class Hello:
         }
 
     def transcript(self) -> bytes:
-        """The same bytes on both sides, whatever order the fields travelled in."""
+        """Return the hello's bytes for the proof, which do not depend on the order in which the fields were sent."""
         who = (self.cluster, self.source, self.target, self.nonce, self.member, self.fresh)
         packed: bytes = msgpack.packb((MAGIC, *who, self.protocols, self.package, sorted(self.facts.items())))
         return packed
 
     @classmethod
     def parse(cls, message: dict[str, Any], identity: Identity) -> Hello:
-        """Raises HandshakeError for what is not a hello, or of a node that speaks no version ``identity`` speaks."""
+        """Parse a hello. Raise HandshakeError if the message is malformed or shares no protocol with ``identity``."""
         if message.get("magic") != MAGIC:
             raise HandshakeError("it does not speak this protocol")
         protocols = _protocols(message.get("protocols"))
@@ -290,10 +295,11 @@ class Hello:
 class Handshake:
     """One side of one handshake.
 
-    ``dial`` is the member dialled, None on the accepting side. Feed :meth:`receive` what arrives and send what it
-    returns, until ``done``; then ``peer`` is the proven identity and ``warnings`` tells harmless differences. After
-    HandshakeError the connection is to be closed. Invariant: ``peer`` is None until the other side's proof
-    was right.
+    ``dial`` is the dialled member, or None on the accepting side. Pass each incoming message to :meth:`receive` and
+    send the result, until ``done``. Then ``peer`` is the authenticated address, and ``warnings`` lists harmless
+    differences. After a HandshakeError the caller must close the connection.
+
+    Invariant: ``peer`` is None until the other side has sent a correct proof.
     """
 
     def __init__(
@@ -313,38 +319,38 @@ class Handshake:
 
     @property
     def done(self) -> bool:
-        """True once both sides have proven themselves, as far as this side can know."""
+        """Whether both sides have authenticated, as far as this side can know."""
         return self.peer is not None
 
     @property
     def member(self) -> bytes:
-        """The id of the other side's log; of a peer, once it is proven."""
+        """The id of the other side's log, which can be trusted once the handshake is done."""
         assert self._theirs is not None
         return self._theirs.member
 
     @property
     def same_cluster(self) -> bool:
-        """Whether both are of one group, as far as both know; see :class:`Identity`."""
+        """Whether both sides have the same, non-empty cluster id. See :class:`Identity`."""
         return self._theirs is not None and self._theirs.cluster == self._identity.cluster != b""
 
     @property
     def claimed(self) -> str | None:
-        """Return who the other side says it is; for messages only."""
+        """The address that the other side claims, which may be unproven. Use this for messages only."""
         return None if self._theirs is None else self._theirs.source
 
     @property
     def newest(self) -> int:
-        """The newest version of the protocol that the other side speaks; 0 before it has said so."""
+        """The newest protocol version that the other side supports, or 0 before the hello has arrived."""
         return 0 if self._theirs is None else self._theirs.protocols[1]
 
     def start(self) -> dict[str, Any]:
-        """The dialer's first message."""
+        """Return the dialer's first message."""
         assert self._dial is not None
         self._mine = self._identity.hello(self._dial)
         return self._mine.wire()
 
     def receive(self, message: dict[str, Any]) -> dict[str, Any] | None:
-        """Take one message; return the answer to send, if any. Raises HandshakeError."""
+        """Handle one message, and return the reply to send, if any. Raises HandshakeError."""
         if isinstance(message.get("refused"), str):
             raise self._refusal(message)
         if self._theirs is None:
@@ -363,7 +369,7 @@ class Handshake:
         return None if self._dial is not None else {"proof": self._proof("acceptor", key)}
 
     def _refusal(self, message: dict[str, Any]) -> HandshakeError:
-        """Return the error for a refusal. Its ``not_member`` counts only if TLS alone proves who sent it."""
+        """Return the error for a refusal. ``not_member`` counts only if TLS alone authenticates the sender."""
         text, index = f"it refused this node: {message['refused'][:_REFUSAL]!r}", message.get("not_member")
         proven = self._dial is not None and not self._identity.secret and self._certifies(self._dial)
         return NotMember(text, index) if proven and type(index) is int and index > 0 else HandshakeError(text)
@@ -376,16 +382,16 @@ class Handshake:
             return False
 
     def _key_of(self, message: dict[str, Any]) -> bytes | None:
-        """The key that the other side has proven to have; None where it has proven none of this group's."""
+        """Return the cluster key for which the message has a valid proof, or None."""
         label, fields = ("acceptor", ("proof",)) if self._dial is not None else ("dialer", ("proof", "also"))
         proofs = [message.get(name) for name in fields]
-        found = None
+        matched = None
         for key in self._identity.keys:
             expected = self._proof(label, key)
             for proof in proofs:
                 if isinstance(proof, bytes) and len(proof) == _PROOF and hmac.compare_digest(proof, expected):
-                    found = key
-        return found
+                    matched = key
+        return matched
 
     def _check(self, hello: Hello) -> None:
         identity = self._identity
@@ -403,7 +409,8 @@ class Handshake:
             raise HandshakeError("it belongs to another cluster (its peers setting differs)", tell=True)
         known = hello.source in identity.others
         if not known and not identity.secret:
-            # A certificate of this authority does not make a member; anyone with the secret may ask to join.
+            # A certificate of this authority does not confer membership, but any node with the secret may request to
+            # join.
             raise self._unknown(hello)
         if not known:
             try:
@@ -422,10 +429,11 @@ class Handshake:
             raise HandshakeError(f"its certificate does not name {split_address(hello.source)[0]}", tell=True)
 
     def _unknown(self, hello: Hello) -> HandshakeError:
-        """Return the refusal for a node that is not among the known members, where there is no secret.
+        """Return the refusal for a node that is not among the known members of a cluster without a secret.
 
-        A node with a certificate is joining, was removed, or is a member that this node has yet to read of. Only
-        its own log can tell which, by the index. A fresh node gets no index, so that it waits for `raft add`.
+        A node with a certificate is joining, was removed, or is a member that this node's log does not list yet. Only
+        the refused node can decide which, by comparing the index with its own log. A fresh node gets no index, and so
+        waits for `raft add`.
         """
         identity = self._identity
         if not self._certifies(hello.source):
@@ -478,5 +486,5 @@ def _versions(supported: tuple[int, int]) -> str:
 
 
 def _short(value: object) -> str:
-    """Make what a stranger sent fit for a log line: bounded, on one line, and visibly a quotation."""
+    """Quote an unauthenticated value for a log message, on one line and with a limited length."""
     return repr(value)[:120]

@@ -1,4 +1,7 @@
-"""Whether two logs have one past. Raft takes that for granted; people put old disks and copied folders in its way."""
+"""The check that two logs share one history.
+
+Raft assumes a shared history, but restored disks and copied folders can break that assumption.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ from ..storage.log import RaftLog
 from .handshake import LONGEST_FACT
 
 FACT: Final = "history"
-"""Under which name a member tells its :func:`marks` in the handshake."""
+"""The name of the handshake fact that carries a member's :func:`marks`."""
 
 _NEWEST = 8
 _TERMS = 3
@@ -17,9 +20,10 @@ _MARK = re.compile(r"(\d{1,18})\.(\d{1,18}):([0-9a-f]{8})")
 
 
 def marks(log: RaftLog) -> str:
-    """Up to where the log is committed, and terms and checksums of entries: ``"16 16.2:0a1b2c3d 17.2:... 15.2:..."``.
+    """Return a summary of the log: the commit index, and the terms and checksums of a sample of entries.
 
-    The newest ones, the first ones of the latest terms, and ever fewer of the others; as many as a hello can carry.
+    An example is ``"16 16.2:0a1b2c3d 17.2:... 15.2:..."``. The sample has the newest entries, the first entries of
+    the latest terms, and older entries at growing distances, up to the size that a hello can carry.
     """
     if log.fault is not None:
         return ""
@@ -28,51 +32,51 @@ def marks(log: RaftLog) -> str:
     milestones = {index: (term, checksum) for index, term, checksum in reversed(latest)}
     steps = [*range(_NEWEST), *(_NEWEST << power for power in range(20))]
     wanted = dict.fromkeys([committed, log.last_index, *milestones, *(committed - step for step in steps)])
-    found = milestones | log.checksums([index for index in wanted if index > log.first_index])
-    told = str(committed)
+    checksums = milestones | log.checksums([index for index in wanted if index > log.first_index])
+    text = str(committed)
     for index in wanted:
-        if index in found:
-            term, checksum = found[index]
+        if index in checksums:
+            term, checksum = checksums[index]
             mark = f" {index}.{term}:{checksum:08x}"
-            if len(told) + len(mark) > LONGEST_FACT:
+            if len(text) + len(mark) > LONGEST_FACT:
                 break
-            told += mark
-    return told
+            text += mark
+    return text
 
 
-def committed(told: str) -> tuple[int, int]:
-    """The newest entry that is committed in another log, by its ``marks``, and its term; 0 where it does not say."""
-    number, _, rest = told.partition(" ")
-    found = _MARK.match(rest)
-    if not number.isdecimal() or found is None or found[1] != number:
+def committed(peer_marks: str) -> tuple[int, int]:
+    """Return the commit index and that entry's term from another log's :func:`marks`. A missing value is 0."""
+    number, _, rest = peer_marks.partition(" ")
+    match = _MARK.match(rest)
+    if not number.isdecimal() or match is None or match[1] != number:
         return int(number) if number.isdecimal() else 0, 0
-    return int(number), int(found[2])
+    return int(number), int(match[2])
 
 
-def log_end(told: str) -> tuple[int, int]:
-    """The term and index of another log's last entry, by its ``marks``; zeros where it does not say."""
-    return max(((int(term), int(index)) for index, term, _ in _MARK.findall(told)), default=(0, 0))
+def log_end(peer_marks: str) -> tuple[int, int]:
+    """Return the term and index of the last entry in another log's :func:`marks`, or zeros if there is none."""
+    return max(((int(term), int(index)) for index, term, _ in _MARK.findall(peer_marks)), default=(0, 0))
 
 
-def parting(log: RaftLog, told: str) -> tuple[int, int] | None:
-    """The last entry that the log has in common with another one of those ``marks``, and the first that differs.
+def parting(log: RaftLog, peer_marks: str) -> tuple[int, int] | None:
+    """Compare ``log`` with another log's :func:`marks`. Return the last common index and the first differing index.
 
-    What is committed never changes, terms never go down, and a term has one leader, which writes one entry at an
-    index: so two logs are of two histories that differ in what both have committed, or in entries of one term, or of
-    which the shorter one has committed something in a later term. None where nothing differs, as far as the marks and
-    this log go.
+    Committed entries never change, terms never decrease, and a term has one leader, which writes one entry per index.
+    So two logs have diverged if an entry that both have committed differs, if entries of the same term differ, or if
+    the log with the lower commit index has committed in a later term. Return None if the marks and this log show no
+    difference.
     """
     if log.fault is not None:
         return None
-    theirs = {int(index): (int(term), int(checksum, 16)) for index, term, checksum in _MARK.findall(told)}
+    theirs = {int(index): (int(term), int(checksum, 16)) for index, term, checksum in _MARK.findall(peer_marks)}
     newest = log.getRaftCommitIndex()
-    shorter, longer = sorted([(newest, log.term_at(newest) or 0), committed(told)])
+    shorter, longer = sorted([(newest, log.term_at(newest) or 0), committed(peer_marks)])
     both = shorter[0]
     ours = {index: (term, checksum) for index, term, checksum in log.milestones.all if index in theirs}
     ours |= log.checksums([index for index in theirs if index > log.first_index])
     same, differing = [log.first_index], []
     for index, (term, checksum) in theirs.items():
-        # Of what was cut, and is not a milestone, the term is known.
+        # For a truncated entry that is not a milestone, only the term is known.
         here = ours.get(index) or (log.milestones.term_at(index) if index < log.first_index else None, checksum)
         if here == (term, checksum):
             same.append(index)

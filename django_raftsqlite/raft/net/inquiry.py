@@ -1,4 +1,4 @@
-"""Asks members whether they run, for the operator of a node that is stopped."""
+"""A check of which members are running, for the operator of a stopped node."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from .handshake import MAGIC, Identity
 from .history import FACT, committed
 
 _TIMEOUT_SECONDS = 3.0
-"""Seconds for each step (connection, TLS, hello), so that a distant member is not taken for a lost one."""
+"""The timeout of each step (connection, TLS, hello), long enough that a distant member does not seem lost."""
 
 
 def who_answers(config: RaftConfig, addresses: Collection[str]) -> dict[str, int | None]:
-    """Those of the members that run, and up to where each has committed entries, if it says so.
+    """Return the running members among ``addresses``, each with the reported commit index or None.
 
-    Only hellos are exchanged: no session begins, and neither side proves or changes anything.
+    Only hellos are exchanged. No session begins, and neither side authenticates or changes any state.
     """
     with ThreadPoolExecutor(max_workers=8, thread_name_prefix="raftsqlite inquiry") as pool:
         answers = zip(addresses, pool.map(lambda address: _query(config, address), addresses), strict=True)
@@ -31,9 +31,9 @@ def who_answers(config: RaftConfig, addresses: Collection[str]) -> dict[str, int
 
 
 def _query(config: RaftConfig, address: str) -> tuple[int | None] | None:
-    """Return one member's answer in a tuple; None if nobody answers, or if it is not a member."""
-    # Every member says its hello to a node that belongs to no group yet: it may ask to be admitted.
-    asks = Identity(
+    """Return a tuple with one member's commit index (None if unreported), or None if no member answers."""
+    # Every member answers the hello of a node without a cluster, since such a node may request admission.
+    identity = Identity(
         address=config.address,
         others=frozenset(),
         cluster=b"",
@@ -49,7 +49,7 @@ def _query(config: RaftConfig, address: str) -> tuple[int | None] | None:
             context = tls_context(config, server=False)
             if context is not None:
                 sock = stack.enter_context(context.wrap_socket(sock, server_hostname=host))
-            sock.sendall(FrameEncoder().encode(asks.hello(address).wire()))
+            sock.sendall(FrameEncoder().encode(identity.hello(address).wire()))
             decoder, deadline = FrameDecoder(), monotonic() + _TIMEOUT_SECONDS
             while (message := decoder.read()) is None:
                 sock.settimeout(max(deadline - monotonic(), 0.001))

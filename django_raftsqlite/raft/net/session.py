@@ -1,4 +1,4 @@
-"""One TCP (or TLS) connection between two members, from its first byte to its end."""
+"""One TCP or TLS connection between two members, from the handshake to the close."""
 
 from __future__ import annotations
 
@@ -26,27 +26,27 @@ from .handshake import (
 logger = logging.getLogger("django_raftsqlite.raft")
 
 HANDSHAKE_SECONDS = 10.0
-"""How long a connection may take to prove itself, TLS included. See :func:`handshake_timeout`."""
+"""The time that a connection may take to authenticate, including TLS. See :func:`handshake_timeout`."""
 _LINGER_SECONDS = 2.0
 """How long a refused connection stays open, so that the refusal leaves this machine."""
 
 
 def handshake_timeout(election_timeout: float) -> float:
-    """Return the longest time for a handshake. It grows with an election timeout above one second."""
+    """Return the time limit of a handshake, which grows with an election timeout above one second."""
     return HANDSHAKE_SECONDS * max(1.0, election_timeout)
 
 
 class PeerFault(Exception):
-    """A peer's message cannot come from a correct member: its session ends. The text is for the log."""
+    """A peer sent a message that no correct member would send, which ends the session. The text is for the log."""
 
 
 class Hub(Protocol):
-    """What a session needs from the transport that owns it. All of it runs on the loop's thread."""
+    """The interface that a session needs from the owning transport. All methods run on the loop thread."""
 
     identity: Identity
     encoder: FrameEncoder
     corked: bool
-    """What is sent waits for a :meth:`Session.flush`."""
+    """Whether outgoing messages are buffered until :meth:`Session.flush`."""
 
     @property
     def tls_server(self) -> ssl.SSLContext | None:
@@ -57,39 +57,41 @@ class Hub(Protocol):
         """The context for a connection that was dialled."""
 
     def admit(self, session: Session) -> str | None:
-        """A connection was made. Returns why it may not stay, or None."""
+        """Register a new connection, and return the reason to refuse the connection, or None."""
 
     def opened(self, session: Session) -> None:
-        """The peer has proven itself; from here on ``session.peer`` is set."""
+        """Handle a completed handshake. ``session.peer`` is set from now on."""
 
     def unfit(self, peer: str, why: str) -> bool:
-        """A proven peer is refused. Returns whether that is news: it tries again every second."""
+        """Record that a peer was refused, and return whether the reason is new. The peer retries every second."""
 
     def dial_soon(self, peer: str) -> None:
-        """A peer that this node dials has called, so it is probably there again."""
+        """Dial ``peer`` soon. The peer has called this node, and so is probably running again."""
 
     def ended(self, session: Session) -> None:
-        """Nothing more comes from, or goes to, a session that was opened."""
+        """Handle the end of an opened session, which sends and receives no further messages."""
 
     def deliver(self, session: Session, message: dict[str, Any]) -> None:
-        """One message of the peer. Raises PeerFault."""
+        """Handle one message from the peer. Raises PeerFault."""
 
     def settle(self) -> None:
-        """All that one read of the socket brought was delivered."""
+        """Finish the work for the messages that one read of the socket has delivered."""
 
     def released(self, session: Session) -> None:
-        """The connection's socket is closed or about to be, whatever became of it before."""
+        """Forget a connection whose socket is closed or closing, whether or not the session was opened."""
 
 
 class Session(asyncio.Protocol):
-    """One connection. ``dial`` is the member that was dialled, None when the connection was accepted.
+    """One connection to another node. ``dial`` is the dialled member, or None for an accepted connection.
 
-    Invariants: nothing is delivered before ``peer`` is set, nor after :meth:`close`; each connection writes
-    exactly one log line when it ends, and none for a dialled one that failed (``failure`` tells its dialler, who
-    knows whether it is news; ``refused``, whether one side did not want the other). Belongs to the loop's thread.
+    Invariants: no message is delivered before ``peer`` is set, or after :meth:`close`. Each connection logs exactly
+    one line when ending, except for a dialled connection that failed. In that case ``failure`` holds the reason,
+    which the dialler logs if new, and ``refused`` says whether one side rejected the other.
 
-    ``timeout`` is the seconds that the handshake may take, and ``timed_out`` says that they did not suffice.
+    ``timeout`` is the seconds that the handshake may take, and ``timed_out`` says whether the handshake took longer.
     ``excluded_at`` is the index of :class:`~.handshake.NotMember` if the dialled member answered so, or else 0.
+
+    A session belongs to the loop thread.
     """
 
     def __init__(self, hub: Hub, timeout: float, *, dial: str | None = None) -> None:
@@ -117,12 +119,12 @@ class Session(asyncio.Protocol):
     # asyncio.Protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Called by asyncio with the TCP connection."""
+        """Register the new TCP connection with the hub, and start TLS or the handshake."""
         self._transport = cast("asyncio.Transport", transport)
         self.remote = self._dial or _format(transport.get_extra_info("peername"))
         sock = transport.get_extra_info("socket")
         if sock is not None:
-            with contextlib.suppress(OSError):  # the peer is gone already, which the next read tells
+            with contextlib.suppress(OSError):  # the peer has already gone, as the next read will show
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         refusal = self._hub.admit(self)
         if refusal is not None:
@@ -133,12 +135,12 @@ class Session(asyncio.Protocol):
         if context is None:
             self._greet(None)
         else:
-            # Otherwise bytes could arrive before TLS takes the connection over, and be taken for plain ones.
+            # Otherwise bytes could arrive before TLS takes the connection over, and be mistaken for plaintext.
             self._transport.pause_reading()
             self._tls_task = self._loop.create_task(self._secure(self._transport, context))
 
     def data_received(self, data: bytes) -> None:
-        """Called by asyncio."""
+        """Decode the received bytes, and handle each complete message."""
         self.heard = self._loop.time()
         if self._closed:
             return
@@ -149,45 +151,45 @@ class Session(asyncio.Protocol):
             self.heard_part = self.heard
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Called by asyncio, once, except when TLS was never set up."""
+        """Close and release the session. asyncio calls this once, unless the TLS handshake failed."""
         if not self._closed:
             during = "" if self.peer else " during the handshake"
             self.close(f"the connection was closed{during}" if exc is None else f"the connection broke: {exc}")
         self._release()
 
-    # What the hub calls
+    # Methods that the hub calls
 
     def send(self, message: dict[str, Any]) -> None:
-        """Send one message; raises FrameError when it is too large for a frame."""
+        """Send one message. Raise FrameError if the message is too large for a frame."""
         if self._transport is not None and not self._closed:
             self.sent = self._loop.time()
             data = self._hub.encoder.encode(message)
-            if self._hub.corked and self.peer is not None:  # a handshake is not for the hub to flush
+            if self._hub.corked and self.peer is not None:  # the hub flushes only opened sessions
                 self._unsent.append(data)
             else:
                 self._transport.write(data)
 
     def flush(self) -> None:
-        """Write what was sent while the hub was corked."""
+        """Write the messages that were buffered while the hub was corked."""
         if self._unsent:
             unsent, self._unsent = self._unsent, []
             if self._transport is not None and not self._closed:
                 self._transport.write(unsent[0] if len(unsent) == 1 else b"".join(unsent))
 
     def keep_alive(self) -> None:
-        """Send an empty frame, which only tells that this side lives."""
+        """Send an empty frame to show that this side is alive."""
         if self._transport is not None and not self._closed:
             self.sent = self._loop.time()
             self._transport.write(KEEPALIVE)
 
     @property
     def used(self) -> bool:
-        """Whether this session has had its connection, so that it cannot take another."""
+        """Whether this session has already had a connection, and so cannot take another."""
         return self._transport is not None
 
     @property
     def backlog(self) -> int:
-        """Bytes that the peer has not taken yet."""
+        """The number of bytes that are buffered for the peer."""
         written = 0 if self._transport is None else self._transport.get_write_buffer_size()
         return written + sum(map(len, self._unsent))
 
@@ -199,7 +201,7 @@ class Session(asyncio.Protocol):
         answer: dict[str, Any] | None = None,
         error: BaseException | None = None,
     ) -> None:
-        """End the session and say why, once. Everything not sent yet is dropped, except ``answer``."""
+        """End the session and report the reason, once. All unsent data is dropped, except ``answer``."""
         if self._closed:
             return
         self._closed = True
@@ -220,7 +222,7 @@ class Session(asyncio.Protocol):
             self._hub.ended(self)
 
     def finish(self, reason: str) -> None:
-        """End the session, but let the peer take what was written before; ``done`` tells when it has."""
+        """End the session after sending the buffered data. ``done`` completes when the connection has closed."""
         if self._transport is not None and not self._closed:
             self.flush()
             self._closed = True
@@ -230,12 +232,12 @@ class Session(asyncio.Protocol):
                 self._hub.ended(self)
 
     def abort(self) -> None:
-        """Drop the connection at once, also one that :meth:`finish` or an answer keeps open."""
+        """Drop the connection at once, even if :meth:`finish` or a refusal is still sending data."""
         self.close("this node stops")
         if self._transport is not None:
             self._transport.abort()
 
-    # Inside
+    # Internals
 
     async def _secure(self, raw: asyncio.Transport, context: ssl.SSLContext) -> None:
         server = self._dial is None
@@ -257,7 +259,7 @@ class Session(asyncio.Protocol):
         except OSError as error:  # ssl.SSLError is one
             self._tls_task = None
             self.close(f"TLS: {error}")
-            # asyncio does not tell a protocol about a connection whose TLS handshake failed.
+            # asyncio does not call connection_lost() after a failed TLS handshake.
             raw.abort()
             self._release()
         else:
@@ -294,7 +296,7 @@ class Session(asyncio.Protocol):
         except (FrameError, PeerFault) as error:
             self.close(str(error), level=logging.WARNING)
         except Exception as error:
-            # A message nobody foresaw must cost its sender the session, never this node its loop.
+            # An unforeseen message must end only the sender's session, never this node's loop.
             self.close(f"its message could not be handled: {error!r}", level=logging.ERROR, error=error)
         if self.peer is not None:
             self._hub.settle()
@@ -323,16 +325,16 @@ class Session(asyncio.Protocol):
 
     @property
     def same_cluster(self) -> bool:
-        """Whether the peer is of this node's group, as far as both knew when the session began."""
+        """Whether the peer belongs to this node's cluster, as far as both knew when the session began."""
         return self._handshake is not None and self._handshake.same_cluster
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """Harmless differences between the two nodes, for the hub to tell once."""
+        """The harmless differences between the two nodes, which the hub logs once."""
         return () if self._handshake is None else self._handshake.warnings
 
     def _claim(self, handshake: Handshake) -> str:
-        """Return who a stranger says it is, for the log. A peer that this node dialled is known."""
+        """Return a log prefix with the address that an accepted connection claims, or "" if this node dialled."""
         return "" if self._dial or handshake.claimed is None else f"as {handshake.claimed!r:.80}: "
 
     def _too_slow(self) -> None:
@@ -341,15 +343,15 @@ class Session(asyncio.Protocol):
 
     def _report(self, reason: str, level: int | None, error: BaseException | None) -> None:
         if self.peer is not None:
-            told = {"raft_event": "session_ended", "raft_member": self.peer}
+            extra = {"raft_event": "session_ended", "raft_member": self.peer}
             logger.log(
-                level or logging.INFO, "The session with %s ended: %s", self.peer, reason, exc_info=error, extra=told
+                level or logging.INFO, "The session with %s ended: %s", self.peer, reason, exc_info=error, extra=extra
             )
         elif self._dial is not None:
             self.failure = reason
         else:
-            told = {"raft_event": "connection_refused"}
-            logger.log(level or logging.WARNING, "Refused a connection from %s: %s", self.remote, reason, extra=told)
+            extra = {"raft_event": "connection_refused"}
+            logger.log(level or logging.WARNING, "Refused a connection from %s: %s", self.remote, reason, extra=extra)
 
     def _release(self) -> None:
         if self._released:

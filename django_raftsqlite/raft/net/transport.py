@@ -1,4 +1,4 @@
-"""The sessions of one member with its peers: who dials whom, who is connected, and what reaches them."""
+"""A member's sessions with the peers: listening, dialling, and sending and receiving messages."""
 
 from __future__ import annotations
 
@@ -23,64 +23,66 @@ from .handshake import Identity, dials
 from .session import Session, handshake_timeout, logger
 
 WRITE_LIMIT = 64 * 1024 * 1024
-"""Bytes that may wait for one peer before its session is ended."""
+"""The most bytes that may be queued for one peer before the session is closed."""
 
 MAX_STRANGERS = 32
-"""Connections that have not proven themselves, at any time."""
+"""The most unauthenticated connections that may be open at once."""
 
 _FIRST_DELAY, _LONGEST_DELAY = 0.05, 1.0
 _DIAL_BACK_SECONDS = 1.0
-"""Seconds without a session after which the other side dials too, since the peer may not know it any more.
+"""The time without a session after which the accepting side dials too, in case the peer has forgotten this node.
 
-Together with ``_LONGEST_DELAY`` this must be less than the time that a founder with a new disk listens.
+This time plus ``_LONGEST_DELAY`` must be less than the time for which a founder with a new disk listens.
 """
 _OVERDUE_SECONDS = 10.0
-"""Seconds after which a peer that should dial is no longer expected to. Until then, failing to reach it is normal."""
+"""The time after which a peer that should dial is overdue. Earlier failures to reach the peer are not reported."""
 _FIRST_SHARE = 0.2
-"""The share of the handshake timeout after which a dialler first gives up, since a new attempt cures lost packets."""
+"""The share of the handshake timeout that a first dial may take. A quick new attempt recovers from lost packets."""
 _GRACE_SECONDS = 0.3
 _BACKLOG = 100
 
 
 class Receiver(Protocol):
-    """What a transport reports to: :class:`~..driver.RaftDriver`. Called on the loop's thread, never from ``send``.
+    """The callbacks of a transport, which :class:`~..driver.RaftDriver` implements.
 
-    Two sessions of a peer never interleave: nothing of an old one comes after the next was announced (audit T1).
+    The callbacks run on the loop thread, and never from within ``send``. Two sessions of a peer never interleave: no
+    event of an old session follows the announcement of the next session (audit T1).
     """
 
     def on_connected(self, peer: str, member_id: bytes, same_group: bool) -> None:
-        """A session began."""
+        """Handle the start of a session with ``peer``."""
 
     def on_message(self, peer: str, message: dict[str, Any]) -> None:
-        """The session's next message, in the order sent."""
+        """Handle the session's next message. Messages arrive in the order sent."""
 
     def on_disconnected(self, peer: str) -> None:
-        """The session ended."""
+        """Handle the end of the session with ``peer``."""
 
     def on_refused(self, peer: str, why: str | None) -> None:
-        """Why there can be no session with a peer; None withdraws the reason."""
+        """Record why no session with ``peer`` is possible. None withdraws the reason."""
 
     def on_not_member(self, peer: str, index: int) -> None:
-        """A peer refused a session, because the committed configuration at ``index`` lacks this node."""
+        """Handle a peer's refusal of a session because the committed configuration at ``index`` lacks this node."""
 
     def settle(self) -> None:
-        """Follows each batch of messages."""
+        """Finish the work for the messages that one read of a socket has delivered."""
 
 
 class Transport:
-    """At most one session per peer; of two members the one with the greater address dials.
+    """Keeps at most one session with each peer. Of two members, the one with the greater address dials.
 
-    The other member calls once when it starts. That call is refused, and ends the dialler's pause.
+    The other member dials once at startup. That connection is refused, but ends the dialler's pause between attempts.
 
-    The peers may change: :meth:`follow`. A node that knows no member yet dials all that it was told of.
+    :meth:`follow` changes the set of peers. A node that has no cluster yet dials all contact addresses.
 
-    Messages are delivered at most once and are lost with the session.
+    Messages are delivered at most once, and are lost when the session ends. The class implements
+    :class:`~.session.Hub`.
     """
 
     def __init__(
         self, config: RaftConfig, identity: Identity, receiver: Receiver, *, write_limit: int = WRITE_LIMIT
     ) -> None:
-        """Raises OSError (ssl.SSLError is one) when a certificate, key or authority cannot be used."""
+        """Load the TLS files. Raise OSError (or ssl.SSLError) if a certificate, key or authority cannot be used."""
         self._receiver = receiver
         self.identity = identity
         self.encoder = FrameEncoder()
@@ -98,7 +100,7 @@ class Transport:
         self._closing = False
         self._listening = False
         self._logged: set[tuple[str, str]] = set()
-        self._unfit: dict[str, tuple[str, float]] = {}  # members that were refused: why, and when they last tried
+        self._unfit: dict[str, tuple[str, float]] = {}  # refused members: the reason, and the last attempt's time
         self._interval = max(0.1, config.election_timeout)
         self._handshake_timeout = handshake_timeout(config.election_timeout)
         self._dial_timeouts: dict[str, float] = {}  # of the members whose last handshake timed out
@@ -120,16 +122,16 @@ class Transport:
         return frozenset(self._open)
 
     def require_protocol(self, protocol: int) -> None:
-        """Let nobody in, or stay, who does not speak this version of the protocol."""
+        """Refuse, and disconnect, every peer that does not support this protocol version."""
         self.identity = replace(self.identity, protocols=(protocol, self.identity.protocols[1]))
         for session in list(self._all):
             if session.peer is None:
-                session.close("the cluster speaks another protocol by now")  # it has said what it speaks before
+                session.close("the cluster speaks another protocol by now")  # the hello named the old versions
             elif session.newest < protocol:
                 session.close(f"it speaks protocol {session.newest} at most", level=logging.WARNING)
 
     async def start(self) -> None:
-        """Listen and begin to dial. Raises OSError that names the address when the port cannot be had."""
+        """Listen and begin to dial. Raise an OSError that names the address if the port cannot be bound."""
         loop = asyncio.get_running_loop()
         for sock in await _listen(self._config.address):
             self._servers.append(await loop.create_server(lambda: Session(self, self._handshake_timeout), sock=sock))
@@ -138,7 +140,7 @@ class Transport:
         self._keep_later()
 
     def follow(self, identity: Identity) -> None:
-        """Be this from now on, and have sessions with its ``others``. Sessions that are there stay."""
+        """Use ``identity`` for new handshakes, and dial the peers in ``identity.others``. Open sessions are kept."""
         self.identity = identity
         if not self._listening or self._closing:
             return
@@ -151,12 +153,12 @@ class Transport:
             self._dialers[peer] = task
 
     def renew(self) -> None:
-        """Begin all sessions and handshakes again, since they announced this node as one without a group."""
+        """Restart all sessions and handshakes, which announced this node as having no cluster."""
         for session in list(self._all):
             session.close("this node is a member now")
 
     async def close(self) -> None:
-        """Stop listening and dialling, let the sessions send what is written, close every socket."""
+        """Stop listening and dialling, let the sessions send any buffered data, and close every socket."""
         self._closing = True
         for server in self._servers:
             server.close()
@@ -179,15 +181,16 @@ class Transport:
             deadline_clock.cancel()
 
     def send(self, peer: str, message: dict[str, Any]) -> bool:
-        """Send to a peer; False when it has no session, or had one and does not read.
+        """Send a message to a peer. Return False if the peer has no session or has stopped reading.
 
-        True promises nothing: the session may end before the peer has read it.
+        A message too large for a frame also returns False. True does not guarantee delivery: the session may end
+        before the peer has read the message.
         """
         session = self._open.get(peer)
         if session is None:
             return False
         if session.backlog > self._write_limit:
-            # Later: the caller is in the midst of its work, and must not hear of a disconnection now.
+            # Close the session later, because the caller cannot handle a disconnection in the middle of sending.
             asyncio.get_running_loop().call_soon(self._stalled, session)
             return False
         try:
@@ -199,35 +202,37 @@ class Transport:
         return True
 
     def receiving(self, peer: str) -> float:
-        """Return the seconds since bytes of a peer arrived that did not complete a message; infinite if none did."""
+        """Return the seconds since bytes of an incomplete message last came from a peer, or infinity if none did."""
         session = self._open.get(peer)
         return inf if session is None else asyncio.get_running_loop().time() - session.heard_part
 
     def cork(self) -> None:
-        """Until :meth:`uncork`, what is sent to a peer collects, to leave in one write.
+        """Buffer outgoing messages until :meth:`uncork`, so that each peer's messages leave in one write.
 
-        Each write gives the interpreter lock away, and what comes in one piece is handled in one go.
+        Each write releases the interpreter lock, and the peer handles messages that arrive together in one pass.
         """
         self.corked = True
 
     def flush(self) -> None:
-        """Let go what has collected."""
+        """Write the buffered messages."""
         if self._collected:
             self._collected = False
             for session in self._open.values():
                 session.flush()
 
     def uncork(self) -> None:
-        """Let go what has collected, and what is sent from now on at once."""
+        """Write the buffered messages, and send later messages immediately."""
         if self.corked:
             self.corked = False
             self.flush()
 
-    # What sessions call (session.Hub)
+    # Methods that sessions call (session.Hub)
 
     def admit(self, session: Session) -> str | None:
-        """Bound what strangers can take up: the one that has been silent for longest makes room for the next,
-        so that a flood of them keeps no member out."""
+        """Register a new connection, and return the reason to refuse the connection, or None.
+
+        At MAX_STRANGERS unauthenticated connections the oldest is closed, so that a flood cannot lock members out.
+        """
         strangers = [other for other in self._all if other.peer is None]
         self._all[session] = None
         if len(strangers) >= MAX_STRANGERS:
@@ -235,7 +240,7 @@ class Transport:
         return "this node stops" if self._closing else None
 
     def opened(self, session: Session) -> None:
-        """Announce a peer's new session, after ending its old one (audit T1)."""
+        """Announce a peer's new session, after closing the peer's old session (audit T1)."""
         peer = session.peer
         assert peer is not None
         old = self._open.get(peer)
@@ -243,8 +248,8 @@ class Transport:
             old.close("a new session of the same member took its place")
         self._open[peer] = session
         self._unfit.pop(peer, None)
-        told = {"raft_event": "session_began", "raft_node": self._config.address, "raft_member": peer}
-        logger.info("A session with %s began", peer, extra=told)
+        extra = {"raft_event": "session_began", "raft_node": self._config.address, "raft_member": peer}
+        logger.info("A session with %s began", peer, extra=extra)
         for text in session.warnings:
             if (peer, text) not in self._logged:
                 self._logged.add((peer, text))
@@ -252,7 +257,7 @@ class Transport:
         self._receiver.on_connected(peer, session.member, session.same_cluster)
 
     def unfit(self, peer: str, why: str) -> bool:
-        """Whether this member was not refused for that before, since it was last let in."""
+        """Record a peer's refusal, and return whether the reason is new since the peer's last session."""
         before, _ = self._unfit.get(peer, ("", 0.0))
         self._unfit[peer] = why, asyncio.get_running_loop().time()
         self._receiver.on_refused(peer, why)
@@ -271,13 +276,13 @@ class Transport:
             self._receiver.on_disconnected(peer)
 
     def deliver(self, session: Session, message: dict[str, Any]) -> None:
-        """Hand one message up."""
+        """Pass one message to the receiver, and buffer the replies until :meth:`settle`."""
         assert session.peer is not None
         self.cork()
         self._receiver.on_message(session.peer, message)
 
     def settle(self) -> None:
-        """A batch was handed up."""
+        """Let the receiver finish the delivered messages, and then write the buffered replies."""
         self._receiver.settle()
         self.uncork()
 
@@ -287,7 +292,7 @@ class Transport:
         if not self._all:
             self._idle.set()
 
-    # Inside
+    # Internals
 
     async def _dial(self, peer: str) -> None:
         loop = asyncio.get_running_loop()
@@ -302,7 +307,7 @@ class Transport:
                 missing = loop.time()
                 continue
             if peer in self._unfit:
-                missing = max(missing, self._unfit[peer][1])  # it knows this node, and dials
+                missing = max(missing, self._unfit[peer][1])  # the peer knows this node, and is dialling
             mine = dials(self._config.address, peer) or not self.identity.cluster
             began = loop.time()
             if not (mine or (began - missing > _DIAL_BACK_SECONDS and peer not in self._unfit)):
@@ -315,14 +320,17 @@ class Transport:
                 if loop.time() - began > 2 * _LONGEST_DELAY:
                     delay = _FIRST_DELAY
             elif report and failure != last:
-                # A peer that is down is tried every second; its operator reads about it once.
+                # A peer that is down is dialled every second, but each failure is logged only once.
                 logger.log(level, "No session with %s: %s", peer, failure)
                 last = failure
             await self._pause(peer, delay * random.uniform(0.5, 1.0))
             delay = min(2 * delay, _LONGEST_DELAY)
 
     async def _pause(self, peer: str, seconds: float) -> None:
-        """Wait before the next attempt. The peer's call leaves a short wait, since it is not authenticated."""
+        """Wait before dialling ``peer`` again. A call from the peer shortens the wait.
+
+        A short wait always remains, because that call is not authenticated.
+        """
         least, called = _FIRST_DELAY / 2, self._called[peer]
         await asyncio.sleep(least)
         with contextlib.suppress(TimeoutError):
@@ -331,9 +339,9 @@ class Transport:
         called.clear()
 
     async def _connect(self, peer: str, *, report: bool) -> tuple[int, str | None]:
-        """Dial once and wait for the session to end. Returns a log level, and why no session began (None: it did).
+        """Dial once and wait for the session to end. Return a log level, and why no session began (None if one did).
 
-        After a handshake that timed out, the next one gets twice the time, up to the handshake timeout.
+        After a handshake has timed out, the next attempt gets twice the time, up to the handshake timeout.
         """
         timeout = self._dial_timeouts.pop(peer, _FIRST_SHARE * self._handshake_timeout)
         session = Session(self, timeout, dial=peer)
@@ -348,7 +356,7 @@ class Transport:
             self._dial_timeouts[peer] = min(2 * timeout, self._handshake_timeout)
         if session.excluded_at:
             self._receiver.on_not_member(peer, session.excluded_at)
-        # The peer may have dialled meanwhile. Nothing would withdraw a refusal that is reported during its session.
+        # The peer may have dialled meanwhile. A refusal reported during that session would never be withdrawn.
         if session.refused and report and peer not in self._open:
             self._receiver.on_refused(peer, session.failure)
         return logging.WARNING, session.failure
@@ -356,7 +364,7 @@ class Transport:
     async def _open_connection(self, session: Session, peer: str, timeout: float) -> None:
         """Connect to the first IP address of a peer that answers in ``timeout``. Raises OSError or TimeoutError.
 
-        The name server has its own, longer timeout: a resolver waits five seconds before it asks the second server.
+        Name resolution has a separate, longer timeout: a resolver waits five seconds before trying the second server.
         """
         host, port = split_address(peer)
         async with asyncio.timeout(self._handshake_timeout):
@@ -375,7 +383,7 @@ class Transport:
         late = now - due > self._interval
         for session in list(self._open.values()):
             if late:
-                # This process stood still: what the peer sent meanwhile was not read yet.
+                # This process has stalled, so the data that the peer sent meanwhile has not been read yet.
                 session.heard = now
             if now - session.heard > self._silence:
                 session.close(f"nothing was heard for {self._silence:.1f} seconds", level=logging.WARNING)
@@ -413,7 +421,7 @@ async def _resolve(host: str, port: int) -> list[str]:
 
 
 async def _listen(address: str) -> list[socket.socket]:
-    """Bound sockets on every address that the host's name has on this machine."""
+    """Return listening sockets for every address of this machine to which the host name resolves."""
     host, port = split_address(address)
     sockets: list[socket.socket] = []
     absent: OSError | None = None
@@ -443,7 +451,7 @@ def _bound(family: int, where: tuple[str, int] | tuple[str, int, int, int] | tup
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         sock.bind(where)
-        # Two sockets may bind the same port; only listening tells that it is taken.
+        # Two sockets may bind the same port. Only listen() reveals that the port is taken.
         sock.listen(_BACKLOG)
     except OSError:
         sock.close()
