@@ -1,4 +1,4 @@
-"""How far members have come that catch up with their group, and how long they still need."""
+"""The progress of members that are catching up with the cluster, and an estimate of the remaining time."""
 
 from __future__ import annotations
 
@@ -11,18 +11,19 @@ from ..messages import Message
 from ..status_types import CatchingUpStatus
 
 FAR = 1000
-"""A member counts as catching up when it lacks at least this many log entries."""
+"""The number of log entries that a member must lack to count as catching up."""
 SAMPLE_INTERVAL_SECONDS = 1.0
 WINDOW = 30
 """The number of points over which the speed is measured."""
 MIN_OBSERVED_SECONDS = 3.0
-"""A member is observed for this many seconds before its remaining time is estimated."""
+"""The time for which a member is observed before the remaining time is estimated."""
 
 
 class Point(NamedTuple):
     """A member's progress at one moment.
 
-    ``left`` is what remains of the task ``what``, in bytes or entries. ``copy`` describes the copy that it receives.
+    ``what`` identifies the current task, and ``left`` is the remaining work in bytes or entries. ``copy`` describes
+    the copy of the database that the member is receiving.
     """
 
     at: float
@@ -33,21 +34,21 @@ class Point(NamedTuple):
 
 
 class CatchingUp:
-    """Samples the members' reports once a second. It is owned by the loop thread."""
+    """Samples the progress in the members' reports once a second. This object belongs to the loop thread."""
 
     def __init__(self) -> None:
         self._next = 0.0
         self._seen: dict[str, deque[Point]] = {}
 
-    def tick(self, told: Mapping[str, Message], commit_index: int) -> None:
-        """Take a sample if one is due. ``told`` has the reports of all reachable members, including this one."""
+    def tick(self, reports: Mapping[str, Message], commit_index: int) -> None:
+        """Take a sample if one is due. ``reports`` has the reports of all reachable members, including this one."""
         now = monotonic()
         if now < self._next:
             return
         self._next = now + SAMPLE_INTERVAL_SECONDS
         seen, self._seen = self._seen, {}
-        for address, each in told.items():
-            point = _point(now, each, commit_index)
+        for address, report in reports.items():
+            point = _point(now, report, commit_index)
             if point is not None:
                 points = seen.get(address)
                 if points is None or points[-1].what != point.what:
@@ -56,7 +57,7 @@ class CatchingUp:
                 self._seen[address] = points
 
     def of(self, address: str) -> CatchingUpStatus | None:
-        """Return the progress of a member, or None if it is not catching up."""
+        """Return the progress of a member, or None if the member is not catching up."""
         points = self._seen.get(address)
         if points is None:
             return None
@@ -70,8 +71,8 @@ class CatchingUp:
         }
 
 
-def _point(now: float, told: Message, commit_index: int) -> Point | None:
-    entries, copy = max(commit_index - int(told["applied"]), 0), told.get("receiving")
+def _point(now: float, report: Message, commit_index: int) -> Point | None:
+    entries, copy = max(commit_index - int(report["applied"]), 0), report.get("receiving")
     if copy is not None:
         return Point(now, (copy["index"], copy["phase"]), int(copy["size"]) - int(copy["bytes"]), entries, copy)
     return Point(now, "log", entries, entries, None) if entries >= FAR else None

@@ -1,7 +1,7 @@
-"""A node's clocks beside the machine's own.
+"""The clocks that a node keeps in addition to the machine's clocks.
 
 :class:`Clocks` compares the members' wall clocks, :class:`LogTime` is the time in log entries, and
-:class:`DeadlineClock` is the clock of deadlines, which stands still while a long statement is applied.
+:class:`DeadlineClock` is the clock for deadlines, which pauses while a long statement is applied.
 """
 
 from __future__ import annotations
@@ -15,29 +15,30 @@ from ...common.clock import monotonic
 from ..messages import Message
 
 LATEST_SHARE = 0.2
-"""Of the latest measurement in what is told."""
+"""The weight of the latest measurement in the moving averages of offsets and round trips."""
 EXPIRY_SECONDS = 10.0
-"""Seconds after which what a member said last is not answered any more."""
+"""The age at which a member's last timestamp is no longer echoed."""
 
 
 class Clocks:
-    """How far the clocks of the other members are off.
+    """The offsets of the other members' wall clocks from this node's clock.
 
-    Measured by what the members tell each other twice a second anyway, as NTP does (RFC 5905, section 8).
-    Each message carries its sender's clock, and the one that was received last from the other side, with how long
-    that has waited here. Nothing depends on it but what is shown and warned about. Owned by the loop thread.
+    The offsets are measured as in NTP (RFC 5905, section 8), with the reports that the members exchange twice a
+    second anyway. Each message carries the sender's clock, the last timestamp received from the other side, and the
+    time for which the sender has held that timestamp. The offsets are only displayed and used for warnings. This
+    object belongs to the loop thread.
 
-    ``offsets`` has by member how many seconds its clock is ahead of this node's. ``round_trips`` is only what that is
-    reckoned with: it has in it how busy both nodes are.
+    ``offsets`` maps each member to the seconds by which that member's clock is ahead. ``round_trips`` only serves to
+    compute the offsets, and includes the delays of both nodes' load.
     """
 
     def __init__(self) -> None:
-        self._heard: dict[str, tuple[float, float]] = {}  # what it said last, and when that came
+        self._heard: dict[str, tuple[float, float]] = {}  # each peer's last timestamp, and the time of arrival
         self.round_trips: dict[str, float] = {}
         self.offsets: dict[str, float] = {}
 
     def stamp(self, peer: str) -> Message:
-        """Return what a message to ``peer`` carries."""
+        """Return the timestamps to include in a message to ``peer``."""
         now = monotonic()
         stamp: Message = {"ping": now, "time": time.time()}
         heard = self._heard.get(peer)
@@ -46,7 +47,7 @@ class Clocks:
         return stamp
 
     def receive(self, peer: str, message: Message) -> None:
-        """A message of ``peer``; one without a stamp says nothing. Raises TypeError or ValueError for a bad stamp."""
+        """Update a peer's offset from a message's timestamps, if any. Raise TypeError or ValueError for bad ones."""
         now = monotonic()
         if "ping" not in message:
             return
@@ -62,13 +63,13 @@ class Clocks:
         self.offsets[peer] = offset * share + self.offsets.get(peer, 0.0) * (1.0 - share)
 
     def forget(self, peer: str) -> None:
-        """Its session has ended: what it said before says nothing about the next one."""
+        """Forget the measurements of a peer whose session has ended, which do not apply to the next session."""
         for known in (self._heard, self.round_trips, self.offsets):
             known.pop(peer, None)
 
 
 def uptime() -> int:
-    """Return the milliseconds of the machine's monotonic clock, which all of its processes share."""
+    """Return the milliseconds of the machine's monotonic clock, which all local processes share."""
     return int(monotonic() * 1000)
 
 
@@ -80,9 +81,9 @@ def is_log_time(value: object) -> TypeGuard[int]:
 class LogTime:
     """The time in log entries, by which keys, cache entries, unused origins and parts of transactions expire.
 
-    Milliseconds that continue from the newest entry's time, as fast as this machine's monotonic clock. Not the wall
-    clock: a leader whose clock is an hour ahead would make everybody look idle for an hour. ``applied`` returns the
-    time of the newest applied entry. Any thread may use it.
+    The log time is in milliseconds, and continues from the newest entry's time at the rate of this machine's
+    monotonic clock. The wall clock is not used, because a leader whose clock is an hour ahead would make every origin
+    seem idle for an hour. ``applied`` returns the time of the newest applied entry. Any thread may use this object.
     """
 
     def __init__(self, applied: Callable[[], int]) -> None:
@@ -91,7 +92,7 @@ class LogTime:
         self._ahead = applied() - uptime()
 
     def now(self) -> int:
-        """Never less than before, nor than the newest entry's."""
+        """Return the log time, which never decreases and is never before the newest applied entry's time."""
         return self.advance(self._applied())
 
     def advance(self, reached: int) -> int:
@@ -103,24 +104,24 @@ class LogTime:
 
 
 class DeadlineClock:
-    """A clock for deadlines, which stands still while the group is busy with one long statement.
+    """A clock for deadlines, which pauses while the cluster is busy with one long statement.
 
-    A waiting write would time out during a table rebuild, though nothing is wrong and its turn will come. By
-    this clock its deadline comes later by as long as that takes, at most ``limit`` seconds for each such statement.
+    Without the pause, a waiting write would time out during a table rebuild, although the cluster is healthy. This
+    clock postpones the write's deadline by the statement's duration, at most ``limit`` seconds per statement.
 
-    :meth:`tick` belongs to one thread, which calls it every few dozen milliseconds; :meth:`now` to any. From a tick
-    that was busy to the next one the clock stands, too: the thread that calls it may have stood still itself.
+    :meth:`tick` belongs to one thread, and is called every few dozen milliseconds. Any thread may call :meth:`now`.
+    After a busy tick the clock stays paused until the next tick, because the ticking thread may have stalled too.
     """
 
     def __init__(self, limit: float) -> None:
         self._limit = limit
         self._spell = 0.0
-        # The last tick, for how long the clock had stood by then, and for how long it may go on to. In one piece, for
-        # other threads.
+        # The time of the last tick, the total pause until then, and the longest further pause. One tuple lets other
+        # threads read the three values consistently.
         self._state = monotonic(), 0.0, 0.0
 
     def now(self) -> float:
-        """Seconds; comparable with each other only."""
+        """Return the time in seconds, which is comparable only with other values of this clock."""
         ticked, stood, left = self._state
         now = monotonic()
         return now - stood - min(now - ticked, left)
@@ -130,7 +131,7 @@ class DeadlineClock:
         return lambda: deadline - self.now()
 
     def tick(self, *, busy: bool) -> None:
-        """Time has passed since the last call; ``busy``: with a long statement."""
+        """Account for the time since the last tick. If ``busy`` with a long statement, that time is a pause."""
         ticked, stood, _ = self._state
         now = monotonic()
         granted = min(now - ticked, self._limit - self._spell) if busy else 0.0

@@ -1,6 +1,6 @@
-"""What a node counts and measures, for all of its processes, since the present host began.
+"""The counters and histograms of a node, covering all of the node's processes since the current host started.
 
-:class:`Figures` has the totals, :class:`Recent` the last minutes as points of a curve.
+:class:`Figures` has the totals, and :class:`Recent` has a time series of the last minutes.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ BYTES = (256.0, 1024.0, 4096.0, 16384.0, 65536.0, 262144.0, 1048576.0, 4194304.0
 ITEMS = (1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0)
 
 NOTES = ("rebases", "conflicts", "dropped", "cache_hits", "cache_misses")
-"""What the processes themselves count, and tell the one that hosts."""
+"""The counters that each process keeps and reports to the host process."""
 
 ENDS = ("done", "error", "conflict", "locked", "unavailable", "unknown")
-"""How a write ends; see :func:`end_of`."""
+"""The possible outcomes of a write; see :func:`end_of`."""
 
 POINT_INTERVAL_SECONDS = 2.0
 """Seconds from one point of :class:`Recent` to the next."""
@@ -31,9 +31,9 @@ POINTS = 300
 
 
 class Histogram:
-    """How often a value was at most each of ``bounds``, and the sum of all values.
+    """Counts of values in buckets with the upper limits ``bounds``, and the sum of all values.
 
-    One writer, or a lock around it; any thread may read, and may miss the value that is just being added.
+    A histogram needs a single writer or a lock. Any thread may read, but may miss the value that is being added.
     """
 
     __slots__ = ("bounds", "counts", "sum")
@@ -49,7 +49,7 @@ class Histogram:
         self.sum += value
 
     def to_builtins(self) -> HistogramFigures:
-        """Return the histogram as plain types."""
+        """Return the histogram as built-in types."""
         return {"bounds": list(self.bounds), "counts": list(self.counts), "sum": self.sum}
 
 
@@ -71,10 +71,11 @@ def quantile(bounds: Sequence[float], counts: Sequence[int], share: float) -> fl
 class Figures:
     """The counters and histograms of a hosted node.
 
-    Each has one writer, so that neither the loop nor the apply thread ever waits for it: ``fsync``, ``elections`` and
-    ``leader_changes`` belong to the loop thread, ``apply``, ``batch``, ``batch_bytes`` and ``aborted_writes`` to
-    whichever applies, and ``lease_held`` to the queue for the lease, under its lock. What callers' threads count
-    (:meth:`ended`, :meth:`waited`, :meth:`note`) has a lock that only they take.
+    Each figure has one writer, so that neither the loop thread nor the apply thread ever waits for a figure.
+    ``fsync``, ``elections`` and ``leader_changes`` belong to the loop thread. ``apply``, ``batch``, ``batch_bytes``
+    and ``aborted_writes`` belong to the thread that applies entries. ``lease_held`` belongs to the lease queue, under
+    the queue's lock. The methods for callers' threads (:meth:`ended`, :meth:`waited`, :meth:`note`) share a lock that
+    no other thread takes.
     """
 
     def __init__(self) -> None:
@@ -94,21 +95,21 @@ class Figures:
         self._mutex = threading.Lock()
 
     def applied(self, seconds: float, transactions: int, size: int) -> None:
-        """Record how long an entry took to apply, its number of transactions, and its size in bytes."""
+        """Record the time that an entry took to apply, the number of transactions, and the size in bytes."""
         self.apply.observe(seconds)
         if transactions:
             self.batch.observe(transactions)
         self.batch_bytes.observe(size)
 
     def ended(self, how: str, seconds: float) -> None:
-        """Record how a write of this node ended, ``seconds`` after the host received it."""
+        """Record the outcome of a write of this node, which ended ``seconds`` after reaching the host."""
         with self._mutex:
             self._writes[how] += 1
             if how == "done":
                 self.commit.observe(seconds)
 
     def waited(self, seconds: float) -> None:
-        """Record how long a transaction waited for the write lease, whether it got it or gave up."""
+        """Record how long a transaction waited for the write lease, whether or not the lease was granted."""
         with self._mutex:
             self.lease_wait.observe(seconds)
 
@@ -118,14 +119,12 @@ class Figures:
             self.read_barrier.observe(seconds)
 
     def note(self, counts: Mapping[str, int]) -> None:
-        """Add what a process of this node has counted since its last report; keys that are not among NOTES are
-        ignored.
-        """
+        """Add the counts that a process of this node has reported. Keys that are not in NOTES are ignored."""
         with self._mutex:
             self._notes.update({name: int(counts[name]) for name in NOTES if name in counts})
 
     def to_builtins(self) -> Totals:
-        """Return all counters and histograms as plain types."""
+        """Return all counters and histograms as built-in types."""
         histograms = {
             "fsync": self.fsync,
             "apply": self.apply,
@@ -149,7 +148,7 @@ class Figures:
 
 
 def end_of(result: Outcome | BaseException) -> str | None:
-    """Return which of ENDS a write had; None if it continues elsewhere, or never began."""
+    """Return a write's outcome as one of ENDS, or None if the write continues elsewhere or never began."""
     if isinstance(result, Outcome):
         match result.status:
             case Status.DONE:
@@ -179,27 +178,27 @@ class Recent:
 
     def __init__(self, commit: Histogram) -> None:
         self._commit = commit
-        # Each point with the time of its end. The tuple is replaced as a whole, so any thread may read it.
+        # Each point is paired with an end time. The tuple is replaced as a whole, so any thread may read the points.
         self._points: tuple[tuple[float, RecentPoint], ...] = ()
         self._began = monotonic()
         self._seen: tuple[int, list[int]] | None = None
 
     def tick(self, version: int) -> None:
-        """Add a point if one is due. The database's ``version`` grows by one with each commit of the group."""
+        """Add a point if one is due. The database's ``version`` grows by one with each commit in the cluster."""
         now, seen = monotonic(), self._seen
         passed = now - self._began
         if seen is not None and passed < POINT_INTERVAL_SECONDS:
             return
         counts = list(self._commit.counts)
         self._began, self._seen = now, (version, counts)
-        if seen is None:  # what was before it began is not part of a point
+        if seen is None:  # the first tick only sets the baseline
             return
         before, counted = seen
         fresh = [new - old for new, old in zip(counts, counted, strict=True)]
         point: RecentPoint = {
             "ago": 0.0,
             "seconds": round(passed, 3),
-            # A restored database may have another number.
+            # A restored database may have a lower version.
             "writes": max(version - before, 0),
             "commits": sum(fresh),
             "p50": quantile(self._commit.bounds, fresh, 0.5),

@@ -1,6 +1,6 @@
-"""What a hosted node measures and reports: its figures, and events for the application.
+"""The measurements that a hosted node reports, and the events that the node emits for the application.
 
-This includes how much disk space its files use and have, and when the group's content was last backed up.
+The measurements include the time of the cluster's last backup.
 """
 
 from __future__ import annotations
@@ -28,23 +28,23 @@ from .figures import Figures, Recent
 logger = logging.getLogger("django_raftsqlite.node")
 
 DISK_CHECK_INTERVAL_SECONDS = 5.0
-"""Seconds between two looks at the disk, since they happen on the loop's thread."""
+"""The least interval between two reads of the last backup's record, which happen on the loop thread."""
 
 LAST_BACKUP = "last-backup.json"
-"""The note that a backup leaves in the node's folder: its manifest, and its place."""
+"""The file in the node's folder in which a backup records its manifest and destination."""
 
 _CHANGES = {Role.VOTER: "promoted", Role.LEARNER: "learner", Role.NEWCOMER: "readmitted"}
 
 
 def read_last_backup(folder: Path) -> BackupStatus | None:
-    """Return the last backup that this node took, or None if its note is missing or unreadable."""
+    """Return the last backup that this node took, or None if the record is missing or unreadable."""
     try:
-        told = json.loads((folder / LAST_BACKUP).read_text())
+        record = json.loads((folder / LAST_BACKUP).read_text())
         return {
-            "time": datetime.fromisoformat(told["time"]).timestamp(),
-            "index": int(told["index"]),
-            "place": str(told["place"]),
-            "file": str(told["file"]),
+            "time": datetime.fromisoformat(record["time"]).timestamp(),
+            "index": int(record["index"]),
+            "place": str(record["place"]),
+            "file": str(record["file"]),
         }
     except (OSError, ValueError, KeyError, TypeError):
         return None
@@ -53,16 +53,17 @@ def read_last_backup(folder: Path) -> BackupStatus | None:
 def last_backed_up(folder: Path) -> str | None:
     """Return the hexadecimal id of the database that this node last backed up."""
     try:
-        named = json.loads((folder / LAST_BACKUP).read_text())["database"]
-        return named if isinstance(named, str) else None
+        database = json.loads((folder / LAST_BACKUP).read_text())["database"]
+        return database if isinstance(database, str) else None
     except (OSError, ValueError, KeyError, TypeError):
         return None
 
 
 class LastBackup:
-    """When the group's content was last backed up, as this node's note says; looks every LOOK_EVERY seconds at most.
+    """A cache of this node's record of the last backup, read at most every DISK_CHECK_INTERVAL_SECONDS.
 
-    The nodes tell each other, so that all know of the newest backup. That is for people, and nothing relies on it.
+    The nodes report their records to each other, so that every node can show the newest backup. The value is only
+    informational.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -71,7 +72,7 @@ class LastBackup:
         self._known: BackupStatus | None = None
 
     def __call__(self) -> BackupStatus | None:
-        """Return what this node's own note says; see :func:`read_last_backup`."""
+        """Return this node's last backup, as :func:`read_last_backup` does, but from the cache."""
         now = monotonic()
         if now >= self._next:
             self._next = now + DISK_CHECK_INTERVAL_SECONDS
@@ -80,15 +81,15 @@ class LastBackup:
 
 
 def newest(known: Iterable[BackupStatus | None]) -> BackupStatus | None:
-    """Return the newest backup of those that the members know."""
-    told = [each for each in known if isinstance(each, dict)]
-    return max(told, key=lambda each: float(each["time"]), default=None)
+    """Return the newest of the given backups, or None if there is none."""
+    backups = [each for each in known if isinstance(each, dict)]
+    return max(backups, key=lambda each: float(each["time"]), default=None)
 
 
 class Measures:
-    """The one place where a node's parts leave what they measure; nothing depends on it.
+    """The collected measurements of a node's parts. No decision of the node depends on the measurements.
 
-    Those parts write ``figures`` and ``clocks``. All methods except :meth:`to_builtins` belong to the loop thread.
+    The parts write to ``figures`` and ``clocks``. All methods except :meth:`to_builtins` belong to the loop thread.
     """
 
     def __init__(self, config: NodeConfig, events: Events) -> None:
@@ -97,7 +98,7 @@ class Measures:
         self._backup = LastBackup(config.folder)
         self._view: RaftView | None = None
         self._leader: str | None = None
-        self._led: tuple[str, int] | None = None  # the latest leader that was known, and its term
+        self._led: tuple[str, int] | None = None  # the latest known leader and term
         self._since = monotonic()
         self._ready_at: int | None = None
         self._ready = False
@@ -134,10 +135,10 @@ class Measures:
         self._events.emit(LeaderChanged(self._address, view.leader, former, view.term))
 
     def tick(self, ask: Callable[[Callable[[int | None], None]], object], *, version: int, applied: int) -> None:
-        """Update the recent points, and announce when the node has caught up.
+        """Update the time series, and announce when the node has caught up.
 
-        ``ask`` is a read barrier, which gives the log index that must be applied before the node is ready.
-        ``version`` and ``applied`` are the newest version and log index that are applied here.
+        ``ask`` starts a read barrier, which gives the log index that must be applied before the node is ready.
+        ``version`` and ``applied`` are the newest version and log index that this node has applied.
         """
         self.recent.tick(version)
         if self._ready or self._view is None or self._view.leader is None:
@@ -181,32 +182,32 @@ class Measures:
         self._ready_at = index
 
     def progress(self) -> Message:
-        """Return this part of the report to the others."""
+        """Return the last backup and the software versions, for this node's report to the other members."""
         return {
             "backup": self._backup(),
             "package": __version__,
             "sqlite": apsw.sqlite_lib_version(),
         }
 
-    def status(self, told: Iterable[Message]) -> NodeMeasures:
-        """Return this part of the node's status; ``told`` is what the others reported."""
+    def status(self, reports: Iterable[Message]) -> NodeMeasures:
+        """Return the measurements for the node's status. ``reports`` are the other members' reports."""
         seconds = round(monotonic() - self._since, 3)
         return {
             "ready": self._ready,
-            "last_backup": newest([self._backup(), *(each.get("backup") for each in told)]),
+            "last_backup": newest([self._backup(), *(each.get("backup") for each in reports)]),
             "leader_since": None if self._leader is None else seconds,
             "package": __version__,
             "sqlite": apsw.sqlite_lib_version(),
         }
 
-    def of_member(self, address: str, told: Message) -> MemberMeasures:
-        """Return this part of a member's status, from its own report."""
+    def of_member(self, address: str, report: Message) -> MemberMeasures:
+        """Return the measurements for a member's status, taken from that member's ``report``."""
         return {
             "clock_offset": self.clocks.offsets.get(address),
-            "space": told.get("space") or {},
-            "log_bytes": told.get("log_bytes"),
-            "package": told.get("package"),
-            "sqlite": told.get("sqlite"),
+            "space": report.get("space") or {},
+            "log_bytes": report.get("log_bytes"),
+            "package": report.get("package"),
+            "sqlite": report.get("sqlite"),
         }
 
     def to_builtins(self) -> dict[str, Any]:

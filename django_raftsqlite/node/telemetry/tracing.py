@@ -1,6 +1,6 @@
-"""Spans of OpenTelemetry around what a process waits for, where its API package is installed; otherwise nothing.
+"""OpenTelemetry spans around a process's waits. Without the OpenTelemetry API package, no spans are created.
 
-They never carry a statement's text, its parameters, or an error's message: those belong to the application.
+A span never carries a statement's text, parameters or error message, which belong to the application.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ try:
 except ImportError:
     _tracer = None
 else:
-    # Of whatever provider the application sets, also later on.
+    # The tracer uses the provider that the application sets, even if that happens later.
     _tracer = trace.get_tracer("django_raftsqlite", __version__)
 
 COMMIT = "raftsqlite.commit"
@@ -28,26 +28,30 @@ _nothing = nullcontext()
 
 
 def span(name: str, config: NodeConfig, **attributes: bool | int | str) -> AbstractContextManager[Any]:
-    """A span of the calling thread, with the node's attributes and ``raftsqlite.<attribute>``."""
+    """Return a context manager for a span, with the node's attributes and ``attributes`` as ``raftsqlite.<name>``."""
     return _nothing if _tracer is None or not _provided() else _span(name, config, attributes)
 
 
 def _provided() -> bool:
-    # Otherwise a span that nobody sees takes 15 us.
+    # Without this check, a span would take 15 us even when no provider records the span.
     return not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
 
 
 @contextmanager
 def _span(name: str, config: NodeConfig, attributes: dict[str, bool | int | str]) -> Iterator[None]:
     assert _tracer is not None
-    told: dict[str, bool | int | str] = {
+    span_attributes: dict[str, bool | int | str] = {
         "db.system.name": "sqlite",
         "db.namespace": config.name.name,
         "raftsqlite.node": config.address,
     }
-    told |= {f"raftsqlite.{key}": value for key, value in attributes.items()}
+    span_attributes |= {f"raftsqlite.{key}": value for key, value in attributes.items()}
     with _tracer.start_as_current_span(
-        name, kind=trace.SpanKind.CLIENT, attributes=told, record_exception=False, set_status_on_exception=False
+        name,
+        kind=trace.SpanKind.CLIENT,
+        attributes=span_attributes,
+        record_exception=False,
+        set_status_on_exception=False,
     ) as current:
         try:
             yield
