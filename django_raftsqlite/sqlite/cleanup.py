@@ -1,4 +1,4 @@
-"""Recognizes the transactions that must still work on a full disk, because they free space or finish work."""
+"""Recognition of the transactions that must still work on a full disk, in order to free space or finish work."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ _BOOKKEEPING = re.compile(
     """,
     re.VERBOSE,
 )
-"""Statements of this package's services that change one existing row, and that no user can do without."""
+"""The statements with which this package's services change one existing row, and which a full disk must allow."""
 
 
 class Cleanup(Enum):
-    """How much of a transaction is cleanup."""
+    """The extent to which a transaction is cleanup."""
 
     NONE = auto()
     PARTLY = auto()
@@ -30,7 +30,10 @@ class Cleanup(Enum):
 
 
 def cleanup_in(item: Item) -> Cleanup:
-    """Judge a whole transaction. A transaction in parts is too large to be cleanup. Raises MalformedEntry."""
+    """Return how much of a transaction is cleanup. A parted transaction is too large to count as cleanup.
+
+    Raises MalformedEntry.
+    """
     item, _ = without_seen(item)
     if item.kind is not ItemKind.TRANSACTION:
         return Cleanup.NONE

@@ -1,9 +1,9 @@
-"""Log entries: what is replicated, and how it is written down.
+"""The contents of log entries, and their encoding.
 
-An entry is what Raft orders: a *batch* of items, applied in one SQLite transaction with a savepoint
-each, or one *solo* transaction for what cannot share a SQLite transaction (``foreign_keys=OFF``,
-``VACUUM``). Everything is msgpack, never pickle. A transaction is encoded once, by its author; the leader
-puts the bytes into an entry without looking inside.
+An entry is the unit that Raft orders. An entry holds either several items, which are applied in one SQLite
+transaction with a savepoint each, or one *solo* transaction, which cannot share a SQLite transaction
+(``foreign_keys=OFF``, ``VACUUM``). The encoding is always msgpack, never pickle. The author of a transaction encodes
+it once, and the leader puts the bytes into an entry without decoding.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import msgpack
 from .errors import MalformedEntry, StatementError
 
 new_packer = partial(msgpack.Packer, unicode_errors="surrogatepass", buf_size=512)
-"""Makes an encoder for SQLite's values. Its buffer starts at a size that Python allocates quickly, and grows."""
+"""A factory of msgpack encoders for SQLite values. The buffer starts small, for quick allocation, and grows."""
 
 SQLiteValue = None | int | float | str | bytes
 Parameters = Sequence[SQLiteValue] | Mapping[str, SQLiteValue] | None
@@ -28,10 +28,10 @@ Row = tuple[SQLiteValue, ...]
 
 
 class Base(NamedTuple):
-    """The identity of a state, which a number alone is not (ABA).
+    """The identity of a database state. A version number alone would be ambiguous (the ABA problem).
 
-    ``lineage`` (16 bytes) changes at restore and recovery; ``version`` (int) counts committed
-    transactions; ``last`` (24 bytes) is the request id of the transaction that made this version.
+    ``lineage`` (16 bytes) changes at a restore or recovery. ``version`` counts committed transactions. ``last`` (24
+    bytes) is the request id of the transaction that produced this version.
     """
 
     lineage: bytes
@@ -40,13 +40,13 @@ class Base(NamedTuple):
 
 
 class RequestId(NamedTuple):
-    """Identifies a request: ``origin`` (16 random bytes, one per process) and its ``sequence`` (from 1)."""
+    """The id of a request: the ``origin`` (16 random bytes, one per process) and a ``sequence`` number from 1."""
 
     origin: bytes
     sequence: int
 
     def to_bytes(self) -> bytes:
-        """24 bytes: the origin, then the sequence big-endian."""
+        """Return the id as 24 bytes: the origin, then the big-endian sequence number."""
         return self.origin + self.sequence.to_bytes(8, "big")
 
 
@@ -59,12 +59,12 @@ class Counts(NamedTuple):
 
 
 class Statement(NamedTuple):
-    """One statement with all that makes its replay exact.
+    """One statement, with all the inputs needed to replay it exactly.
 
-    ``clock`` is wall-clock milliseconds since the Unix epoch, ``seed`` 63 random bits. ``expect`` is the
-    digest (8 bytes, :func:`result_digest`) of what the author saw, or None where the author saw nothing yet.
-    ``counts`` are those of the author's connection before it, where the statement asks for them; in the log since
-    :data:`COUNTS_SINCE`.
+    ``clock`` is the wall clock in milliseconds since the Unix epoch, and ``seed`` is 63 random bits. ``expect`` is
+    the digest (8 bytes, :func:`result_digest`) of the result that the author saw, or None if the author has seen no
+    result yet. ``counts`` holds the counters of the author's connection before the statement, if the statement reads
+    a counter. The log has carried ``counts`` since :data:`COUNTS_SINCE`.
     """
 
     sql: str
@@ -76,7 +76,7 @@ class Statement(NamedTuple):
 
 
 class Column(NamedTuple):
-    """A result column: its name and its declared type (None for an expression)."""
+    """The name and declared type of a result column. The type of an expression is None."""
 
     name: str
     decltype: str | None
@@ -84,9 +84,9 @@ class Column(NamedTuple):
 
 @dataclass(slots=True)
 class Result:
-    """The result of a statement: ``columns`` is None if it is of a kind that returns no rows.
+    """The result of a statement. ``columns`` is None for a kind of statement that returns no rows.
 
-    ``rowcount`` is -1 if PEP 249 has nothing to count; ``lastrowid`` is None unless a row was inserted.
+    ``rowcount`` is -1 if PEP 249 defines no count. ``lastrowid`` is None unless a row was inserted.
     """
 
     columns: tuple[Column, ...] | None = None
@@ -96,27 +96,28 @@ class Result:
 
 
 Answer = Result | StatementError
-"""What a statement gives its author where others are sent beside it."""
+"""The result or error of one statement, in a request that carries several independent writes."""
 
 
 class Status(enum.IntEnum):
-    """How a request ended. The same on every node."""
+    """The way in which a request ended, which is the same on every node."""
 
     DONE = 0
-    ERROR = 1  # a deterministic SQL error; nothing of the transaction is kept, but see OR FAIL
-    CONFLICT = 2  # its base is gone
-    REPLAY_DIFFERS = 3  # same base, other results: the author used something replay cannot repeat
-    REFUSED = 4  # its origin is not open, or the request is below the origin's low-water mark
-    INCOMPLETE = 5  # it came in parts, and they are not all there; surely not executed
-    FENCED = 6  # the lock under which it was to be written is not held any more; nothing of it is kept
-    ABORTED = 7  # no member could apply it, and the group decided not to; nothing of it is kept
+    ERROR = 1  # A deterministic SQL error. No changes are kept, except with OR FAIL.
+    CONFLICT = 2  # The transaction's base is no longer the current state.
+    REPLAY_DIFFERS = 3  # The base matches but the results differ: the author used a nondeterministic feature.
+    REFUSED = 4  # The origin is not open, or the request is below the origin's low-water mark.
+    INCOMPLETE = 5  # Some parts of the request are missing. The request was certainly not executed.
+    FENCED = 6  # The lock that guards the write is no longer held. No changes are kept.
+    ABORTED = 7  # No member could apply the request, so the cluster aborted it. No changes are kept.
 
 
 @dataclass(slots=True)
 class Outcome:
-    """How a request ended. ``code`` is SQLite's extended code for ERROR and ABORTED, otherwise 0.
+    """The status and result of a request. ``code`` is SQLite's extended code for ERROR and ABORTED, otherwise 0.
 
-    ``groups`` has the answers of a transaction with groups: of one that failed, up to the error.
+    For a transaction with statement groups, ``groups`` holds the answers of each group. The answers of a failed group
+    end with the error.
     """
 
     status: Status
@@ -127,20 +128,20 @@ class Outcome:
 
 
 class ChangeFormat(enum.IntEnum):
-    """How the changes of a transaction are told."""
+    """The format in which an author describes the changes of a transaction."""
 
     COUNTED = 0
-    """By the number of rows alone: there is too much for more."""
+    """No digest: only the number of rows is used, because the changes were too large to record."""
     RECORDED = 1
-    """In the order in which SQLite's session extension has them."""
+    """A digest of the changes in the order of SQLite's session extension."""
     BY_ROW = 2
-    """In an order of their own. That of SQLite's knows of what was undone, which the log does not."""
+    """A digest that is independent of SQLite's order, which is affected by undone changes that the log omits."""
 
 
 class SeenChanges(NamedTuple):
-    """The changes that a transaction's author saw: a digest of :data:`SEEN_BYTES` bytes, empty if ``way`` is COUNTED.
+    """A digest of the changes that the author of a transaction saw (see :class:`~.replay.digest.Recorder`).
 
-    See :class:`~.replay.digest.Recorder`.
+    ``digest`` has :data:`SEEN_BYTES` bytes, or is empty if ``way`` is COUNTED.
     """
 
     way: ChangeFormat
@@ -151,14 +152,14 @@ SEEN_BYTES = 16
 
 
 class Fence(NamedTuple):
-    """The lock under which something is written, and the token with which its author has it."""
+    """The name of a lock that guards a write, and the fencing token with which the author holds the lock."""
 
     name: str
     token: int
 
 
 class Statements(Protocol):
-    """Statements in order, however they are kept; may be gone through more than once."""
+    """An ordered collection of statements that can be iterated more than once."""
 
     def __iter__(self) -> Iterator[Statement]: ...
 
@@ -167,17 +168,18 @@ class Statements(Protocol):
 
 @dataclass(slots=True)
 class Transaction:
-    """The unit that is applied or not: one autocommit statement, or the net writes of ``atomic()``.
+    """The unit that is applied atomically: one autocommit statement, or the net writes of an ``atomic()`` block.
 
-    ``base`` is None for an autocommit statement; ``definitions`` may then be the number (:attr:`~.tables.State`) of
-    the schema for which its author found that it needs no trial. ``pragmas`` are connection-state pragmas that differ
-    from their default (``{"foreign_keys": 0}``). ``low_water`` is the lowest sequence of this origin whose
-    outcome its author may still ask for; everything below is forgotten. ``solo`` must not share an entry.
+    ``base`` is None for an autocommit statement. ``definitions`` may then be the number of the schema (see
+    :class:`~.tables.State`) under which the author found that the statement needs no trial. ``pragmas`` holds the
+    connection-state pragmas that differ from their defaults, such as ``{"foreign_keys": 0}``. ``low_water`` is the
+    lowest sequence number of this origin whose outcome the author may still request; older outcomes are discarded. A
+    ``solo`` transaction must not share an entry.
 
-    ``groups`` are the numbers of statements that belong together, where one request carries several writes in
-    autocommit: a group that fails leaves nothing, and the others stay. In the log since :data:`GROUPS_SINCE`.
+    ``groups`` holds the size of each statement group when one request carries several autocommit writes. A failed
+    group is rolled back, and the other groups are kept. The log has carried groups since :data:`GROUPS_SINCE`.
 
-    ``fences`` are the locks that must be held where it is applied, since :data:`LOCKS_SINCE`.
+    ``fences`` lists the locks that must be held when the transaction is applied (since :data:`LOCKS_SINCE`).
     """
 
     request: RequestId
@@ -216,8 +218,9 @@ class ItemKind(enum.IntEnum):
 _kind = cache(ItemKind)
 
 OLDEST, NEWEST = 1, 4
-"""The versions of the protocol that this program speaks. What came with a version is named below, in
-:mod:`django_raftsqlite.node.protocol` and in :data:`django_raftsqlite.raft.member.roundtrips.SINCE`."""
+"""The oldest and newest protocol versions that this release supports. The features of each version are listed below,
+in :mod:`django_raftsqlite.node.protocol` and in :data:`django_raftsqlite.raft.member.roundtrips.SINCE`.
+"""
 
 SINCE = {
     ItemKind.VERIFY: 2,
@@ -230,34 +233,34 @@ SINCE = {
     ItemKind.LOCK: 3,
     ItemKind.ABORT: 4,
 }
-"""Since which version of the protocol an item may be in the log; those that are not named, since the first."""
+"""The first protocol version that allows each kind of item in the log. Unlisted kinds are allowed in version 1."""
 
 BOUNDED_SINCE = 3
-"""Since which version of the protocol the digest has the rows of a transaction only up to some number."""
+"""The first protocol version in which the digest covers only a limited number of a transaction's rows."""
 
 COUNTS_SINCE = 3
-"""Since which version of the protocol a statement may say what the connection of its author had counted."""
+"""The first protocol version in which a statement may carry the counters of the author's connection."""
 
 TRIED_SINCE = 3
-"""Since which version of the protocol whatever may fail was tried by its author before it came into the log."""
+"""The first protocol version in which the author tries every write that may fail before the write enters the log."""
 
 CLOCK_SINCE = 2
-"""Since which version of the protocol an entry may tell its leader's clock."""
+"""The first protocol version in which an entry may carry the leader's wall clock."""
 
 DEFINITIONS_SINCE = 3
-"""Since which version of the protocol changes of the schema are counted, and transactions may name their number."""
+"""The first protocol version in which schema changes are counted, and a transaction may carry that count."""
 
 GROUPS_SINCE = 3
-"""Since which version of the protocol a transaction may have groups."""
+"""The first protocol version in which a transaction may have statement groups."""
 
 LOCKS_SINCE = 3
-"""Since which version of the protocol there are locks, and transactions may have fences."""
+"""The first protocol version that has locks, and transactions with fences."""
 
 REPEATED_SINCE = 4
-"""Since which version of the protocol apply may run a transaction again to measure its rows or compare its rowids."""
+"""The first protocol version in which apply may rerun a transaction to measure its rows or compare its rowids."""
 
 ORPHANS_SINCE = 4
-"""Since which version of the protocol a transaction that gives orphaned rows their parent is committed."""
+"""The first protocol version that commits a transaction which inserts the missing parent of orphaned rows."""
 
 
 class Item(NamedTuple):
@@ -284,12 +287,12 @@ class Item(NamedTuple):
 
 
 def with_seen(item: Item, seen: SeenChanges) -> Item:
-    """A transaction, whole or in parts, together with what its author saw it change."""
+    """Wrap a whole or parted transaction in a SEEN item, together with the changes that the author saw."""
     return Item(ItemKind.SEEN, bytes([item.kind, seen.way]) + seen.digest + item.payload)
 
 
 def without_seen(item: Item) -> tuple[Item, SeenChanges | None]:
-    """The inverse of :func:`with_seen`; other items as they are. Raises MalformedEntry."""
+    """Reverse :func:`with_seen`. Return any other kind of item unchanged, with None. Raises MalformedEntry."""
     if item.kind is not ItemKind.SEEN:
         return item, None
     try:
@@ -304,11 +307,11 @@ def without_seen(item: Item) -> tuple[Item, SeenChanges | None]:
 
 @dataclass(slots=True)
 class Entry:
-    """``time`` is the leader's log time in ms (never goes back).
+    """A log entry. ``time`` is the leader's log time in ms, which never decreases.
 
-    ``clock`` is its wall clock, in ms since the Unix epoch: it finds the state of a past moment, and tokens of locks
-    continue from it after a restore. 0 where it is not told: before the group uses :data:`CLOCK_SINCE`, and in an
-    entry that no leader wrote.
+    ``clock`` is the leader's wall clock in ms since the Unix epoch. The clock serves to find the state at a past
+    moment, and as the starting point of lock tokens after a restore. ``clock`` is 0 before the cluster uses
+    :data:`CLOCK_SINCE`, and in an entry that no leader wrote.
     """
 
     time: int
@@ -318,17 +321,17 @@ class Entry:
 
 
 def statement_to_builtins(statement: Statement) -> tuple[Any, ...]:
-    """Return a statement as plain types. Empty fields are left out: older versions do not know counts."""
+    """Return a statement as built-in types. Empty ``counts`` are omitted, because older versions lack that field."""
     return statement[:5] if statement.counts is None else statement
 
 
 def transaction_head(transaction: Transaction) -> tuple[Any, ...]:
-    """All of a transaction but its statements, as plain types; they follow it when it is encoded."""
-    told: tuple[Any, ...] = () if transaction.definitions is None else (transaction.definitions,)
+    """Return the fields that precede the statements in an encoded transaction, as built-in types."""
+    optional: tuple[Any, ...] = () if transaction.definitions is None else (transaction.definitions,)
     if transaction.groups or transaction.fences:
-        told = transaction.definitions, tuple(transaction.groups)  # older versions know of neither
+        optional = transaction.definitions, tuple(transaction.groups)  # older versions have neither field
     if transaction.fences:
-        told = *told, tuple(transaction.fences)
+        optional = *optional, tuple(transaction.fences)
     return (
         transaction.request.origin,
         transaction.request.sequence,
@@ -336,15 +339,15 @@ def transaction_head(transaction: Transaction) -> tuple[Any, ...]:
         transaction.base,
         dict(transaction.pragmas),
         transaction.solo,
-        *told,
+        *optional,
     )
 
 
 def make_transaction(head: Sequence[Any], statements: Statements) -> Transaction:
-    """The transaction with this :func:`transaction_head`; raises TypeError or ValueError."""
-    origin, sequence, low_water, base, pragmas, solo, *told = head
-    request, found = RequestId(origin, sequence), None if base is None else Base(*base)
-    transaction = Transaction(request, low_water, statements, found, pragmas, solo, *told)
+    """Build a transaction from a :func:`transaction_head` and statements. Raises TypeError or ValueError."""
+    origin, sequence, low_water, base, pragmas, solo, *optional = head
+    request, known_base = RequestId(origin, sequence), None if base is None else Base(*base)
+    transaction = Transaction(request, low_water, statements, known_base, pragmas, solo, *optional)
     if transaction.fences != ():
         transaction.fences = tuple(Fence(*fence) for fence in transaction.fences)
     if transaction.groups and (min(transaction.groups) < 1 or sum(transaction.groups) != len(statements)):
@@ -353,13 +356,13 @@ def make_transaction(head: Sequence[Any], statements: Statements) -> Transaction
 
 
 def make_statement(fields: Sequence[Any]) -> Statement:
-    """The inverse of :func:`statement_to_builtins`; raises TypeError."""
+    """Build a statement from the result of :func:`statement_to_builtins`. Raises TypeError."""
     statement = Statement(*fields)
     return statement if statement.counts is None else statement._replace(counts=Counts(*statement.counts))
 
 
 def decode_transaction(data: bytes) -> Transaction:
-    """The inverse of :func:`~.replay.parts.encode_pieces`, of all pieces together; raises MalformedEntry."""
+    """Decode a transaction from the joined pieces of :func:`~.replay.parts.encode_pieces`. Raises MalformedEntry."""
     try:
         *head, statements = unpack(data)
         return make_transaction(head, tuple(map(make_statement, statements)))
@@ -369,12 +372,12 @@ def decode_transaction(data: bytes) -> Transaction:
 
 def encode_entry(entry: Entry) -> bytes:
     """Encode an entry for the log."""
-    told = (entry.clock,) if entry.clock else ()  # versions that do not know of it take it for damage
-    return pack((entry.time, entry.solo, entry.items, *told))
+    optional = (entry.clock,) if entry.clock else ()  # older versions treat the extra field as damage
+    return pack((entry.time, entry.solo, entry.items, *optional))
 
 
 def decode_entry(data: bytes) -> Entry:
-    """The inverse of :func:`encode_entry`; raises MalformedEntry."""
+    """Decode the result of :func:`encode_entry`. Raises MalformedEntry."""
     try:
         time, solo, items, *clock = unpack(data)
         return Entry(time, tuple([Item(_kind(kind), payload) for kind, payload in items]), solo, *clock)
@@ -383,14 +386,14 @@ def decode_entry(data: bytes) -> Entry:
 
 
 def encode_result(result: Result | None) -> Any:
-    """A result as plain msgpack types."""
+    """Return a result as built-in types that msgpack can encode."""
     if result is None:
         return None
     return (result.columns, result.rows, result.rowcount, result.lastrowid)
 
 
 def decode_result(value: Any) -> Result | None:
-    """The inverse of :func:`encode_result`."""
+    """Rebuild a result from the value that :func:`encode_result` returned."""
     if value is None:
         return None
     columns, rows, rowcount, lastrowid = value
@@ -403,7 +406,7 @@ def decode_result(value: Any) -> Result | None:
 
 
 def encode_outcome(outcome: Outcome) -> bytes:
-    """An outcome for the outcome table and for the wire."""
+    """Encode an outcome for the outcome table and for the network."""
     groups = (
         () if outcome.groups is None else ([[_encode_answer(each) for each in group] for group in outcome.groups],)
     )
@@ -411,7 +414,7 @@ def encode_outcome(outcome: Outcome) -> bytes:
 
 
 def decode_outcome(data: bytes) -> Outcome:
-    """The inverse of :func:`encode_outcome`; raises MalformedEntry."""
+    """Decode the result of :func:`encode_outcome`. Raises MalformedEntry."""
     try:
         status, result, code, message, *groups = unpack(data)
         answers = [[_decode_answer(each) for each in group] for group in groups[0]] if groups else None
@@ -431,22 +434,22 @@ def _decode_answer(value: Any) -> Answer:
 
 
 def result_digest(code: int, result: Result | None) -> bytes:
-    """8 bytes that stand for what the author of a statement saw: its code, rows and rowcount.
+    """Return an 8-byte digest of a statement's error code, rows and rowcount.
 
-    Error texts are not part of it: they may differ between SQLite versions.
+    Error messages are left out, because the wording may differ between SQLite versions.
     """
     rows, rowcount = ([], -1) if result is None else (result.rows, result.rowcount)
     return hashlib.blake2b(pack((code, rows, rowcount)), digest_size=8).digest()
 
 
 def pack(value: Any) -> bytes:
-    """Encode plain types. Raises OverflowError for an integer beyond 64 bits and TypeError for a foreign type."""
+    """Encode built-in types. Raises OverflowError for an integer beyond 64 bits, and TypeError for other types."""
     packed: bytes = new_packer().pack(value)
     return packed
 
 
 def unpack(data: bytes) -> Any:
-    """The inverse of :func:`pack`; raises ValueError."""
+    """Decode the result of :func:`pack`. Raises ValueError."""
     try:
         return msgpack.unpackb(data, strict_map_key=False, unicode_errors="surrogatepass")
     except (msgpack.UnpackException, UnicodeDecodeError) as error:

@@ -1,4 +1,4 @@
-"""How SQLite's failures are told apart: the statement's own error, or a fault of this node."""
+"""The two kinds of SQLite failure: an error of the statement, and a fault of this node."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from .free_space import described
 
 
 class StatementError(Exception):
-    """An error of a statement that is reported to its author.
+    """An error of a statement, which is reported to the statement's author.
 
-    ``code`` (int) is SQLite's extended result code, or 0 if the error is not SQLite's (a parameter that does not
-    bind). ``kind`` then says which PEP 249 class the driver raises: ``"sqlite"``, ``"binding"``, ``"unicode"``,
-    ``"overflow"``, ``"function"`` or ``"unsupported"``.
+    ``code`` is SQLite's extended result code, or 0 if the error is not SQLite's, as when a parameter cannot be bound.
+    ``kind`` then selects the PEP 249 class that the driver raises. The kinds are ``"sqlite"``, ``"binding"``,
+    ``"unicode"``, ``"overflow"``, ``"function"`` and ``"unsupported"``.
     """
 
     def __init__(self, code: int, message: str, kind: str = "sqlite") -> None:
@@ -25,24 +25,24 @@ class StatementError(Exception):
 
     @property
     def applied_code(self) -> int:
-        """Its code where it is applied, which is never 0."""
+        """The error code to record when the statement is applied. SQLITE_RANGE stands in for 0."""
         return self.code or apsw.SQLITE_RANGE
 
     @property
     def keeps(self) -> bool:
-        """Return whether the changes that a failed statement had made by then may be kept within a transaction.
+        """Whether a transaction may keep the changes that the statement made before failing.
 
-        OR FAIL and RAISE(FAIL) keep the rows before the one that failed, and invalid text is found only when it is
-        returned. If the statement keeps nothing after all, it fails on every node alike, and changes nothing.
+        OR FAIL and RAISE(FAIL) keep the rows before the failing row, and invalid text is detected only when a row is
+        returned. A statement that keeps no changes after all is harmless: its replay fails alike on every node.
         """
         return self.kind == "unicode" or self.code & 0xFF == apsw.SQLITE_CONSTRAINT
 
 
 class NodeFault(Exception):
-    """This node cannot continue to apply: its disk, its memory or its file failed, not the statement.
+    """A failure of this node's disk, memory or database file, which stops the node from applying entries.
 
-    ``retry`` is true if the same entry may be tried again at once (BUSY, INTERRUPT). Only the codes on an allow-list
-    are results of a statement; all others are faults of the node.
+    ``retry`` is true if the same entry may be tried again at once (BUSY, INTERRUPT). Only the error codes on an
+    allow-list count as results of a statement. All other codes are faults of the node.
     """
 
     def __init__(self, message: str, *, retry: bool = False) -> None:
@@ -51,7 +51,7 @@ class NodeFault(Exception):
 
 
 class NotBatchable(Exception):
-    """An entry needs a SQLite transaction of its own. Nothing of it was done, and its group may be committed."""
+    """An entry needs its own SQLite transaction. The entry was not applied, and the open batch may be committed."""
 
 
 class MalformedEntry(NodeFault):
@@ -59,20 +59,18 @@ class MalformedEntry(NodeFault):
 
 
 class LostWrite(NodeFault):
-    """The disk may lack what was written to the database: an fsync has failed."""
+    """An fsync has failed, so the disk may lack data that was written to the database."""
 
 
 class Distrust(NodeFault):
-    """The database file does not hold what the log led to, or may not: nothing may be read from it or applied to
-    it.
-    """
+    """The database file may not match the log, so the node must neither read the file nor apply entries."""
 
 
 class ForeignWrite(Distrust):
-    """Something else wrote to the database file, or put another file in its place.
+    """Another program wrote to the database file, or replaced the file.
 
-    ``edited``: it committed something through SQLite, so that the file is whole. ``replaced``: it did not, and the
-    -wal does not belong to what is there now.
+    ``edited`` means that the program committed through SQLite, so the file is consistent. ``replaced`` means that the
+    program bypassed SQLite, so the WAL does not belong to the present file.
     """
 
     def __init__(self, message: str, *, edited: bool = False, replaced: bool = False) -> None:
@@ -82,21 +80,22 @@ class ForeignWrite(Distrust):
 
 
 class Damaged(Distrust):
-    """SQLite finds the database file damaged."""
+    """SQLite reports that the database file is corrupt."""
 
 
 MISSING_COLLATION = "no such collation sequence: "
 MISSING = ("no such function: ", MISSING_COLLATION, "no such module: ")
-"""How SQLite's message begins when a name is missing that registrars, not the log, must provide.
+"""The prefixes of SQLite's messages about a missing name that registrars, not the log, must provide.
 
-Further on, a message may quote anything: a search text, a JSON path.
+Only the prefix is reliable. The rest of a message may quote user input, such as a search text or a JSON path.
 """
 
 
 def convert_error(exc: BaseException) -> StatementError:
-    """Return what ``exc``, raised by running a statement through APSW, means for the statement's author.
+    """Convert an exception that APSW raised while running a statement into the error for the statement's author.
 
-    MemoryError and everything that is not an Exception (KeyboardInterrupt...) is raised again: it is not an answer.
+    MemoryError and exceptions outside the Exception hierarchy, such as KeyboardInterrupt, are not results of the
+    statement and are raised again.
     """
     if isinstance(exc, StatementError):
         return exc
@@ -108,7 +107,7 @@ def convert_error(exc: BaseException) -> StatementError:
 
 
 def _converted(exc: Exception) -> StatementError:
-    # First: a user function may raise what APSW itself raises for a parameter.
+    # Check for a user function first, because a function may raise the same exceptions as APSW's parameter binding.
     function = user_function(exc)
     if function is not None:
         message = f"user-defined function {function} raised {_described(exc)}"
@@ -125,7 +124,7 @@ def _converted(exc: Exception) -> StatementError:
 
 
 _OF_TEMPORARY_FILES = frozenset({apsw.SQLITE_FULL, apsw.SQLITE_IOERR_GETTEMPPATH})
-"""What a statement fails with that finds no room, or no folder, for its temporary files."""
+"""The error codes of a statement that finds no disk space, or no folder, for temporary files."""
 
 _KINDS: dict[str, tuple[type[Exception], ...]] = {
     "overflow": (OverflowError,),
@@ -135,16 +134,16 @@ _KINDS: dict[str, tuple[type[Exception], ...]] = {
 
 
 def user_function(exc: BaseException) -> str | None:
-    """The name of the SQL function or collation that raised ``exc``; None when none did.
+    """Return the name of the SQL function or collation that raised ``exc``, or None if the source is different.
 
-    APSW puts a frame of its own between the statement and the function (`user-defined-scalar-regexp`).
+    APSW inserts a traceback frame between the statement and the function, such as `user-defined-scalar-regexp`.
     """
     traceback = exc.__traceback__
     while traceback is not None:
         code = traceback.tb_frame.f_code
-        found = _FRAME.match(code.co_name) if code.co_filename.startswith("src/") else None
-        if found is not None:
-            return found.group(1) or "window function or collation"
+        match = _FRAME.match(code.co_name) if code.co_filename.startswith("src/") else None
+        if match is not None:
+            return match.group(1) or "window function or collation"
         traceback = traceback.tb_next
     return None
 

@@ -1,16 +1,18 @@
-"""SQLite across fork(2): what a child must not inherit (https://sqlite.org/howtocorrupt.html, section 2.6).
+"""Protection of SQLite across fork(2) (https://sqlite.org/howtocorrupt.html, section 2.6).
 
-Three things go wrong in a child of a process that has a database open:
+Three things go wrong in the child of a process that has a database open:
 
-- SQLite keeps a record of each open file (device and inode) of the process: which POSIX locks the process holds, and
-  the mapped -shm. A child has the records but none of the locks: it would read without a lock, and another process
-  could reset the WAL, or truncate the -shm, under it. So a child changes the inode in these records: SQLite no longer
-  finds them, and makes new ones. (Changing what fstat(2) tells SQLite would be a documented way, but a Python
-  function there waits for the interpreter lock, while threads that hold it wait for SQLite's.)
-- A mutex that another thread held at the fork is never released in the child. The one that is often held guards the
-  memory statistics, which are turned off; those of opening and closing are kept free by :data:`opening`. The rest are
-  held for nanoseconds, and :func:`check` finds them: an error instead of a child that hangs.
-- Collecting an inherited object closes it, even at the end of the interpreter: see :func:`keep_for_ever`.
+- SQLite keeps a record for each open file (by device and inode), with the POSIX locks of the process and the mapped
+  -shm. A child inherits the records but not the locks. The child would therefore read without a lock, while another
+  process could reset the WAL or truncate the -shm. So the child overwrites the inode in each record, and SQLite
+  creates new records. (Overriding fstat(2) would be the documented way, but can deadlock: a Python function there
+  waits for the interpreter lock, whose holder may be waiting for SQLite's mutex.)
+- A mutex that another thread held at the fork is never released in the child. The busiest mutex guards the memory
+  statistics, so this module turns the statistics off. :data:`opening` keeps the mutexes for opening and closing free
+  during a fork. The other mutexes are held for nanoseconds. :func:`check` detects a stuck mutex, so that the child
+  gets an error instead of hanging.
+- The garbage collector closes inherited connections, at the latest when the interpreter exits. See
+  :func:`keep_for_ever`.
 """
 
 from __future__ import annotations
@@ -26,13 +28,13 @@ from ..common.unhooked import UnhookedConnection
 from ..exceptions import OperationalError
 
 OPEN_TIMEOUT_SECONDS = 5.0
-"""Seconds that a fork waits for another thread to have opened or closed a connection."""
+"""The longest time that a fork waits for another thread to finish opening or closing a connection."""
 
 opening = threading.RLock()
-"""Held while a connection is opened or closed: no other thread forks meanwhile."""
+"""The lock that a thread holds while opening or closing a connection, so that no other thread forks meanwhile."""
 
 MUTEX_TIMEOUT_SECONDS = 5.0
-"""Seconds after which a mutex that is held for nanoseconds is taken for one that is never released."""
+"""The time after which a forked child concludes that a SQLite mutex will never be released."""
 
 _paths: set[str] = set()
 _process = os.getpid()
@@ -42,18 +44,18 @@ _thread = threading.local()
 
 
 def inherited() -> bool:
-    """Whether this is a child in which the fork's hooks have not run yet.
+    """Return whether this process is a forked child whose fork hooks have not run yet.
 
-    Before them, the interpreter destroys the thread-local objects of threads that do not exist in the child.
+    Before running the hooks, the interpreter destroys the thread-local objects of the parent's other threads.
     """
     return os.getpid() != _process
 
 
 def notice() -> None:
-    """Find a fork whose hooks never run: uWSGI forks without telling Python.
+    """Detect and handle a fork that skipped Python's fork hooks, as the forks of uWSGI do.
 
-    That does no harm if the parent had opened no database. Otherwise this process would use its parent's connections
-    and node as its own: raises OperationalError.
+    Such a fork is harmless if the parent had opened no database. Otherwise raise OperationalError, because this
+    process would use the parent's connections and node.
     """
     if not inherited():
         return
@@ -66,12 +68,13 @@ def notice() -> None:
 
 
 def check() -> None:
-    """To be called before SQLite is used: makes a forked child ready for it.
+    """Prepare a forked child for using SQLite. Call this function before SQLite is used.
 
-    A database in memory takes the mutexes that any statement of another thread may have had: those of the page
-    cache's statistics and of SQLite's random numbers. In a thread of its own, which is left alone if it does not
-    come back.
-    Raises OperationalError when a mutex was held at the fork, or SQLite's records cannot be put right.
+    A statement on an in-memory database takes the mutexes that another thread's statement may have held at the fork:
+    the mutexes of the page cache statistics and of the random number generator. The statement runs in a separate
+    thread, which is abandoned if it hangs.
+
+    Raises OperationalError if a mutex was held at the fork, or if SQLite's inherited records cannot be invalidated.
     """
     global _checked  # noqa: PLW0603 - once in each process
     done = threading.Event()
@@ -102,12 +105,12 @@ def check() -> None:
 
 
 def keep_for_ever(thing: object) -> None:
-    """Never collect the object, nor what it refers to; not even when the interpreter ends."""
+    """Keep an object and all its referents from being collected, even when the interpreter exits."""
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(thing))
 
 
 def _without_statistics() -> None:
-    """Turn SQLite's memory statistics off, while nobody can notice: it must be shut down for that."""
+    """Turn off SQLite's memory statistics, unless a connection is open: the change requires shutting SQLite down."""
     if not apsw.connections():
         apsw.shutdown()
         try:
@@ -117,21 +120,21 @@ def _without_statistics() -> None:
 
 
 def remember(path: Path) -> None:
-    """A database file is about to be opened: a child will find SQLite's record of it."""
+    """Record the path of a database that is about to be opened, so that a forked child can find SQLite's record."""
     _paths.add(str(path.absolute()))
 
 
 def _forget_records() -> None:
-    """Make SQLite find none of the records that the parent has left.
+    """Invalidate the file records that SQLite inherited from the parent process.
 
-    A handle of the default VFS shows where the record is. It has device and inode at its beginning; that is looked at
-    before anything is changed.
+    A file handle of the default VFS points to the record, which begins with the device and the inode. Both values are
+    verified before the record is changed.
     """
     for path in sorted(_paths):
         try:
             probe = UnhookedConnection(path, flags=apsw.SQLITE_OPEN_READONLY, vfs="unix")
         except apsw.CantOpenError:
-            continue  # it is gone, and so is what could be confused with it
+            continue  # the file is gone, so no connection can match the old record
         keep_for_ever(probe)
         file = ctypes.c_void_p()
         probe.file_control("main", apsw.SQLITE_FCNTL_FILE_POINTER, ctypes.addressof(file))
@@ -139,7 +142,7 @@ def _forget_records() -> None:
         status = Path(path).stat()
         if not record or (record[0].device, record[0].inode) != (status.st_dev & 0xFFFFFFFF, status.st_ino):
             raise OperationalError("SQLite keeps what it inherited elsewhere than expected")
-        record[0].inode = 0  # no file has this one
+        record[0].inode = 0  # no file has inode 0
 
 
 class _Record(ctypes.Structure):

@@ -1,9 +1,9 @@
-"""Where SQLite writes, and how much room is there.
+"""Free disk space, and the choice of a folder for SQLite's temporary files.
 
-What a statement changes is kept in a temporary file until the statement is complete, so that it can be undone;
-VACUUM, CREATE INDEX and large sorts use such files, too (https://sqlite.org/tempfiles.html). A member without room
-for them applies nothing, and members are mostly deployed alike. So where the system's folder is small, closed or
-missing, the one of the database takes its place.
+SQLite journals a statement's changes in a temporary file, so that the statement can be undone. VACUUM, CREATE INDEX
+and large sorts also use temporary files (https://sqlite.org/tempfiles.html). A member without disk space for such
+files cannot apply entries, and all members are usually deployed alike. So if the system's temporary folder is small,
+unwritable or missing, the database's folder is used instead.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from . import forking
 logger = logging.getLogger("django_raftsqlite.sqlite")
 
 LEAST = 64 * 1024 * 1024
-"""Bytes that temporary files are given in any case; and as many as the database has."""
+"""The minimum number of bytes that temporary files should have available. A larger database needs its own size."""
 
 NO_FOLDER = "SQLite has no writable directory for its temporary files: set SQLITE_TMPDIR to one"
 
@@ -32,7 +32,7 @@ _OF_MEMORY = (apsw.NoMemError, MemoryError)
 
 
 class Place(NamedTuple):
-    """A folder for temporary files, and how many bytes are free there."""
+    """A folder for temporary files, and the number of free bytes there."""
 
     folder: Path
     free: int
@@ -48,19 +48,21 @@ def disk_space(folder: Path) -> tuple[int, int]:
 
 
 def temporary_folder() -> Path | None:
-    """Where SQLite puts its temporary files, if it finds a folder (https://sqlite.org/tempfiles.html, section 5)."""
+    """Return the folder of SQLite's temporary files, or None (https://sqlite.org/tempfiles.html, section 5)."""
     with forking.opening, closing(UnhookedConnection(":memory:")) as connection:
         chosen = connection.pragma("temp_store_directory")
     named = (chosen, os.environ.get("SQLITE_TMPDIR"), os.environ.get("TMPDIR"))
-    for folder in (*named, "/var/tmp", "/usr/tmp", "/tmp", "."):  # noqa: S108 - they are SQLite's
+    for folder in (*named, "/var/tmp", "/usr/tmp", "/tmp", "."):  # noqa: S108 - SQLite's own search list
         if isinstance(folder, str) and Path(folder).is_dir() and os.access(folder, os.W_OK | os.X_OK):
             return Path(folder)
     return None
 
 
 def best_place(database: Path) -> Place:
-    """The folder that temporary files are to go to: SQLite's own choice, unless the database's has more room and that
-    is needed. Raises OSError."""
+    """Return the best folder for temporary files. Raises OSError.
+
+    SQLite's own choice is kept, unless that folder has too little free space and the database's folder has more.
+    """
     beside = Place(database.parent, shutil.disk_usage(database.parent).free)
     folder = temporary_folder()
     if folder is None:
@@ -70,12 +72,12 @@ def best_place(database: Path) -> Place:
 
 
 def needed(database: Path) -> int:
-    """How many bytes temporary files may need."""
+    """Return the number of bytes that temporary files may need."""
     return max(database.stat().st_size, LEAST)
 
 
 def temporary_space_warning(database: Path) -> str | None:
-    """Return a warning if temporary files may find too little space, wherever they go. Raises OSError."""
+    """Return a warning if even the best folder may have too little space for temporary files. Raises OSError."""
     place, wanted = best_place(database), needed(database)
     if place.free >= wanted:
         return None
@@ -86,8 +88,7 @@ def temporary_space_warning(database: Path) -> str | None:
 
 
 def use_best_temporary_folder(database: Path) -> bool:
-    """Have this process's SQLite put its temporary files where :func:`best_place` says; whether that is another
-    folder than before."""
+    """Direct this process's temporary SQLite files to :func:`best_place`. Return whether the folder changed."""
     try:
         place, before = best_place(database), temporary_folder()
         if place.folder == before:
@@ -107,7 +108,7 @@ def use_best_temporary_folder(database: Path) -> bool:
 
 
 def explain(error: BaseException, database: Path) -> str:
-    """The text of a fault, and what is amiss on this machine, as far as that can be seen."""
+    """Return the message of a fault, with the state of the disks or a note on memory if either may be the cause."""
     causes = (error, error.__cause__)
     if any(map(of_disks, causes)):
         return f"{error} ({_free(database.parent)} in {database.parent}; {described()})"
@@ -117,12 +118,12 @@ def explain(error: BaseException, database: Path) -> str:
 
 
 def of_disks(error: BaseException | None) -> bool:
-    """Whether room or rights on some disk may be what is missing."""
+    """Return whether a lack of disk space or of file permissions may have caused the error."""
     return isinstance(error, _OF_DISKS)
 
 
 def described() -> str:
-    """Where temporary files go, and how much is free there."""
+    """Return a description of the folder for temporary files and of the free space there."""
     folder = temporary_folder()
     return NO_FOLDER if folder is None else f"{_free(folder)} in {folder}, where SQLite's temporary files go"
 

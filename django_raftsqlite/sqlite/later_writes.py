@@ -1,7 +1,7 @@
-"""Counts what failing a committed request would do to the writes behind it in the log.
+"""An estimate of how aborting a committed request would affect the later writes in the log.
 
-A member that has applied the request may have served on for hours. The others hold its writes only in their logs,
-and cannot know which of them were acknowledged. So all numbers are upper bounds.
+A member that has applied the request may have kept serving for hours. The other members have that member's writes
+only in the log, and cannot know which writes were acknowledged. So all numbers are upper bounds.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ REMEMBERED = 10_000
 
 @dataclass(slots=True)
 class Tally:
-    """A number of writes, and the leader's clock at the first and the last one, in ms; 0 if it is unknown."""
+    """A count of writes, with the leader's clock (ms) at the first and last write. An unknown clock is 0."""
 
     count: int = 0
     first: int = 0
@@ -54,13 +54,15 @@ class Tally:
 
 
 class LaterWrites:
-    """The writes behind the request at ``position`` in the log entry ``entry``. ``state`` is that before the entry.
+    """The counts of the writes that follow one request in the log.
 
-    - ``lost`` were written against a state or a schema that will never exist, and would end as conflicts.
-    - ``renumbered`` are autocommit inserts that returned their rows, in a table whose ids the request changes.
-    - ``rerun`` are all other writes. They would run on other data than on a member that has applied the request.
+    The request is item ``position`` of the log entry ``entry``. ``state`` is the state before that entry.
 
-    Pass the entries from ``entry`` on to :meth:`add`, in order. ``index`` and ``term`` are those of the latest.
+    - ``lost`` counts writes based on a state or schema that will never exist, which would end as conflicts.
+    - ``renumbered`` counts autocommit inserts that returned rows, in a table whose ids the request changes.
+    - ``rerun`` counts all other writes, which would see different data than on a member that applied the request.
+
+    Pass the entries from ``entry`` on to :meth:`add`, in order. ``index`` and ``term`` identify the last entry added.
     """
 
     def __init__(self, entry: int, position: int, state: State) -> None:
@@ -71,7 +73,7 @@ class LaterWrites:
         self._earlier: set[bytes] = set()
         self._recent: OrderedDict[RequestId, None] = OrderedDict()
         self._heads: dict[RequestId, Transaction] = {}
-        self._tables: set[str] | None = None  # in which the request adds or deletes rows; None if unknown
+        self._tables: set[str] | None = None  # the tables where the request adds or deletes rows; None if unknown
 
     @property
     def dependent(self) -> int:
@@ -96,7 +98,7 @@ class LaterWrites:
             for position, (item, _) in enumerate(map(without_seen, entry.items)):
                 request, transaction = self._decode(item)
                 if item.kind is ItemKind.PART and (index, position) == (self.entry, self.position):
-                    part = decode_part(item.payload)  # its whole transaction fails with it
+                    part = decode_part(item.payload)  # the whole transaction fails with this part
                     request = RequestId(part.request.origin, part.sequence)
                 if request is None or not self._is_new(request):
                     continue
@@ -107,10 +109,10 @@ class LaterWrites:
                 elif transaction is not None and transaction.statements:
                     self._tables = _tables_with_other_ids(transaction)
         except MalformedEntry:
-            self.lost.add(0)  # a newer release may have written it
+            self.lost.add(0)  # a newer release may have written the entry
 
     def _decode(self, item: Item) -> tuple[RequestId | None, Transaction | None]:
-        """Return the id of the write in an item, and what is known of it. A parted one lacks its statements."""
+        """Return an item's request id and transaction, or None for each. A parted transaction lacks statements."""
         if item.kind is ItemKind.TRANSACTION:
             transaction = decode_transaction(item.payload)
             return transaction.request, transaction
@@ -164,11 +166,11 @@ def _tables_with_other_ids(transaction: Transaction) -> set[str]:
 
 def _table(sql: str) -> str:
     """Return the table of an INSERT or a DELETE, in lower case."""
-    depth, found = 0, tokens(sql)
-    for token in found:
+    depth, remaining = 0, tokens(sql)
+    for token in remaining:
         depth += (token.text == "(") - (token.text == ")")
         if depth == 0 and token.text.upper() in {"INTO", "FROM"}:
-            names = [each.name.lower() for _, each in zip(range(3), found, strict=False)]
+            names = [each.name.lower() for _, each in zip(range(3), remaining, strict=False)]
             return names[-1] if names[1:2] == ["."] else "".join(names[:1])
     return ""
 

@@ -1,6 +1,7 @@
-"""The other process of :mod:`.determinism.patterns`: searches one text after the other, until its input ends.
+"""The helper process of :mod:`.determinism.patterns`, which runs one search after another until its input ends.
 
-It runs alone, without this package, and is killed when a search takes too long: nothing else can interrupt :mod:`re`.
+The script runs standalone, without this package. A timer signal kills the process when a search takes too long,
+because :mod:`re` cannot be interrupted in any other way.
 """
 
 import re
@@ -9,13 +10,13 @@ import struct
 import sys
 
 REQUEST = struct.Struct(">dQQ")
-"""Seconds, and the sizes of the pattern and of the text, which follow in UTF-8."""
+"""The header of a request: the timeout in seconds, and the sizes of the pattern and the text that follow in UTF-8."""
 FOUND, MISSING, INVALID = b"1", b"0", b"e"
 
 
 def main() -> None:
     """Answer each request with one byte."""
-    sys.setrecursionlimit(1_000_000)  # as deep as a pattern goes
+    sys.setrecursionlimit(1_000_000)  # allow deeply nested patterns
     read, write = sys.stdin.buffer.read, sys.stdout.buffer
     while len(head := read(REQUEST.size)) == REQUEST.size:
         limit, *sizes = REQUEST.unpack(head)

@@ -1,4 +1,7 @@
-"""Our own tables in the replicated file: what the state machine knows about itself, in the entry's transaction."""
+"""The internal tables of the replicated file, which store the state machine's own state.
+
+The tables are written in the same SQLite transaction as the log entry that is being applied.
+"""
 
 from __future__ import annotations
 
@@ -10,14 +13,14 @@ import apsw
 from .entry import Base, Outcome, RequestId, decode_outcome
 
 PREFIX = "_raftsqlite_"
-"""What the names of our tables begin with."""
+"""The prefix of the internal tables' names."""
 
 NO_LINEAGE = bytes(16)
 NO_REQUEST = bytes(24)
 NO_DIGEST = bytes(32)
 
 BACKUPS_KNOWN = 10_000
-"""Backups of which a database knows that they are its own."""
+"""The maximum number of backups that a database remembers as its own."""
 
 _SCHEMA = """
 CREATE TABLE IF NOT EXISTS _raftsqlite_state(
@@ -64,13 +67,13 @@ CREATE TABLE IF NOT EXISTS _raftsqlite_protocol(
 
 @dataclass(slots=True)
 class State:
-    """The one row of `_raftsqlite_state`.
+    """The state machine's position and counters, mostly stored in the single row of `_raftsqlite_state`.
 
-    ``time`` is log time in ms since the group began, which never goes back. ``digest`` (32 bytes) runs over every
-    request that was decided, in order. ``protocol`` is the version of the protocol that the group uses, which never
-    goes back either; it has a table of its own, since it hardly ever changes. ``definitions`` counts the transactions
-    that changed the schema, and restores, since the group uses :data:`~.entry.DEFINITIONS_SINCE`: unlike SQLite's
-    own number, it is the same on all nodes.
+    ``time`` is the log time in ms since the cluster began, and never decreases. ``digest`` (32 bytes) covers every
+    decided request, in order. ``protocol`` is the cluster's protocol version, which never decreases either, and has a
+    separate table because changes are rare. ``definitions`` counts the schema-changing transactions and restores
+    since the cluster began to use :data:`~.entry.DEFINITIONS_SINCE`. Unlike SQLite's `schema_version`, that count is
+    the same on all nodes.
     """
 
     applied_index: int = 0
@@ -88,7 +91,7 @@ class State:
         return Base(self.lineage, self.version, self.last)
 
     def at(self, index: int, term: int, time: int) -> State:
-        """A state to begin the log entry ``index`` with."""
+        """Return a copy of this state with which to begin applying the log entry ``index``."""
         return State(
             index,
             term,
@@ -103,10 +106,10 @@ class State:
 
 
 class Archive(NamedTuple):
-    """The archive of this group's log: 16 bytes that name it, and the first index from which it holds all entries.
+    """The archive of this cluster's log: a 16-byte ``name``, and the index from which the archive has every entry.
 
-    The log of another group, or one that was begun again, has another archive. ``left`` names the previous one, if
-    that was left because another database writes into it.
+    Another cluster's log, or a log that was started anew, has a different archive. ``left`` names the previous
+    archive, if the cluster left that archive because another database writes there.
     """
 
     name: bytes
@@ -116,10 +119,11 @@ class Archive(NamedTuple):
 
 @dataclass(slots=True)
 class Origin:
-    """A process that may send requests: which of its outcomes it may still ask for, and when it was last heard of.
+    """The record of a process that may send requests.
 
-    ``low_water`` is the lowest sequence kept. ``version`` and ``time`` are those of its latest transaction.
-    ``highest`` is not stored: the highest sequence decided, above which no outcome can be found.
+    ``low_water`` is the lowest sequence number whose outcome is kept. ``version`` and ``time`` are from the origin's
+    latest transaction. ``highest``, which is not stored, is the highest decided sequence number; no outcome exists
+    above that number.
     """
 
     low_water: int
@@ -129,7 +133,7 @@ class Origin:
 
 
 def create(connection: apsw.Connection) -> None:
-    """Make the tables where they are missing, whatever else the file holds."""
+    """Create any missing internal tables, regardless of the file's other content."""
     with connection:
         for _ in connection.execute(_SCHEMA):
             pass
@@ -140,13 +144,13 @@ def create(connection: apsw.Connection) -> None:
 
 
 def holds_tables(connection: apsw.Connection) -> bool:
-    """Whether the file holds anything besides our own tables."""
+    """Return whether the file holds any schema object besides the internal tables."""
     query = "SELECT 1 FROM sqlite_schema WHERE tbl_name NOT GLOB ? LIMIT 1"
     return bool(connection.execute(query, (f"{PREFIX}*",)).fetchall())
 
 
 def load_state(connection: apsw.Connection) -> State:
-    """The state as it is committed."""
+    """Return the committed state."""
     rows = connection.execute(
         "SELECT applied_index, applied_term, lineage, version, last, digest, time,"
         " ifnull((SELECT version FROM _raftsqlite_protocol), 1) FROM _raftsqlite_state"
@@ -158,7 +162,7 @@ def load_state(connection: apsw.Connection) -> State:
 
 
 def save_state(connection: apsw.Connection, state: State) -> None:
-    """Write the row, within the caller's transaction."""
+    """Write the row of `_raftsqlite_state`, within the caller's transaction."""
     connection.execute(
         "UPDATE _raftsqlite_state SET applied_index = ?, applied_term = ?, lineage = ?, version = ?, last = ?,"
         " digest = ?, time = ?",
@@ -175,7 +179,7 @@ def save_state(connection: apsw.Connection, state: State) -> None:
 
 
 def read_protocol(connection: apsw.Connection) -> int:
-    """:attr:`State.protocol`, as ``connection``'s transaction (or its next statement) sees it."""
+    """Return :attr:`State.protocol` as the connection's transaction, or next statement, sees it."""
     rows: Any = connection.execute("SELECT version FROM _raftsqlite_protocol").fetchall()
     return rows[0][0] if rows else 1
 
@@ -186,7 +190,7 @@ def save_protocol(connection: apsw.Connection, protocol: int) -> None:
 
 
 def load_definitions(connection: apsw.Connection) -> int:
-    """:attr:`State.definitions`, as it is committed."""
+    """Return the committed value of :attr:`State.definitions`."""
     rows: Any = connection.execute("SELECT value FROM _raftsqlite_meta WHERE key = 'definitions'").fetchall()
     return int.from_bytes(rows[0][0], "big") if rows else 0
 
@@ -198,18 +202,18 @@ def save_definitions(connection: apsw.Connection, definitions: int) -> None:
 
 
 def load_outcome(connection: apsw.Connection, request: RequestId) -> Outcome | None:
-    """The kept outcome of a request, as it is committed."""
+    """Return the committed outcome of a request, or None if no outcome is stored."""
     rows = connection.execute(
         "SELECT outcome FROM _raftsqlite_outcome WHERE origin = ? AND sequence = ?", request
     ).fetchall()
     if not rows:
         return None
-    kept: Any = rows[0][0]
-    return decode_outcome(kept)
+    encoded: Any = rows[0][0]
+    return decode_outcome(encoded)
 
 
 def load_origins(connection: apsw.Connection) -> dict[bytes, Origin]:
-    """All open origins."""
+    """Return all open origins by id."""
     rows: Any = connection.execute(
         "SELECT o.origin, o.low_water, o.version, o.time,"
         " (SELECT max(sequence) FROM _raftsqlite_outcome p WHERE p.origin = o.origin) FROM _raftsqlite_origin o"
@@ -218,7 +222,7 @@ def load_origins(connection: apsw.Connection) -> dict[bytes, Origin]:
 
 
 def load_archive(connection: apsw.Connection) -> Archive | None:
-    """The archive of the group's log, if it was begun."""
+    """Return the archive of the cluster's log, or None if no archive has been started."""
     rows: Any = connection.execute("SELECT value FROM _raftsqlite_meta WHERE key = 'archive'").fetchall()
     if not rows:
         return None
@@ -227,14 +231,15 @@ def load_archive(connection: apsw.Connection) -> Archive | None:
 
 
 def save_archive(connection: apsw.Connection, archive: Archive) -> None:
-    """Write it, within the caller's transaction."""
+    """Record the current archive, within the caller's transaction."""
     value = archive.name + archive.begun.to_bytes(8, "big") + archive.left
     connection.execute("INSERT OR REPLACE INTO _raftsqlite_meta VALUES ('archive', ?)", (value,))
 
 
 def load_left(connection: apsw.Connection) -> dict[bytes, tuple[int, bytes]]:
-    """Return the archives that were left: the last index that is this database's own in each, and which one continues
-    it.
+    """Return the archives that this database has left.
+
+    Each archive's name maps to the last index that this database wrote there, and the name of the next archive.
     """
     rows: Any = connection.execute("SELECT key, value FROM _raftsqlite_meta WHERE key GLOB 'left *'")
     return {
@@ -243,47 +248,51 @@ def load_left(connection: apsw.Connection) -> dict[bytes, tuple[int, bytes]]:
 
 
 def save_left(connection: apsw.Connection, name: bytes, last: int, following: bytes) -> None:
-    """Write one of them, within the caller's transaction."""
+    """Record that the archive ``name`` was left after index ``last``, within the caller's transaction."""
     row = f"left {name.hex()}", last.to_bytes(8, "big") + following
     connection.execute("INSERT OR REPLACE INTO _raftsqlite_meta VALUES (?, ?)", row)
 
 
 def forget_archive(connection: apsw.Connection) -> None:
-    """The group's log does not lead to this content from any backup: another archive is to begin. Within the caller's
-    transaction."""
+    """Delete the record of the current archive, within the caller's transaction, so that a new archive begins.
+
+    A new archive is needed when no backup plus the cluster's log leads to the file's content.
+    """
     connection.execute("DELETE FROM _raftsqlite_meta WHERE key = 'archive'")
 
 
 def forget_log(connection: apsw.Connection) -> None:
-    """Delete what refers to indexes of a log that is gone, within the caller's transaction."""
+    """Delete the records that refer to indexes of a discarded log, within the caller's transaction."""
     connection.execute("DELETE FROM _raftsqlite_meta WHERE key = 'abort' OR key GLOB 'left *'")
 
 
 def load_unlogged(connection: apsw.Connection) -> int:
-    """Up to which log index something was changed that the log does not have; 0 where nothing was."""
+    """Return the log index up to which the content has changes that the log lacks, or 0 if there are none."""
     rows: Any = connection.execute("SELECT value FROM _raftsqlite_meta WHERE key = 'unlogged'").fetchall()
     return int.from_bytes(rows[0][0], "big") if rows else 0
 
 
 def save_unlogged(connection: apsw.Connection, index: int) -> None:
-    """Write it, within the caller's transaction."""
+    """Record the log index up to which the content has unlogged changes, within the caller's transaction."""
     connection.execute("INSERT OR REPLACE INTO _raftsqlite_meta VALUES ('unlogged', ?)", (index.to_bytes(8, "big"),))
 
 
 def load_last_abort(connection: apsw.Connection) -> int:
-    """Return the log index of the newest abort that this content follows; 0 if there is none."""
+    """Return the log index of the newest abort that the content reflects, or 0 if there is none."""
     rows: Any = connection.execute("SELECT value FROM _raftsqlite_meta WHERE key = 'abort'").fetchall()
     return int.from_bytes(rows[0][0], "big") if rows else 0
 
 
 def save_last_abort(connection: apsw.Connection, index: int) -> None:
-    """Write it, within the caller's transaction."""
+    """Record the log index of the newest abort, within the caller's transaction."""
     connection.execute("INSERT OR REPLACE INTO _raftsqlite_meta VALUES ('abort', ?)", (index.to_bytes(8, "big"),))
 
 
 def load_database(connection: apsw.Connection) -> bytes | None:
-    """The 16 bytes that name this database: those of its first backup. They stay the same whatever is restored; None
-    before there is one."""
+    """Return the database's 16-byte id, or None before the first backup.
+
+    The id is that of the first backup, and no restore changes it.
+    """
     rows: Any = connection.execute("SELECT value FROM _raftsqlite_meta WHERE key = 'database'").fetchall()
     return rows[0][0] if rows else None
 
@@ -295,13 +304,15 @@ def load_backups(connection: apsw.Connection) -> frozenset[bytes]:
 
 
 def has_backup(connection: apsw.Connection, name: bytes) -> bool:
-    """Whether a backup is this database's."""
+    """Return whether the named backup belongs to this database."""
     return bool(connection.execute("SELECT 1 FROM _raftsqlite_meta WHERE key = ?", (_key(name),)).fetchall())
 
 
 def save_backup(connection: apsw.Connection, name: bytes, index: int) -> None:
-    """Note that a backup is this database's, by the log entry ``index``, and forget the oldest beyond BACKUPS_KNOWN.
-    Within the caller's transaction."""
+    """Record that the log entry ``index`` claimed a backup for this database, within the caller's transaction.
+
+    Only the newest :data:`BACKUPS_KNOWN` backups are remembered.
+    """
     connection.execute("INSERT OR IGNORE INTO _raftsqlite_meta VALUES ('database', ?)", (name,))
     connection.execute("INSERT OR IGNORE INTO _raftsqlite_meta VALUES (?, ?)", (_key(name), index.to_bytes(8, "big")))
     connection.execute(
@@ -312,7 +323,7 @@ def save_backup(connection: apsw.Connection, name: bytes, index: int) -> None:
 
 
 def forget_backups(connection: apsw.Connection) -> None:
-    """The file came from another database: none of its backups is this one's. Within the caller's transaction."""
+    """Delete the database id and backup ids of a file from another database, within the caller's transaction."""
     connection.execute("DELETE FROM _raftsqlite_meta WHERE key = 'database' OR key GLOB 'backup *'")
 
 
@@ -321,7 +332,7 @@ def _key(backup: bytes) -> str:
 
 
 def load_parted(connection: apsw.Connection) -> dict[RequestId, int]:
-    """The transactions of which parts are kept, and the log time (ms) of the newest part of each."""
+    """Return the ids of the transactions that have stored parts, each with the log time (ms) of the newest part."""
     rows: Any = connection.execute(
         "SELECT origin, sequence, max(time) FROM _raftsqlite_part GROUP BY origin, sequence"
     )
@@ -329,19 +340,19 @@ def load_parted(connection: apsw.Connection) -> dict[RequestId, int]:
 
 
 def forget_own_statistics(connection: apsw.Connection) -> None:
-    """Undo what ANALYZE noted about our own tables: how full they are depends on how entries were batched."""
-    found: Any = connection.execute(
+    """Delete ANALYZE's statistics on the internal tables, whose sizes depend on how entries were batched."""
+    rows: Any = connection.execute(
         "SELECT name FROM sqlite_schema WHERE type = 'table' AND name IN ('sqlite_stat1', 'sqlite_stat4')"
     ).fetchall()
-    for (name,) in found:
+    for (name,) in rows:
         connection.execute(f"DELETE FROM {name} WHERE substr(tbl, 1, ?) = ?", (len(PREFIX), PREFIX))
 
 
 def announce_statistics(connection: apsw.Connection) -> None:
-    """Have all connections read what ANALYZE found, within the caller's transaction.
+    """Make all connections reload ANALYZE's statistics by raising `schema_version`, within the caller's transaction.
 
-    They do when the file says that the schema is another one, and ANALYZE changes rows only. That number may differ
-    between nodes, and no statement that writes can read it.
+    Connections reload statistics only after a schema change, and ANALYZE changes only rows. `schema_version` may
+    safely differ between nodes, because no write can read that number.
     """
     version: Any = connection.pragma("schema_version")
     connection.config(apsw.SQLITE_DBCONFIG_DEFENSIVE, 0)
@@ -352,7 +363,7 @@ def announce_statistics(connection: apsw.Connection) -> None:
 
 
 def read_place(connection: apsw.Connection) -> tuple[Base, int, int]:
-    """:func:`read_base`, and :attr:`State.protocol` and :attr:`State.definitions` of that state."""
+    """Return the base, :attr:`State.protocol` and :attr:`State.definitions`, all read from the same state."""
     rows: Any = connection.execute(
         "SELECT lineage, version, last, (SELECT version FROM _raftsqlite_protocol),"
         " (SELECT value FROM _raftsqlite_meta WHERE key = 'definitions') FROM _raftsqlite_state"
@@ -362,13 +373,13 @@ def read_place(connection: apsw.Connection) -> tuple[Base, int, int]:
 
 
 def read_time(connection: apsw.Connection) -> int:
-    """:attr:`State.time`, as ``connection``'s next statement sees it."""
+    """Return :attr:`State.time` as the connection's next statement sees it."""
     rows: Any = connection.execute("SELECT time FROM _raftsqlite_state").fetchall()
     return int(rows[0][0])
 
 
 def read_base(connection: apsw.Connection) -> Base:
-    """The identity of the state that ``connection``'s transaction (or its next statement) sees."""
+    """Return the identity of the state that the connection's transaction, or next statement, sees."""
     rows = connection.execute("SELECT lineage, version, last FROM _raftsqlite_state").fetchall()
     row: Any = rows[0]
     return Base(*row)

@@ -1,4 +1,4 @@
-"""Reads the text of SQL without SQLite: its tokens, what a statement does, and where each one of a script ends."""
+"""Analysis of SQL text without preparing it: tokens, the verb of a statement, and the statements of a script."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import apsw
 
-# Each turn of a group takes a hundred bytes, so the groups take all that is between two quotes at once.
+# Each repetition of a regex group costs a hundred bytes, so a group consumes all the text between two quotes at once.
 _TOKEN = re.compile(
     r"""
       (?P<space>[\s\ufeff]+ | --[^\n]* | /\*.*?(?:\*/|\Z))
@@ -21,30 +21,30 @@ _TOKEN = re.compile(
     re.VERBOSE | re.DOTALL,
 )
 _SEMICOLON = re.compile(r"""'[^']*'?|"[^"]*"?|`[^`]*`?|\[[^\]]*\]?|--[^\n]*|/\*.*?(?:\*/|\Z)|;""", re.DOTALL)
-"""Matches a semicolon, or a text or comment, whose semicolons end nothing."""
+"""A pattern for a semicolon, or for a quoted text or comment, in which a semicolon does not end a statement."""
 
 DML = frozenset({"INSERT", "REPLACE", "UPDATE", "DELETE"})
 DDL = frozenset({"CREATE", "DROP", "ALTER", "ANALYZE", "REINDEX", "VACUUM", "PRAGMA"})
-"""Statements that change what is not in a row: the schema, its statistics, fields of the file, connection state."""
+"""The verbs that change the schema, statistics, file header or connection state, rather than rows."""
 QUERIES = DML | {"SELECT", "VALUES"}
 DEFINING = frozenset({"CREATE", "DROP", "ALTER", "ANALYZE"})
-"""Those that change what a statement runs into: tables, triggers and constraints, and how SQLite goes about them."""
+"""The verbs that change how later statements run, through tables, triggers, constraints or query plans."""
 CONTROL = frozenset({"BEGIN", "COMMIT", "END", "ROLLBACK", "ATTACH", "DETACH"})
-"""Statements that end or begin a SQLite transaction, or give it another file."""
+"""The verbs that begin or end a SQLite transaction, or attach or detach a file."""
 
 LONGEST_KEPT = 16_384
-"""Characters of the longest text that is kept in a cache: a longer one costs more memory than it saves time."""
+"""The length in characters of the longest cached SQL text. A longer text costs too much memory for the time saved."""
 
 
 class Token(NamedTuple):
-    """``kind`` is string, quoted, word or other. ``text`` is as written."""
+    """A token of SQL. ``kind`` is "string", "quoted", "word" or "other". ``text`` is the token as written."""
 
     kind: str
     text: str
 
     @property
     def name(self) -> str:
-        """The identifier it stands for: without its quotes."""
+        """The token as an identifier, without quotes."""
         if self.kind in {"quoted", "string"}:
             closing = "]" if self.text[0] == "[" else self.text[0]
             inner = self.text[1:-1] if self.text.endswith(closing) and len(self.text) > 1 else self.text[1:]
@@ -53,9 +53,10 @@ class Token(NamedTuple):
 
 
 class Traits(NamedTuple):
-    """``verb`` is what a statement does: its first keyword, or the one after `WITH ...`; upper case, "" for none.
+    """The properties of a statement that follow from the text alone.
 
-    ``may_return``: it may return rows. Never wrong in saying that it doesn't.
+    ``verb`` is the first keyword, or the keyword after `WITH ...`, in upper case; "" for an empty statement.
+    ``may_return`` says whether the statement may return rows. False is always reliable, but True is not.
     """
 
     verb: str
@@ -71,7 +72,10 @@ class Traits(NamedTuple):
 
 
 def tokens(sql: str) -> Iterator[Token]:
-    """The tokens of ``sql`` without white space and comments, as SQLite cuts them (https://sqlite.org/lang.html)."""
+    """Yield the tokens of ``sql`` as SQLite splits them, without white space and comments.
+
+    See https://sqlite.org/lang.html.
+    """
     for match in _TOKEN.finditer(sql):
         kind = match.lastgroup
         assert kind is not None
@@ -80,19 +84,19 @@ def tokens(sql: str) -> Iterator[Token]:
 
 
 def located_tokens(sql: str) -> Iterator[tuple[int, Token]]:
-    """Return the same as :func:`tokens`, each with its position in the text."""
+    """Yield the same tokens as :func:`tokens`, each with its position in the text."""
     for match in _TOKEN.finditer(sql):
         if match.lastgroup != "space":
             yield match.start(), Token(str(match.lastgroup), match.group())
 
 
 def without_comments(sql: str) -> str:
-    """The text with a space in the place of each comment; what is quoted stays as it is."""
+    """Return the text with each comment or run of white space replaced by a space. Quoted text is unchanged."""
     return _TOKEN.sub(lambda found: " " if found.lastgroup == "space" else found.group(), sql)
 
 
 def renamed(sql: str, names: Mapping[str, str]) -> str:
-    """The text with other words in the place of these names (lower case), but where a schema stands before them."""
+    """Return the text with identifiers replaced according to ``names`` (lower-case keys), except after a dot."""
     parts, before = [], ""
     for match in _TOKEN.finditer(sql):
         kind, text = str(match.lastgroup), match.group()
@@ -104,13 +108,13 @@ def renamed(sql: str, names: Mapping[str, str]) -> str:
 
 
 def traits(sql: str) -> Traits:
-    """The traits of one statement."""
+    """Return the traits of one statement, from a cache unless the text is very long."""
     return _kept_traits(sql) if len(sql) <= LONGEST_KEPT else _traits(sql)
 
 
 def _traits(sql: str) -> Traits:
     verb, upper = _verb(sql), sql.upper()
-    # What follows WITH may also be the name of a common table expression, as that keyword is not reserved.
+    # REPLACE is not a reserved word, so after WITH it may also be the name of a common table expression.
     return Traits(verb, verb not in DML or "RETURNING" in upper or (verb == "REPLACE" and "WITH" in upper))
 
 
@@ -118,15 +122,15 @@ _kept_traits = lru_cache(maxsize=2048)(_traits)
 
 
 def _verb(sql: str) -> str:
-    cut = tokens(sql)
-    first = next((token for token in cut if token.text != ";"), None)
+    remaining = tokens(sql)
+    first = next((token for token in remaining if token.text != ";"), None)
     if first is None:
         return ""
     verb = first.text.upper()
     if verb != "WITH":
         return verb
     depth = 0
-    for token in cut:
+    for token in remaining:
         if token.text == "(":
             depth += 1
         elif token.text == ")":
@@ -137,25 +141,25 @@ def _verb(sql: str) -> str:
 
 
 def has_from(sql: str) -> bool:
-    """Whether the statement has the keyword FROM, outside of strings, names and comments."""
+    """Return whether the statement has the keyword FROM outside of strings, quoted names and comments."""
     return any(token.kind == "word" and token.text.upper() == "FROM" for token in tokens(sql))
 
 
 def quoted(name: str) -> str:
-    """Return a name as an identifier that means it, whatever is in it."""
+    """Return a name as a quoted identifier, with embedded quotes escaped."""
     return '"' + name.replace('"', '""') + '"'
 
 
 def is_blank(sql: str) -> bool:
-    """Whether there is nothing in it but white space, comments and semicolons."""
+    """Return whether the text has only white space, comments and semicolons."""
     return all(token.text == ";" for token in tokens(sql))
 
 
 def statements(script: str) -> Iterator[str]:
-    """The statements of a script, one by one, without preparing them: a later one may need what an earlier makes.
+    """Yield the statements of a script. None is prepared, because a statement may depend on an earlier one.
 
-    A semicolon ends a statement when SQLite finds the text up to it complete, which knows of strings, comments
-    and the bodies of triggers (https://sqlite.org/c3ref/complete.html).
+    A semicolon ends a statement if SQLite considers the text up to there complete. That test accounts for strings,
+    comments and trigger bodies (https://sqlite.org/c3ref/complete.html).
     """
     begin = 0
     for match in _SEMICOLON.finditer(script):
