@@ -1,7 +1,7 @@
-"""What a statement's results depend on besides the log: how this machine's SQLite was built, and its C library.
+"""Descriptions of the factors besides the log that affect results: this machine's SQLite build and C library.
 
-SQLite asks the C library for sines and logarithms, whose last digit may differ with another release or processor, and
-for the local time. Members of a group compare the texts that these functions return.
+SQLite uses the C library for local time, and for sines and logarithms, whose last digit may differ between releases
+or processors. The members of a cluster compare the descriptions that this module returns.
 """
 
 from __future__ import annotations
@@ -44,11 +44,11 @@ sinh 1268 13447 25731 26064 27302 28046 40584 46161 49862 51698 60208 61970 6277
 tan 11928 24873 27386 32036 32334 41431 49279 50620 51309 52392 72816 80821 85865 87798 89616 97065
 tanh 2133 3564 3567 3688 3752 6397 7347 8214 9098 10491 11810 12487 13049 13267 14829 15243
 """
-"""Arguments (see :data:`_ARGUMENTS`) whose results lie nearly in the middle between two numbers.
+"""Test arguments (see :data:`_ARGUMENTS`) whose results lie almost halfway between two floating-point numbers.
 
-Of 60,000 that were computed to 200 bits, the 16 nearest ones: to round them right takes a precision that few
-libraries have, so two that compute differently hardly ever agree on all of them. Of arguments taken at random, one in
-a thousand would tell. All are exact in binary.
+Each list has the 16 closest cases among 60,000 that were computed to 200 bits. Few libraries are precise enough to
+round such results correctly, so two different implementations hardly ever agree on all 16. Only one random argument
+in a thousand would reveal a difference. All arguments are exact in binary.
 """
 
 _ARGUMENTS: Final = {
@@ -59,10 +59,10 @@ _ARGUMENTS: Final = {
     "atanh": "atanh(? / 1048576.0)",
     "pow": "pow(? / 1024.0, 1.7)",
 }
-"""How a function is asked; those that are not here by `name(? / 1024.0)`."""
+"""The SQL expression that tests each function. An unlisted function is tested with `name(? / 1024.0)`."""
 
 _SAME: Final = {"log": "log10", "power": "pow", "cot": "tan"}
-"""Other names of these functions; `cot` is Django's."""
+"""The SQL functions that rely on a tested function of another name. `cot` is Django's."""
 
 _PRINTED: Final = (
     "quote(?1), printf('%.17g|%!.26g|%.3f|%e', ?1, ?1, ?1, ?1), CAST(CAST(?1 AS TEXT) AS REAL), round(?1, 2),"
@@ -76,18 +76,18 @@ ENABLE_MATH_FUNCTIONS ENABLE_OFFSET_SQL_FUNC ENABLE_ORDERED_SET_AGGREGATES ENABL
 ENABLE_SORTER_REFERENCES ENABLE_STAT4 ENABLE_UNKNOWN_SQL_FUNCTION ENABLE_UPDATE_DELETE_LIMIT INT64_TYPE
 LIKE_DOESNT_MATCH_BLOBS MIXED_ENDIAN_64BIT_FLOAT RTREE_INT_ONLY SOUNDEX STRICT_SUBTYPE SUBSTR_COMPATIBILITY
 """
-"""Options by which functions, modules, syntax, results or plans are others (https://sqlite.org/compile.html).
+"""The compile options that affect functions, modules, syntax, results or plans (https://sqlite.org/compile.html).
 
-So are those that omit a part of SQL. What is about speed, memory, threads, files and the interface of C is not here:
-it would keep members apart that compute the same. A further name here would do so, too, as an older version does not
-tell it: that needs a fact of its own.
+Options that omit a part of SQL count too. Options for speed, memory, threads, files and the C interface are left out,
+to avoid separating members that compute the same results. Adding a name here would also separate such members,
+because older releases do not report the name. A new option therefore needs a separate handshake fact.
 """
 
 _OMITTED: Final = """
 AUTOINIT COMPILEOPTION_DIAGS DEPRECATED DESERIALIZE GET_TABLE LOAD_EXTENSION LOOKASIDE PROGRESS_CALLBACK SEH
 SHARED_CACHE TCL_VARIABLE TRACE
 """
-"""What `OMIT_...` may take away without any statement noticing."""
+"""The features that an `OMIT_...` option can remove without affecting any statement."""
 
 _SETTINGS: Final = (
     "DQS_DDL",
@@ -98,7 +98,7 @@ _SETTINGS: Final = (
     "REVERSE_SCANORDER",
     "TRUSTED_SCHEMA",
 )
-"""What `SQLITE_DBCONFIG_...` sets, and a statement may depend on."""
+"""The `SQLITE_DBCONFIG_...` settings on which a statement may depend."""
 
 _PRAGMAS: Final = (
     "analysis_limit",
@@ -107,18 +107,18 @@ _PRAGMAS: Final = (
     "query_only",
     "short_column_names",
 )
-"""What else a connection may be told, and no transaction sets again (:data:`~..sql.pragmas.STATE`)."""
+"""The other connection settings, which transactions do not reset (unlike :data:`~..sql.pragmas.STATE`)."""
 
 _NO_LIMITS_OF_STATEMENTS: Final = frozenset({"ATTACHED", "WORKER_THREADS"})
 
 _BEFORE_TABLES: Final = frozenset({"EXISTS", "INTO", "ON", "REFERENCES", "TABLE", "VIEW"})
 _LOCAL_TIME: Final = frozenset({"localtime", "utc"})
-"""The modifiers of SQLite's dates that ask for the time zone."""
+"""The modifiers of SQLite's date functions that depend on the time zone."""
 
 
 @cache
 def mathematics() -> str:
-    """The C library's functions, each with a digest of its answers: `"acos:3f0a acosh:..."`."""
+    """Return the C library's math functions, each with a digest of its test results: `"acos:3f0a acosh:..."`."""
     with _connection() as connection:
         return " ".join(f"{name}:{_answers(connection, name, hard)}" for name, hard in _hard())
 
@@ -132,10 +132,10 @@ def _hard() -> Iterator[tuple[str, list[int]]]:
 def _answers(connection: apsw.Connection, name: str, arguments: list[int]) -> str:
     sql = f"SELECT {_ARGUMENTS.get(name, f'{name}(? / 1024.0)')}"
     try:
-        found = [_only(connection, sql, argument) for argument in arguments]
+        results = [_only(connection, sql, argument) for argument in arguments]
     except apsw.SQLError:
-        return "none"  # built without it; Django has its own then
-    return _digest(struct.pack(f"<{len(found)}d", *found))
+        return "none"  # SQLite was built without the function, so Django supplies one
+    return _digest(struct.pack(f"<{len(results)}d", *results))
 
 
 @cache
@@ -143,13 +143,14 @@ def build() -> str:
     """Return the parts of SQLite's build and configuration that may affect results or plans, as sorted words."""
     with _connection() as connection:
         options = (option for (option,) in connection.execute("PRAGMA compile_options"))
-        found = {option for option in options if _affects_results(option.partition("=")[0])}
-        # Whoever embeds SQLite can forbid these scans for the whole process, and nothing but a plan tells of it.
+        words = {option for option in options if _affects_results(option.partition("=")[0])}
+        # A program that embeds SQLite can disable covering index scans for the whole process. Only a query plan
+        # reveals that setting.
         connection.execute("CREATE TABLE t(a, b); CREATE INDEX i ON t(a)")
         ((*_, plan),) = connection.execute("EXPLAIN QUERY PLAN SELECT a FROM t")
-        found.add(f"COVERING_INDEX_SCAN={int('INDEX' in plan)}")
-        found.add(f"NUMBERS={_numbers(connection)}")
-    return " ".join(sorted(found))
+        words.add(f"COVERING_INDEX_SCAN={int('INDEX' in plan)}")
+        words.add(f"NUMBERS={_numbers(connection)}")
+    return " ".join(sorted(words))
 
 
 def _affects_results(option: str) -> bool:
@@ -167,27 +168,30 @@ def _numbers(connection: apsw.Connection) -> str:
 
 
 def _doubles(drawn: bytes) -> Iterator[float]:
-    """Numbers of all magnitudes, and as many of those that people have."""
+    """Yield numbers of all magnitudes, alternating with numbers of everyday size."""
     for whole, real in zip(struct.iter_unpack("<q", drawn), struct.iter_unpack("<d", drawn), strict=True):
         yield real[0]
         yield whole[0] % 10**9 / 1000
 
 
 def settings(registrars: Iterable[Registrar]) -> str:
-    """How a connection takes statements, in sorted words.
+    """Return the connection settings that affect statements, as sorted words.
 
-    That is the build's default, unless ``registrars`` say otherwise: they can run a PRAGMA beside what they register.
+    The settings are the build's defaults, unless one of the ``registrars`` runs a PRAGMA.
     """
     with _connection(registrars) as connection:
-        found = [f"{name}={connection.config(getattr(apsw, f'SQLITE_DBCONFIG_{name}'), -1)}" for name in _SETTINGS]
-        found += [f"{name}={connection.pragma(name)}" for name in _PRAGMAS]
+        words = [f"{name}={connection.config(getattr(apsw, f'SQLITE_DBCONFIG_{name}'), -1)}" for name in _SETTINGS]
+        words += [f"{name}={connection.pragma(name)}" for name in _PRAGMAS]
         like = _only(connection, "SELECT 'a' NOT LIKE 'A'")
-        found.append(f"case_sensitive_like={like}")
-    return " ".join(sorted(found))
+        words.append(f"case_sensitive_like={like}")
+    return " ".join(sorted(words))
 
 
 def limits(registrars: Iterable[Registrar]) -> str:
-    """The limits of a connection, in sorted words; what is beyond one fails (https://sqlite.org/limits.html)."""
+    """Return a connection's limits as sorted words (https://sqlite.org/limits.html).
+
+    A statement that exceeds a limit fails.
+    """
     prefix = "SQLITE_LIMIT_"
     names = {name.removeprefix(prefix) for name in dir(apsw) if name.startswith(prefix)} - _NO_LIMITS_OF_STATEMENTS
     with _connection(registrars) as connection:
@@ -201,9 +205,9 @@ def extensions_of(registrars: Iterable[Registrar]) -> list[Extension]:
 
 
 def local_time() -> str:
-    """A digest of how far `'localtime'` is from UTC in each week of 1970 to 2037.
+    """Return a digest of the offset of `'localtime'` from UTC in each week from 1970 to 2037.
 
-    Not the name of the time zone: two names may be of one, and where its data are missing, each name means UTC.
+    The name of the time zone would not do: two names may denote one zone, and without zone data every name means UTC.
     """
     weeks = "WITH RECURSIVE n(t) AS (SELECT 0 UNION ALL SELECT t + 604800 FROM n WHERE t < 2145916800)"
     with _connection() as connection:
@@ -214,13 +218,13 @@ def local_time() -> str:
 
 
 DEFINITIONS_KEPT: Final = 16_384
-"""How many definitions are remembered. Each change of the schema goes through all, so they must fit together."""
+"""The number of cached schema definitions. Every schema change scans all definitions, so all must fit at once."""
 
 
 def c_functions_of_schema(connection: apsw.Connection) -> frozenset[str]:
-    """Return what the schema leaves to the C library: names as in :func:`mathematics`, and :data:`LOCAL_TIME`.
+    """Return the C library functions that the schema uses: names as in :func:`mathematics`, and :data:`LOCAL_TIME`.
 
-    It looks at columns, defaults, constraints, indexes, triggers and views.
+    The search covers columns, defaults, constraints, indexes, triggers and views.
     """
     rows: Any = connection.execute("SELECT sql FROM sqlite_schema WHERE sql IS NOT NULL").fetchall()
     return frozenset(name for (sql,) in rows for name in _c_functions_of_definition(sql))
@@ -240,8 +244,8 @@ def c_functions_of_statement(sql: str, parameters: Parameters) -> frozenset[str]
     if _DATE not in found:
         return found
     values = parameters.values() if isinstance(parameters, Mapping) else parameters or ()
-    asks = any(isinstance(value, str) and value.lower() in _LOCAL_TIME for value in values)
-    return found - {_DATE} | ({LOCAL_TIME} if asks else frozenset())
+    uses_time_zone = any(isinstance(value, str) and value.lower() in _LOCAL_TIME for value in values)
+    return found - {_DATE} | ({LOCAL_TIME} if uses_time_zone else frozenset())
 
 
 _DATE: Final = "date"
@@ -255,13 +259,16 @@ _WRITTEN: Final = [f"{name}{space}(" for name in _FUNCTIONS for space in ("", " 
 
 @lru_cache(maxsize=2048)
 def _calls(sql: str) -> frozenset[str]:
-    """Which of these functions a text calls, :data:`_DATE` standing for those to which parameters may say how."""
+    """Return the C library functions that a text calls.
+
+    :data:`_DATE` stands for any date function, whose use of the time zone may depend on the parameters.
+    """
     folded = sql.lower()
-    if not any(call in folded for call in _WRITTEN):  # nearly always, and much quicker than what follows
+    if not any(call in folded for call in _WRITTEN):  # the usual case, and much faster than tokenizing
         return frozenset()
     found = set()
-    cut = [Token("other", ""), *tokens(sql), Token("other", "")]
-    for before, token, following in zip(cut, cut[1:], cut[2:], strict=False):
+    padded = [Token("other", ""), *tokens(sql), Token("other", "")]
+    for before, token, following in zip(padded, padded[1:], padded[2:], strict=False):
         name = token.name.lower()
         if token.kind == "string":
             if name in _LOCAL_TIME and before.text == "," and _DATE in found:
@@ -283,5 +290,5 @@ def _digest(answers: bytes) -> str:
 
 
 def _only(connection: apsw.Connection, sql: str, *parameters: Any) -> Any:
-    ((found,),) = connection.execute(sql, parameters).fetchall()
-    return found
+    ((value,),) = connection.execute(sql, parameters).fetchall()
+    return value

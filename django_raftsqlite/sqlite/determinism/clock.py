@@ -1,4 +1,4 @@
-"""The clock and the randomness of the statement being run: the entry's while replaying, otherwise real ones."""
+"""The clock and random numbers of the running statement: the log entry's during replay, otherwise the real ones."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ import time
 
 
 class _Moment(threading.local):
-    """The meaning of `'now'` and `random()` on this thread. ``clock`` and ``seed`` None: the real ones.
+    """The source of `'now'` and `random()` on this thread. A ``clock`` or ``seed`` of None selects the real source.
 
-    Thread-local, because SQLite calls back on the thread that runs the statement, and readers, scratch and the apply
-    connection run at the same time.
+    The values are thread-local, because SQLite calls back on the thread that runs the statement, and readers, scratch
+    and the apply connection run concurrently.
     """
 
     clock: int | None = None
@@ -31,22 +31,22 @@ def enter(clock_ms: int, seed: int) -> None:
 
 
 def leave() -> None:
-    """Back to real time and real randomness on this thread."""
+    """Return this thread to real time and real randomness."""
     _moment.clock = None
     _moment.seed = None
     _moment.generator = None
 
 
 def now_ms() -> int:
-    """The statement's wall clock, or the real one; milliseconds since the epoch."""
+    """Return the statement's wall clock if one is set, otherwise the real clock, in milliseconds since the epoch."""
     clock = _moment.clock
     return time.time_ns() // 1_000_000 if clock is None else clock
 
 
 def generator() -> random.Random:
-    """The statement's random numbers, in the order it draws them; real randomness without a seed.
+    """Return the statement's seeded random generator, or the system's generator if no seed is set.
 
-    Made at the first draw: seeding a Mersenne twister costs more than most statements.
+    The generator is created on first use, because seeding a Mersenne Twister costs more than most statements.
     """
     if _moment.seed is None:
         return _system_random

@@ -1,4 +1,4 @@
-"""How every connection to the replicated file is opened."""
+"""The functions that open and configure every connection to the replicated file."""
 
 from __future__ import annotations
 
@@ -23,28 +23,28 @@ from .functions import FunctionRegistry, Registrar, StatementCounters, register
 logger = logging.getLogger("django_raftsqlite.sqlite")
 
 BUSY_TIMEOUT_MS = 5000
-"""How long a statement waits for a lock of SQLite's. Nothing of ours holds one for long: this covers recovery."""
+"""The longest wait for a SQLite lock. This package holds no lock for long; the timeout allows for WAL recovery."""
 
 PAGE_SIZE = 4096
-"""SQLite's own default."""
+"""The page size of a new file, which is SQLite's own default."""
 
 _STATEMENT_CACHE = 256
 
 
 class Snapshot(NamedTuple):
-    """A state of the database that somebody reads: since when (`monotonic()`), and the text of the statement."""
+    """A read snapshot that is being held: the start time (`monotonic()`), and the text of the reading statement."""
 
     since: float
     reader: str
 
 
 class Connection(UnhookedConnection):
-    """An APSW connection with what this package knows about it.
+    """An APSW connection with this package's per-connection state.
 
-    ``registry`` lists the functions registered on it; ``counters`` restart its `total_changes()`. ``private`` becomes
-    true when the connection has temporary or attached tables, which no other connection sees. ``snapshot`` is kept by
-    the borrower of a reader. ``generation`` tells apart the files that were at one path before and after a resync.
-    ``log_time`` is that of the entry which is applied on it, for `raftsqlite_time()`.
+    ``registry`` lists the registered functions, and ``counters`` controls `total_changes()` and related functions.
+    ``private`` becomes true when the connection has temporary or attached tables, which no other connection sees. The
+    borrower of a reader maintains ``snapshot``. ``generation`` distinguishes the files at one path before and after a
+    resync. ``log_time`` is the time of the entry being applied, for `raftsqlite_time()`.
     """
 
     registry: FunctionRegistry
@@ -56,12 +56,12 @@ class Connection(UnhookedConnection):
     classified: dict[str, Any]
 
     def close(self, force: bool = False) -> None:
-        """Close it. Raises apsw.Error only when it is still open then."""
+        """Close the connection. Raises apsw.Error only if the connection remains open."""
         with forking.opening:
             try:
                 super().close(force)
             except apsw.Error as error:
-                # On a full disk, say: SQLite cannot write what it would have tidied up, and has closed the file.
+                # On a full disk, for example, SQLite fails to write during cleanup but still closes the file.
                 with suppress(apsw.ConnectionClosedError):
                     self.get_autocommit()
                     raise
@@ -69,9 +69,10 @@ class Connection(UnhookedConnection):
 
 
 IN_WAL_MODE = b"\2\2"
-"""The bytes 18 and 19 of a file that is used with a -wal (https://sqlite.org/fileformat.html)."""
+"""Bytes 18 and 19 of a database file in WAL mode (https://sqlite.org/fileformat.html)."""
 
-# Classifications are shared by all connections with the same registrars: they depend on the text and on them.
+# A classification depends only on the SQL text and the registrars, so connections with equal registrars share a
+# cache.
 _shared_classifications: dict[tuple[Registrar, ...], dict[str, Any]] = {}
 
 
@@ -84,9 +85,9 @@ def open_reader(path: Path, registrars: Iterable[Registrar]) -> Connection:
 
 
 def open_for_inspection(path: Path) -> Connection:
-    """A read-only connection without functions, to look at what is in a file. Raises apsw.Error."""
+    """Open a read-only connection without registered functions, for inspecting a file. Raises apsw.Error."""
     connection = _open(path, apsw.SQLITE_OPEN_READONLY)
-    # The last one to close a WAL database checkpoints it, which a read-only one cannot.
+    # The last connection to close a WAL database runs a checkpoint, which a read-only connection cannot do.
     connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
     return connection
 
@@ -123,15 +124,16 @@ def open_writer(
         connection.pragma("fullfsync", 1)  # F_FULLFSYNC on macOS, also at checkpoints; no effect on Linux
         connection.pragma("page_size", page_size)  # no effect once the file has a page
         with forking.opening:
-            found = connection.pragma("journal_mode", "wal")
+            journal_mode = connection.pragma("journal_mode", "wal")
             if applies and connection.read("main", 0, 18, 2)[1] != IN_WAL_MODE:
-                # It was copied beside an old -wal, which SQLite then continues without a note in the file.
+                # The file was copied next to an old WAL, which SQLite then uses without marking the file's header.
                 with suppress(apsw.BusyError):
                     connection.pragma("journal_mode", "delete")
-                found = connection.pragma("journal_mode", "wal")
-        if found != "wal":
-            raise apsw.CantOpenError(f"{path} cannot be used in WAL mode: its journal mode stays {found!r}")
-        # The log is what is fsynced; NORMAL syncs the WAL at checkpoints only, so that pages are never mixed.
+                journal_mode = connection.pragma("journal_mode", "wal")
+        if journal_mode != "wal":
+            raise apsw.CantOpenError(f"{path} cannot be used in WAL mode: its journal mode stays {journal_mode!r}")
+        # The Raft log provides durability. NORMAL syncs the WAL only at checkpoints, which keeps the pages
+        # consistent.
         connection.pragma("synchronous", 1 if durable else 0)
         keep_wal(connection, keep=True)
         connection.wal_autocheckpoint(0)
@@ -142,9 +144,9 @@ def open_writer(
 
 
 def keep_wal(connection: Connection, *, keep: bool) -> None:
-    """Say whether the -wal stays when the last connection is closed.
+    """Set whether the WAL file is kept when the last connection closes.
 
-    An unlinked one would marry readers to a dead file.
+    Unlinking the WAL would leave readers attached to a deleted file.
     """
     persist = ctypes.c_int(keep)
     connection.file_control("main", apsw.SQLITE_FCNTL_PERSIST_WAL, ctypes.addressof(persist))
@@ -157,7 +159,7 @@ def _open(path: Path, flags: int, uri: str | None = None) -> Connection:
         connection = Connection(uri or str(path), flags=flags, vfs=vfs.NAME, statementcachesize=_STATEMENT_CACHE)
         try:
             connection.set_busy_timeout(BUSY_TIMEOUT_MS)
-            # The first look into a file maps its -shm, under the mutex under which files are opened and closed.
+            # The first read of a file maps the -shm, under the same SQLite mutex as opening and closing.
             connection.pragma("schema_version")
         except BaseException:
             connection.close()
@@ -168,7 +170,7 @@ def _open(path: Path, flags: int, uri: str | None = None) -> Connection:
 def _set_up(connection: Connection, registrars: Iterable[Registrar], *, applies: bool = False) -> Connection:
     try:
         registrars = tuple(registrars)
-        # Refuses what can damage the file by plain SQL: writable_schema, shadow tables, sqlite_dbpage.
+        # Defensive mode refuses SQL that can damage the file: writable_schema, shadow tables, sqlite_dbpage.
         connection.config(apsw.SQLITE_DBCONFIG_DEFENSIVE, 1)
         connection.config(apsw.SQLITE_DBCONFIG_ENABLE_FKEY, 1)
         connection.registry, connection.counters = register(connection, registrars, applies=applies)
@@ -180,16 +182,16 @@ def _set_up(connection: Connection, registrars: Iterable[Registrar], *, applies:
 
 
 def _create_file(path: Path, mode: int) -> None:
-    # SQLite gives -wal and -shm the mode of the file they belong to, so making this one right is enough. An existing
-    # file is never opened here: closing any descriptor of it would drop SQLite's POSIX locks in this process.
+    # SQLite gives the -wal and -shm the mode of the database file, so only that file's mode must be set. An existing
+    # file is never opened here, because closing any descriptor of the file would drop this process's POSIX locks.
     with suppress(FileExistsError):
         os.close(files.create(path, stat.S_IMODE(mode)))
 
 
 class TimeLimit:
-    """A block in which the connection waits for no lock, and is interrupted after ``seconds``.
+    """A context manager in which the connection waits for no lock, and is interrupted after ``seconds``.
 
-    A block that was interrupted ends with an exception, even if it caught the first one.
+    An interrupted block always ends with an exception, even if the block caught the original exception.
     """
 
     STEPS = 1000

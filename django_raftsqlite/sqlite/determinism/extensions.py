@@ -1,4 +1,4 @@
-"""Loads SQLite extensions, and finds out what each of them registers."""
+"""The loading of SQLite extensions, with a record of the names that each extension registers."""
 
 from __future__ import annotations
 
@@ -19,22 +19,22 @@ from ..text import statements, tokens
 from .names import Names, Registration, collation, impure, module, names_of, registrations, without_kind
 
 _SUFFIXES: Final = (".so", ".dylib")
-"""What SQLite appends to the path of an extension that it does not find."""
+"""The suffixes that SQLite tries when an extension's path does not exist."""
 
 
 class Library(NamedTuple):
-    """An extension's file and entry point, as :meth:`sqlite3.Connection.load_extension` takes them."""
+    """An extension's file and entry point, as passed to :meth:`sqlite3.Connection.load_extension`."""
 
     path: str
     entrypoint: str | None
 
     @property
     def name(self) -> str:
-        """The name of the file without its suffixes."""
+        """The name of the file without suffixes."""
         return Path(self.path).name.partition(".")[0]
 
     def is_same(self, other: Library) -> bool:
-        """Return whether two spellings stand for one extension."""
+        """Return whether both libraries have the same entry point and resolve to the same file."""
         return self.entrypoint == other.entrypoint and self._file() == other._file()
 
     def _file(self) -> str:
@@ -42,7 +42,7 @@ class Library(NamedTuple):
         return next((os.path.realpath(path) for path in paths if Path(path).is_file()), self.path)
 
     def load(self, connection: apsw.Connection) -> frozenset[Registration]:
-        """Load the extension, and return what it has added or replaced. Raises apsw.Error."""
+        """Load the extension, and return the registrations that were added or replaced. Raises apsw.Error."""
         before = registrations(connection)
         connection.load_extension(self.path, self.entrypoint)
         return (registrations(connection) - before) | _registered_alone(self)
@@ -50,10 +50,10 @@ class Library(NamedTuple):
 
 @lru_cache(maxsize=64)
 def _registered_alone(library: Library) -> frozenset[Registration]:
-    """Return what an extension registers on an empty connection.
+    """Return the registrations that an extension makes on an empty connection.
 
-    SQLite's lists look the same after an extension has replaced a collation, or one of Django's functions. An empty
-    connection has none of Django's, and its collations are stand-ins that note whether they are still called.
+    SQLite's lists look the same after an extension has replaced a collation or one of Django's functions. The empty
+    connection has no Django functions, and has stand-in collations that record each call, so replacements show.
     """
     collations, called = {"binary", "nocase", "rtrim"}, set()
 
@@ -68,7 +68,7 @@ def _registered_alone(library: Library) -> frozenset[Registration]:
         empty.enable_load_extension(True)
         try:
             empty.load_extension(library.path, library.entrypoint)
-        except apsw.Error:  # it needs another extension, or tables
+        except apsw.Error:  # the extension needs another extension, or tables
             return frozenset()
         for name in collations:
             empty.execute(f"SELECT 'a' < 'b' COLLATE {name}").fetchall()
@@ -76,7 +76,7 @@ def _registered_alone(library: Library) -> frozenset[Registration]:
 
 
 class SetupResult(NamedTuple):
-    """What a statement of an extension's setup returned."""
+    """The columns and rows that one statement of an extension's setup returned."""
 
     columns: tuple[tuple[str, str], ...]
     rows: list[Any]
@@ -84,11 +84,12 @@ class SetupResult(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Extension:
-    """An extension that every connection of a node has.
+    """An extension that is loaded on every connection of a node.
 
-    ``names`` are all that it has registered, its ``setup`` included, which has the result of each statement by
-    :func:`wording`. ``impure`` functions may register more. ``direct_only`` ones are declared to have side effects
-    (https://sqlite.org/c3ref/c_deterministic.html). With ``writes``, a write may use its functions and collations.
+    ``names`` holds all names that the extension and its setup registered. ``setup`` maps the :func:`wording` of each
+    setup statement to the result. The ``impure`` functions may register further names. The ``direct_only`` functions
+    are declared to have side effects (https://sqlite.org/c3ref/c_deterministic.html). If ``writes`` is true, writes
+    may use the extension's functions and collations.
     """
 
     library: Library
@@ -101,19 +102,19 @@ class Extension:
 
     @property
     def unwritable(self) -> Names:
-        """The names that no write may use. A module keeps state of its own, which replay cannot compare."""
+        """The names that no write may use. Modules are always included, because replay cannot compare their state."""
         modules = {name for name in self.names if name == module(without_kind(name))}
         return self.direct_only | modules if self.writes else self.names
 
     @property
     def description(self) -> str:
-        """One word that is equal on members with the same extension: its name, its version, and a digest."""
+        """The extension's name, version and digest as one word, which is equal on members with the same extension."""
         digest = hashlib.sha256("\n".join([*sorted(self.names), *self.setup]).encode()).hexdigest()[:8]
         return "_".join(f"{self.library.name}={self.version or ''}+{digest}".split())
 
 
 def wording(sql: str) -> str:
-    """Return a statement without what cannot change its meaning: spacing, comments, case and the semicolon."""
+    """Return a statement in normalized form, without differences in spacing, comments, case and semicolons."""
     return " ".join(
         each.text.lower() if each.kind == "word" else each.text for each in tokens(sql) if each.text != ";"
     )
@@ -122,17 +123,17 @@ def wording(sql: str) -> str:
 def install(
     connection: apsw.Connection, library: Library, *, version: str | None, writes: bool, setup: str
 ) -> Extension:
-    """Load an extension for a registrar, and run its setup. Raises OperationalError."""
+    """Load an extension for a registrar, and run the setup statements. Raises OperationalError."""
     where = f'OPTIONS["functions"] loads the extension {library.path}'
     if writes and not version:
         raise OperationalError(
             f'{where} with writes=True: add its version, such as version="1.2", for members to compare'
         )
     before = registrations(connection)
-    # Only the C interface: SQL's load_extension() stays off.
+    # Enable only the C interface. SQL's load_extension() stays off.
     connection.config(apsw.SQLITE_DBCONFIG_ENABLE_LOAD_EXTENSION, 1)
     try:
-        found = library.load(connection)
+        added = library.load(connection)
     except apsw.Error as error:
         raise OperationalError(f"{where}, which fails: {error}") from error
     finally:
@@ -144,15 +145,15 @@ def install(
         except apsw.Error as error:
             raise OperationalError(f"{where}, whose setup {sql!r} fails: {error}") from error
     if results:
-        found |= registrations(connection) - before
-    replaced = names_of(found) & names_of(before)
+        added |= registrations(connection) - before
+    replaced = names_of(added) & names_of(before)
     if replaced and not writes:
         raise OperationalError(
             f"{where}, which replaces {', '.join(sorted(replaced))}. Writes depend on that, so pass writes=True and "
             "a version. If the database has data, follow the steps in docs/functions.md"
         )
-    direct_only = names_of(each for each in found if each.flags & apsw.SQLITE_DIRECTONLY)
-    return Extension(library, version, writes, names_of(found), impure(found), direct_only, results)
+    direct_only = names_of(each for each in added if each.flags & apsw.SQLITE_DIRECTONLY)
+    return Extension(library, version, writes, names_of(added), impure(added), direct_only, results)
 
 
 def _set_up(connection: apsw.Connection, sql: str) -> SetupResult:

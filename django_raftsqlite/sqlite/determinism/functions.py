@@ -1,4 +1,4 @@
-"""The SQL functions and collations of every connection, and our own in place of those that don't repeat."""
+"""The SQL functions and collations of every connection, with replacements for the nondeterministic functions."""
 
 from __future__ import annotations
 
@@ -22,23 +22,24 @@ from .patterns import APPLY_TIMEOUT_SECONDS, TIMEOUT_SECONDS, limited
 Registrar = Callable[["FunctionRegistry"], None]
 
 COLLATION: Final = -2
-"""What a collation has in place of a function's number of arguments."""
+"""The value that marks a collation, in place of a function's number of arguments."""
 
 _MAX_INTEGER = (1 << 63) - 1
 _MAX_LENGTH = 1_000_000_000  # SQLITE_MAX_LENGTH
 _OURS = frozenset({"rand", "uuidv4", "uuidv7"})
 _TOO_BIG = apsw.zeroblob(_MAX_LENGTH + 1)
-"""What SQLite refuses on its own, as it does any value above its limit: "string or blob too big"."""
+"""A value above SQLite's length limit, which SQLite refuses with the error "string or blob too big"."""
 
 
 class FunctionRegistry:
-    """A connection as registrars see it: :mod:`sqlite3`'s signatures, over APSW.
+    """The connection object that registrars receive, with :mod:`sqlite3`'s method signatures on top of APSW.
 
-    ``names`` are the (name, number of arguments) registered by registrars, names in lower case; collations have
-    -2 for the number. Every node must have the same set. ``extensions`` are those that registrars have loaded. Of
-    their names (see :mod:`.names`), the ``impure`` functions may register more, the ``direct_only`` ones have side
-    effects, and no write may use the ``unwritable`` ones. Changed only while a connection is being opened, by the
-    thread that opens it.
+    ``names`` holds the (lower-case name, number of arguments) of each registration, with -2 as the number for a
+    collation. Every node must have the same set. ``extensions`` lists the extensions that registrars have loaded.
+    Among the extensions' names (see :mod:`.names`), ``impure`` functions may register further names, ``direct_only``
+    functions have side effects, and ``unwritable`` names are forbidden in writes.
+
+    A registry changes only while the connection is being opened, and only on the opening thread.
     """
 
     def __init__(self, connection: apsw.Connection) -> None:
@@ -55,7 +56,7 @@ class FunctionRegistry:
 
     @property
     def foreign(self) -> frozenset[str]:
-        """The names under which somebody else than Django registered something."""
+        """The names that were registered by code other than Django, including extensions."""
         loaded = frozenset(without_kind(name) for extension in self.extensions for name in extension.names)
         return loaded.union(
             name for (name, _), registered in self._names.items() if name not in _OURS and not _is_djangos(registered)
@@ -64,12 +65,12 @@ class FunctionRegistry:
     def create_function(
         self, name: str, narg: int, func: Callable[..., Any] | None, *, deterministic: bool = False
     ) -> None:
-        """As :meth:`sqlite3.Connection.create_function`; None removes it."""
+        """Register a function like :meth:`sqlite3.Connection.create_function`. None removes the function."""
         self._connection.create_scalar_function(name, func, narg, deterministic=deterministic)
         self._names[name.lower(), narg] = func
 
     def create_aggregate(self, name: str, n_arg: int, aggregate_class: Callable[[], Any] | None) -> None:
-        """As :meth:`sqlite3.Connection.create_aggregate`: a class with ``step`` and ``finalize``."""
+        """Register a class with ``step`` and ``finalize``, like :meth:`sqlite3.Connection.create_aggregate`."""
         factory = None if aggregate_class is None else _aggregate_factory(aggregate_class)
         self._connection.create_aggregate_function(name, factory, n_arg)
         self._names[name.lower(), n_arg] = aggregate_class
@@ -77,13 +78,16 @@ class FunctionRegistry:
     def create_window_function(
         self, name: str, num_params: int, aggregate_class: Callable[[], Any] | None, /
     ) -> None:
-        """As :meth:`sqlite3.Connection.create_window_function`: ``step``, ``inverse``, ``value``, ``finalize``."""
+        """Register a window function like :meth:`sqlite3.Connection.create_window_function`.
+
+        The class needs the methods ``step``, ``inverse``, ``value`` and ``finalize``.
+        """
         factory = None if aggregate_class is None else _window_factory(aggregate_class)
         self._connection.create_window_function(name, factory, num_params)
         self._names[name.lower(), num_params] = aggregate_class
 
     def create_collation(self, name: str, callable: Callable[[str, str], int] | None, /) -> None:
-        """As :meth:`sqlite3.Connection.create_collation`; None removes it."""
+        """Register a collation like :meth:`sqlite3.Connection.create_collation`. None removes the collation."""
         self._connection.create_collation(name, callable)
         self._names[name.lower(), COLLATION] = callable
 
@@ -103,12 +107,12 @@ class FunctionRegistry:
         """Load an extension, as :meth:`sqlite3.Connection.load_extension` does. Raises OperationalError.
 
         ``setup``
-            SQL that runs after loading, such as ``"SELECT icu_load_collation('de', 'german')"``. It may not write.
+            SQL that runs after loading, such as ``"SELECT icu_load_collation('de', 'german')"``. Writes are refused.
         ``version``
-            Any text that changes whenever the extension's results may. Members compare it.
+            Any text that changes whenever the extension's results may change. Members compare the text.
         ``writes``
             Whether writes and the schema may use the extension's functions and collations, which must then give the
-            same results on every machine. It requires a ``version``, and members that differ refuse each other.
+            same results on every machine. True requires a ``version``, and members that differ refuse each other.
         """
         library = Library(os.fspath(path), entrypoint)
         extension = install(self._connection, library, version=version, writes=writes, setup=setup)
@@ -129,9 +133,9 @@ class FunctionRegistry:
         return next((each.setup[wording] for each in self.extensions if wording in each.setup), None)
 
     def execute(self, sql: str, parameters: Any = None) -> apsw.Cursor:
-        """Run a statement, for registrars that ask what the library can do.
+        """Run a statement, so that a registrar can query the capabilities of the SQLite library.
 
-        Raises OperationalError if it registers something through an extension, since members could not compare that.
+        Raises OperationalError if the statement makes an extension register names, which members could not compare.
         """
         before = registrations(self._connection) if self.may_register(sql) else None
         cursor = self._connection.execute(sql, parameters)
@@ -144,19 +148,19 @@ class FunctionRegistry:
         return cursor
 
     def may_register(self, sql: str) -> bool:
-        """Return whether a statement calls a function of an extension that may register something."""
+        """Return whether a statement calls an extension function that may register further names."""
         return bool(self.impure) and not self.impure.isdisjoint(scan(sql).names)
 
     def registered(self, name: str, narg: int) -> Callable[..., Any] | None:
-        """Return what a registrar registered under this name, if anything."""
+        """Return the callable that a registrar registered under this name and number of arguments, or None."""
         return self._names.get((name.lower(), narg))
 
 
 COUNTING = frozenset({"last_insert_rowid", "changes", "total_changes"})
-"""SQL functions that tell of earlier statements of the same connection."""
+"""The SQL functions whose results depend on earlier statements of the same connection."""
 
 _NO_ROW = -(1 << 63)
-"""A rowid that no row has, unless its author insists."""
+"""The rowid that means "no row was inserted". A row has this rowid only if a statement sets it explicitly."""
 
 
 class StatementCounters:
@@ -169,19 +173,20 @@ class StatementCounters:
     """
 
     def __init__(self, connection: apsw.Connection) -> None:
-        # Weak: the connection holds this object through the function, and would never be collected.
+        # The reference is weak, because the connection holds this object through the registered functions and would
+        # otherwise never be collected.
         self._connection = weakref.ref(connection)
         self._start = self._began = 0
         self._nothing: int | None = None
         self._changes_baseline: tuple[int, int] | None = (
-            None  # what SQLite says of changes() before any, and what it stands for
+            None  # SQLite's changes() before the statement, and the value to report instead
         )
 
     def restart(self, *, marked: bool = False) -> None:
-        """A transaction begins: all are 0.
+        """Reset all counters to 0 at the start of a transaction.
 
-        ``marked``: not `last_insert_rowid()`, so that :meth:`inserted` can tell whether there was a row. From
-        :data:`~..entry.COUNTS_SINCE` on nobody sees it.
+        With ``marked``, `last_insert_rowid()` is set to a sentinel instead, so that :meth:`inserted` can detect
+        whether a row was inserted. From :data:`~..entry.COUNTS_SINCE` on, no statement sees the sentinel.
         """
         connection = self._connection()
         assert connection is not None
@@ -191,13 +196,13 @@ class StatementCounters:
         self._start = self._began = connection.total_changes()
 
     def written(self) -> int:
-        """Rows changed since :meth:`restart`, those of triggers and foreign key actions too."""
+        """Return the number of rows changed since :meth:`restart`, including by triggers and foreign key actions."""
         connection = self._connection()
         assert connection is not None
         return connection.total_changes() - self._began
 
     def continue_from(self, counts: Counts) -> None:
-        """Until :meth:`end_statement` is called, a statement sees these, and what it changes itself."""
+        """Make the counters continue from ``counts`` for one statement, until :meth:`end_statement` is called."""
         connection = self._connection()
         assert connection is not None
         connection.set_last_insert_rowid(counts.rowid)
@@ -205,18 +210,18 @@ class StatementCounters:
         self._start = connection.total_changes() - counts.total
 
     def end_statement(self) -> None:
-        """The statement is over."""
+        """Stop overriding `changes()` with the value from :meth:`continue_from`."""
         self._changes_baseline = None
 
     def inserted(self) -> int | None:
-        """The rowid of the last row that was inserted, if there was one."""
+        """Return the rowid of the last inserted row, or None if the sentinel shows that no row was inserted."""
         connection = self._connection()
         assert connection is not None
         rowid = connection.last_insert_rowid()
         return None if rowid == self._nothing else rowid
 
     def changes(self) -> int:
-        """`changes()`: what the last statement that is over changed, also within a trigger."""
+        """Implement `changes()`: return the row count of the last completed statement, also within a trigger."""
         connection = self._connection()
         assert connection is not None
         now = connection.changes()
@@ -228,7 +233,7 @@ class StatementCounters:
 
     @contextmanager
     def uncounted(self) -> Iterator[None]:
-        """Do not count what is written in this block; `changes()` is 0 after it."""
+        """Exclude the writes in this block from the counters. `changes()` is 0 afterwards."""
         connection = self._connection()
         assert connection is not None
         before, rowid = connection.total_changes(), connection.last_insert_rowid()
@@ -239,7 +244,7 @@ class StatementCounters:
         _forget_changes(connection)
 
     def total_changes(self) -> int:
-        """`total_changes()`: since :meth:`restart`, or with what :meth:`continue_from` was told."""
+        """Implement `total_changes()`, counting from :meth:`restart` or from the value of :meth:`continue_from`."""
         connection = self._connection()
         assert connection is not None
         return connection.total_changes() - self._start
@@ -248,10 +253,10 @@ class StatementCounters:
 def register(
     connection: apsw.Connection, registrars: Iterable[Registrar], *, applies: bool = False
 ) -> tuple[FunctionRegistry, StatementCounters]:
-    """Run the registrars, then put our own functions over those whose answer would differ between nodes, or not come.
+    """Run the registrars, then replace the functions whose results could differ between nodes or never arrive.
 
-    By name, since SQLite's own ones read the process's random pool, which no entry could carry. ``applies``: this is
-    the apply connection.
+    The functions are overridden by name, because SQLite's versions read the process's random pool, which no log entry
+    could carry. ``applies`` is true for the apply connection.
     """
     registry = FunctionRegistry(connection)
     for registrar in registrars:
@@ -284,7 +289,7 @@ def register(
 
 
 def _log_time(connection: apsw.Connection) -> Callable[[], int]:
-    """`raftsqlite_time()`: the log time of the entry that is applied, in ms since the group began."""
+    """Build `raftsqlite_time()`, which returns the current entry's log time, in ms since the cluster began."""
     reference = weakref.ref(connection)
 
     def log_time() -> int:
@@ -305,12 +310,12 @@ def _is_djangos(function: object) -> bool:
 
 def _forget_changes(connection: apsw.Connection) -> None:
     if connection.changes():
-        # Only a completed INSERT, UPDATE or DELETE sets changes(); this one touches no row.
+        # Only a completed INSERT, UPDATE or DELETE sets changes(). This DELETE touches no row.
         connection.execute("DELETE FROM _raftsqlite_state WHERE 0")
 
 
 def _random() -> int:
-    # SQLite's never gives the lowest 64-bit integer, so that abs(random()) cannot overflow.
+    # SQLite's random() never returns the lowest 64-bit integer, so that abs(random()) cannot overflow.
     value = clock.generator().getrandbits(64) - (1 << 63)
     return value if value >= 0 else -(value & _MAX_INTEGER)
 
@@ -320,7 +325,7 @@ def _randomblob(size: Any) -> bytes:
     try:
         wanted = int(size or 0)
     except (ValueError, OverflowError):
-        wanted = 0  # as sqlite3_value_int64() reads what is not a number
+        wanted = 0  # sqlite3_value_int64() also reads a non-number as 0
     if wanted > _MAX_LENGTH:
         raise apsw.TooBigError("string or blob too big")
     return clock.generator().randbytes(max(1, wanted))
@@ -331,7 +336,7 @@ def _rand() -> float:
 
 
 def _uuid_function(version: int, *, dashes: bool) -> Callable[[], str]:
-    """A UUID drawn from the statement's clock and seed, written as the registrar's own function writes it."""
+    """Build a function that derives UUIDs from the statement's clock and seed, in the original function's format."""
 
     def make() -> str:
         draw = clock.generator()
@@ -347,8 +352,8 @@ def _uuid_function(version: int, *, dashes: bool) -> Callable[[], str]:
     return make
 
 
-# Django's functions that make long texts give what they always gave. But a text above SQLite's limit is not made: how
-# much memory a machine has must not decide what becomes of a statement.
+# The wrappers below preserve the results of Django's functions that build long texts, but never build a text above
+# SQLite's limit. A machine's amount of memory must not decide the outcome of a statement.
 
 
 def _repeat(original: Callable[..., Any]) -> Callable[..., Any]:
@@ -384,7 +389,7 @@ def _padding(original: Callable[..., Any], join: Callable[[str, str], str]) -> C
 
 
 def _fits(text: str, count: int) -> bool:
-    """Whether Python tries to repeat the text so often. If not, its OverflowError is the same everywhere."""
+    """Return whether Python would attempt ``text * count``. Otherwise every node raises the same OverflowError."""
     return len(text) * count <= sys.maxsize
 
 
@@ -392,7 +397,8 @@ _BOUNDED: Final = (("REPEAT", 2, _repeat), ("LPAD", 3, _lpad), ("RPAD", 3, _rpad
 
 
 def _aggregate_factory(aggregate_class: Callable[[], Any]) -> Callable[[], Any]:
-    # As on sqlite3, the class is made at the first row, and an aggregate of no rows is NULL: finalize() is not asked.
+    # As in sqlite3, the class is instantiated at the first row. An aggregate of no rows is NULL, without a call of
+    # finalize().
     def step(context: list[Any], *values: Any) -> None:
         if not context:
             context.append(aggregate_class())

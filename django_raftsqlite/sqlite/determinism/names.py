@@ -1,6 +1,6 @@
-"""Finds the functions, collations and modules that a connection has, and those that a statement or a schema uses.
+"""The names of the functions, collations and modules that a connection has, or that a statement or schema uses.
 
-The three kinds have separate namespaces in SQLite, so a name is written with its kind, the way messages show it:
+The three kinds have separate namespaces in SQLite, so each name includes its kind, in the form that messages show:
 ``"lower()"``, ``"COLLATE nocase"``, ``"module vec0"``.
 """
 
@@ -21,7 +21,7 @@ from ..text import LONGEST_KEPT, Token, quoted, tokens
 Names = frozenset[str]
 
 _LAZY_MODULE: Final = re.compile(r"pragma_\w+|jsonb?_(each|tree)|bytecode|carray|dbstat|sqlite_\w+|tables_used")
-"""SQLite's own modules that it may list only after their first use."""
+"""The built-in modules that SQLite may list only after first use."""
 
 _OPERATORS: Final = frozenset(
     {"like", "glob", "regexp", "match", "current_date", "current_time", "current_timestamp"}
@@ -34,27 +34,27 @@ _EDGE: Final = Token("other", ";")
 
 
 def function(name: str) -> str:
-    """Return the name of a function, with its kind."""
+    """Return a function's name in the form ``"lower()"``."""
     return f"{name.lower()}()"
 
 
 def collation(name: str) -> str:
-    """Return the name of a collation, with its kind."""
+    """Return a collation's name in the form ``"COLLATE nocase"``."""
     return f"COLLATE {name.lower()}"
 
 
 def module(name: str) -> str:
-    """Return the name of a virtual table's module, with its kind."""
+    """Return the name of a virtual table module in the form ``"module vec0"``."""
     return f"module {name.lower()}"
 
 
 def without_kind(name: str) -> str:
-    """Return a name as SQL spells it."""
+    """Return the bare SQL name, without the marker of a function, collation or module."""
     return name.removesuffix("()") if name.endswith("()") else name.partition(" ")[2]
 
 
 class Registration(NamedTuple):
-    """One thing that is registered on a connection. Only a function has ``flags``, and several ``variant``s."""
+    """A function, collation or module registered on a connection. Only functions have ``flags`` and ``variant``."""
 
     name: str
     flags: int = apsw.SQLITE_DETERMINISTIC
@@ -62,7 +62,7 @@ class Registration(NamedTuple):
 
 
 def registrations(connection: apsw.Connection) -> frozenset[Registration]:
-    """Return all that is registered on a connection, including what SQLite brings."""
+    """Return all functions, collations and modules of a connection, including SQLite's built-in ones."""
     functions, collations, modules = (
         connection.execute(f"PRAGMA {kind}_list").fetchall() for kind in ("function", "collation", "module")
     )
@@ -77,7 +77,7 @@ def registrations(connection: apsw.Connection) -> frozenset[Registration]:
 
 
 def _has_collation(connection: apsw.Connection, name: str) -> bool:
-    """Return whether a collation is registered. SQLite also lists one that the schema merely names."""
+    """Return whether a collation is registered. SQLite's list also includes collations that the schema only names."""
     try:
         connection.execute(f"EXPLAIN SELECT 'a' < 'b' COLLATE {quoted(name)}").fetchall()
     except apsw.SQLError:
@@ -91,19 +91,19 @@ def names_of(found: Iterable[Registration]) -> Names:
 
 
 def impure(found: Iterable[Registration]) -> Names:
-    """Return the functions that are not declared deterministic. A call of one may register something."""
+    """Return the functions that are not declared deterministic. Such a function may register further names."""
     return names_of(each for each in found if not each.flags & apsw.SQLITE_DETERMINISTIC)
 
 
 class Text(NamedTuple):
-    """What SQL text may use: the ``names`` with their kinds, and ``words``, among which are its tables and views."""
+    """The ``names`` (with kinds) that a SQL text may use, and its ``words``, which include tables and views."""
 
     names: Names
     words: frozenset[str]
 
 
 def scan(sql: str) -> Text:
-    """Return what a statement or a definition may use. Nothing is missed, but not every name found exists."""
+    """Return the names that a statement or definition may use. No name is missed, but some may not exist."""
     return _kept_scan(sql) if len(sql) <= LONGEST_KEPT else _scan(sql)
 
 
@@ -132,10 +132,10 @@ _kept_scan = lru_cache(maxsize=1024)(_scan)
 
 @dataclass(frozen=True, slots=True)
 class SchemaUses:
-    """Which of certain names the schema uses on behalf of a statement, by the table or view that the statement names.
+    """The names that a statement uses indirectly through the schema, keyed by the table or view in the statement.
 
-    ``reading`` has those of views and of columns. ``writing`` has those of indexes, triggers and foreign key actions
-    as well. ``indexed`` has those by which a table's indexes may be ordered.
+    ``reading`` holds the names used by views and columns. ``writing`` adds the names used by indexes, triggers and
+    foreign key actions. ``indexed`` holds the names that may determine the order of a table's indexes.
     """
 
     reading: Mapping[str, Names]
@@ -144,7 +144,7 @@ class SchemaUses:
 
 
 def schema_uses(connection: apsw.Connection, wanted: Names) -> SchemaUses:
-    """Return where the schema uses the ``wanted`` names, judging by the text of its definitions."""
+    """Return where the schema uses the ``wanted`` names, judging by the text of the definitions."""
     rows: Any = connection.execute("SELECT type, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL").fetchall()
     reading, writing, indexed, viewed, written = (defaultdict[str, set[str]](set) for _ in range(5))
     tables = {stored.lower() for _, stored, _ in rows}
@@ -168,7 +168,7 @@ def schema_uses(connection: apsw.Connection, wanted: Names) -> SchemaUses:
 
 
 def _spread(uses: Mapping[str, set[str]], reaches: Mapping[str, set[str]]) -> dict[str, Names]:
-    """Return each table's uses together with those of all tables that it reaches, directly or not."""
+    """Return the names that each table uses, including the names of all tables reached directly or indirectly."""
     found = {table: frozenset(names) for table, names in uses.items() if names}
     while True:
         grown = {

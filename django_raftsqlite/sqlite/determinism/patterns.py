@@ -1,9 +1,9 @@
-"""Django's REGEXP, for patterns that anybody may type.
+"""A time limit for Django's REGEXP, whose patterns may come from untrusted users.
 
-Python's :mod:`re` tries all ways in which a pattern may match. That can take practically forever, holds the
-interpreter lock meanwhile, and cannot be interrupted: `(a+)+$` and forty letters would cost the group a node. Other
-engines have limits, but also give other answers: some treat other characters as letters. So a search that may take
-long runs in the same :mod:`re` in another process, with a time limit. All others, nearly all, run here.
+Python's :mod:`re` backtracks through every way in which a pattern may match. A search can take practically forever,
+holds the interpreter lock, and cannot be interrupted: `(a+)+$` on forty letters would cost the cluster a node. Other
+engines have limits but give different results, for example on which characters are letters. So a search that may be
+slow runs with :mod:`re` in a helper process, under a time limit. Nearly all searches are fast and run in-process.
 """
 
 from __future__ import annotations
@@ -27,12 +27,13 @@ from ...common.interpreter import interpreter
 from .. import matcher
 
 TIMEOUT_SECONDS: Final = 5.0
-"""Seconds for one text, where somebody reads or tries a write."""
+"""The timeout for searching one text during a read or the trial of a write."""
 APPLY_TIMEOUT_SECONDS: Final = 120.0
-"""Seconds for one text when a write is applied, which was tried: beyond them this node is stuck."""
+"""The timeout for searching one text while applying a tried write. A timeout leaves the node stuck.
+"""
 
 _FAST_STEPS: Final = 3e7
-"""What :mod:`re` tries in about a tenth of a second."""
+"""The number of steps that :mod:`re` takes in about a tenth of a second."""
 _MANY: Final = 1000
 _REPEATS: Final = frozenset(["MAX_REPEAT", "MIN_REPEAT", "POSSESSIVE_REPEAT"])
 
@@ -40,9 +41,10 @@ Search = Callable[[Any, Any], Any]
 
 
 def limited(search: Search, limit: float) -> Search:
-    """Django's ``search(pattern, value)``, which comes to an end within ``limit`` seconds or raises TimeoutError.
+    """Wrap Django's ``search(pattern, value)`` so that a search ends within ``limit`` seconds or raises TimeoutError.
 
-    Raises OSError where another process is needed and cannot be had.
+    The wrapper raises OSError if a helper process is needed and cannot be started. With the apply timeout, the
+    wrapper searches in this process instead.
     """
 
     def regexp(pattern: Any, value: Any) -> Any:
@@ -56,19 +58,20 @@ def limited(search: Search, limit: float) -> Search:
         except OSError:
             if limit < APPLY_TIMEOUT_SECONDS:
                 raise
-            return search(pattern, text)  # it was tried before it was committed
+            return search(pattern, text)  # the write passed a trial before the commit
         return process.search(pattern, text, limit)
 
     return regexp
 
 
-# What a pattern costs ----------------------------------------------------------------------------------------
+# The cost of a pattern ---------------------------------------------------------------------------------------
 
 
 class PatternCost(NamedTuple):
-    """The cost of a pattern: ``steps`` for one way to match at one place of a text, times the number of ``ways``,
-    times
-    the length of the text for each of the ``loops``.
+    """An upper bound on the cost of a pattern.
+
+    The cost is ``steps`` (for one way to match at one position), times the number of ``ways``, times the length of
+    the text to the power of ``loops``.
     """
 
     steps: float = 1.0
@@ -76,7 +79,7 @@ class PatternCost(NamedTuple):
     loops: int = 0
 
     def of(self, text: str) -> float:
-        """How many steps the search of a text takes at most."""
+        """Return the maximum number of steps needed to search the text."""
         return self.steps * self.ways * (len(text) + 1.0) ** self.loops
 
 
@@ -89,7 +92,7 @@ _WITHIN: Final[dict[str, Callable[[Any], Any]]] = {
     "ASSERT_NOT": itemgetter(1),
     "ATOMIC_GROUP": iter,
 }
-"""Where the parts of a pattern have others. What is in neither is newer than this, and may cost anything."""
+"""The accessors for the subpattern of each nesting operation. An unknown operation is assumed to cost infinity."""
 
 
 @lru_cache(maxsize=1024)
@@ -100,14 +103,14 @@ def _price(pattern: str) -> PatternCost:
         if items and str(items[-1][0]) in _REPEATS:
             least, _, repeated = items[-1][1]
             if least <= 1 and _sum(repeated).loops == 0:
-                items[-1:] = repeated  # behind it nothing can fail, so that it is gone through once
+                items[-1:] = repeated  # no match can fail after a final repeat, so one pass is enough
         price = _sum(items)
     except re.error:
-        return PatternCost(0.0)  # which `re` is to say
+        return PatternCost(0.0)  # the search will raise the error
     except Exception:
-        return PatternCost(inf)  # nested too deep for this process, or a Python that is newer than this
+        return PatternCost(inf)  # the pattern is nested too deeply, or Python's parser has changed
     anchored = items and str(items[0][1]).startswith("AT_BEGINNING") and not parsed.state.flags & re.MULTILINE
-    return price if anchored else price._replace(loops=price.loops + 1)  # it is tried at each place
+    return price if anchored else price._replace(loops=price.loops + 1)  # the search starts at every position
 
 
 def _sum(items: Iterable[Any]) -> PatternCost:
@@ -133,21 +136,22 @@ def _price_of_repeat(least: int, most: int, items: Iterable[Any]) -> PatternCost
     if most <= _MANY:
         return PatternCost(item.steps * most, item.ways**most * (most - least + 1), item.loops * most)
     if item.loops or item.ways > 1:
-        return PatternCost(inf)  # each time in any of its ways
+        return PatternCost(inf)  # every repetition can match in several ways
     return item._replace(loops=1)
 
 
-# The other processes -----------------------------------------------------------------------------------------
+# The helper processes ----------------------------------------------------------------------------------------
 
 
 class _Process:
-    """Searches one text at a time, for one thread at a time; it ends when its input does."""
+    """A helper process that searches one text at a time for one thread at a time, and exits when its input closes."""
 
     def __init__(self) -> None:
-        """Raises OSError."""
+        """Start the process. Raises OSError."""
         command = [interpreter(), "-I", "-S", str(Path(matcher.__file__))]
-        # In a session of its own, since Ctrl-C is not meant for it; without buffers, whose locks a fork may copy.
-        self.popen = subprocess.Popen(  # noqa: S603 - nothing in the command is anybody's input
+        # A new session shields the helper from Ctrl-C. The pipes are unbuffered, because a fork may copy a buffer's
+        # lock.
+        self.popen = subprocess.Popen(  # noqa: S603 - the command contains no user input
             command, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
         )
         assert self.popen.stdin is not None
@@ -156,12 +160,12 @@ class _Process:
         _all.add(self)
 
     def search(self, pattern: str, text: str, limit: float) -> bool:
-        """Raises TimeoutError, OSError, re.error."""
-        said = [part.encode(errors="surrogatepass") for part in (pattern, text)]
-        left = memoryview(b"".join([matcher.REQUEST.pack(limit, *map(len, said)), *said]))
+        """Return whether the pattern matches the text. Raises TimeoutError, OSError or re.error."""
+        encoded = [part.encode(errors="surrogatepass") for part in (pattern, text)]
+        unsent = memoryview(b"".join([matcher.REQUEST.pack(limit, *map(len, encoded)), *encoded]))
         try:
-            while left:
-                left = left[self.input.write(left) :]
+            while unsent:
+                unsent = unsent[self.input.write(unsent) :]
             answer = self.output.read(1)
         except BaseException:
             self.popen.kill()
@@ -178,12 +182,12 @@ class _Process:
         return answer == matcher.FOUND
 
     def end(self) -> None:
-        """End it, unless it has ended."""
+        """Close the pipes and wait for the process to exit."""
         self.close()
         self.popen.wait()
 
     def close(self) -> None:
-        """Let go of it."""
+        """Close the pipes to the process."""
         self.input.close()
         self.output.close()
 
@@ -209,10 +213,10 @@ def _end() -> None:
 
 
 def _leave_to_parent() -> None:
-    """A forked child has copies of the pipes, which would keep the processes alive after its parent."""
+    """Close a forked child's copies of the pipes, which would keep the helpers alive after the parent exits."""
     for process in list(_all):
         process.close()
-        process.popen.returncode = 0  # not its child
+        process.popen.returncode = 0  # the helper is not a child of this process
     _idle.clear()
 
 

@@ -1,4 +1,4 @@
-"""SQLite's default VFS with another clock: that of the statement being run."""
+"""A copy of SQLite's default VFS that reports the clock of the running statement."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from . import clock
 logger = logging.getLogger("django_raftsqlite.sqlite")
 
 NAME = "raftsqlite"
-"""The name SQLite knows our VFS by; every connection of ours is opened with it."""
+"""The name under which the VFS is registered. Every connection to the database file uses this VFS."""
 
 _JULIAN_EPOCH_MS = 210_866_760_000_000  # the Unix epoch in milliseconds of the Julian day (xCurrentTimeInt64)
 
@@ -26,7 +26,7 @@ def _julian_ms() -> int:
 
 
 class _ReplayVFS(apsw.VFS):
-    """The default VFS, of which APSW makes a shim: :func:`_in_c` takes that away again, but for the clock."""
+    """APSW's shim over the default VFS. :func:`_in_c` then replaces the shim's methods with the native ones."""
 
     def __init__(self) -> None:
         super().__init__(NAME, "")
@@ -36,7 +36,7 @@ class _ReplayVFS(apsw.VFS):
 
 
 class _Struct(ctypes.Structure):
-    """struct sqlite3_vfs (https://sqlite.org/c3ref/vfs.html), whose layout SQLite promises by ``iVersion``."""
+    """SQLite's struct sqlite3_vfs (https://sqlite.org/c3ref/vfs.html), whose layout is fixed by ``iVersion``."""
 
     _fields_ = [
         ("iVersion", ctypes.c_int),
@@ -64,27 +64,29 @@ class _Struct(ctypes.Structure):
     ]
 
     def values(self) -> dict[str, int]:
-        """All but its name and its place in SQLite's list."""
+        """Return all fields except the name and the link in SQLite's list of VFSs."""
         return {name: getattr(self, name) or 0 for name, *_ in self._fields_ if not name.startswith("_")}
 
 
 def _struct_of(name: str | None) -> _Struct | None:
-    """The VFS of that name, or the default one; None where it does not look as APSW says that it does."""
+    """Return the struct of the named or default VFS, or None if the fields differ from APSW's description."""
     connection = UnhookedConnection(":memory:", vfs=name)
     try:
         address = ctypes.c_void_p()
         connection.file_control("main", apsw.SQLITE_FCNTL_VFS_POINTER, ctypes.addressof(address))
-        told = next((details for details in apsw.vfs_details() if details["zName"] == connection.open_vfs), None)
+        description = next(
+            (details for details in apsw.vfs_details() if details["zName"] == connection.open_vfs), None
+        )
     finally:
         connection.close()
-    if told is None or not address.value:
+    if description is None or not address.value:
         return None
     struct = _Struct.from_address(address.value)
-    return struct if all(told.get(field) == value for field, value in struct.values().items()) else None
+    return struct if all(description.get(field) == value for field, value in struct.values().items()) else None
 
 
-def _report_time(_vfs: int | None, found: ctypes._Pointer[ctypes.c_int64]) -> int:
-    found[0] = _julian_ms()
+def _report_time(_vfs: int | None, result: ctypes._Pointer[ctypes.c_int64]) -> int:
+    result[0] = _julian_ms()
     return apsw.SQLITE_OK
 
 
@@ -92,11 +94,11 @@ _current_time = _CurrentTime(_report_time)
 
 
 def _in_c() -> bool:
-    """Make our VFS a copy of the default one with another clock; whether that could be done.
+    """Make this module's VFS a copy of the default VFS, except for the clock. Return whether that succeeded.
 
-    APSW's shim takes the interpreter lock for each read, write and file control, which costs a switch interval as
-    soon as another thread computes: a read of 12 MiB beside one took 35 times as long. SQLite asks for the time once
-    per step at most, and only where a statement needs it.
+    APSW's shim takes the interpreter lock for each read, write and file control, which costs a switch interval
+    whenever another thread is computing. A read of 12 MiB next to such a thread took 35 times as long. The clock
+    callback is cheap: SQLite reads the time at most once per step, and only if the statement needs the time.
     """
     ours, default = _struct_of(NAME), _struct_of(None)
     if ours is None or default is None or default.iVersion < 3:
@@ -108,8 +110,8 @@ def _in_c() -> bool:
     return True
 
 
-# A VFS is unregistered, and its memory is freed, when its object is collected; connections may be closed after that,
-# since APSW does not take ours for one of its own and so does not keep it for them.
+# Collecting the VFS object would unregister the VFS and free the memory, possibly before all connections are closed.
+# APSW no longer recognizes the modified VFS, and so does not keep the object alive for the connections.
 _vfs = _ReplayVFS()
 forking.keep_for_ever(_vfs)
 forking.keep_for_ever(_current_time)
