@@ -1,4 +1,7 @@
-"""Determines the kind of a statement, and whether a replicated database can run it. Runs at the author."""
+"""The classification of statements by kind, and the refusal of SQL that cannot be replicated.
+
+Classification runs in the process of the statement's author.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ from .definitions import check_definition
 FOR_UPDATE: Final = "/* raftsqlite: for update */"
 FOR_UPDATE_NOWAIT: Final = "/* raftsqlite: for update nowait */"
 FOR_UPDATE_SKIP_LOCKED: Final = "/* raftsqlite: for update skip locked */"
-"""Written into a SELECT by Django's compiler: SQLite has no such clause."""
+"""The markers that Django's compiler writes into a SELECT, because SQLite has no FOR UPDATE clause."""
 
 _CACHE_SIZE: Final = 4096
 _IN_NAME: Final = re.compile(r"\bIN\b(?!\s*\()", re.IGNORECASE)
@@ -30,7 +33,7 @@ _NO_FUNCTIONS: Final[frozenset[str]] = frozenset()
 
 
 class Kind(enum.Enum):
-    """How the driver has to handle a statement."""
+    """The kind of a statement, which determines how the driver handles the statement."""
 
     READ = "read"
     WRITE = "write"
@@ -47,19 +50,22 @@ class Kind(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Classified:
-    """A statement's class.
+    """The classification of a statement.
 
-    ``keyword`` is its verb in upper case (after `WITH ...`). ``dml``: its rowcount counts. ``insert``: it sets
-    lastrowid. ``returning``: a DML statement that returns rows. ``for_update``, ``nowait`` and ``skip_locked``: a
-    SELECT with a marker. ``savepoint`` is the name of SAVEPOINT, RELEASE and ROLLBACK TO. ``pragma`` is (name in
-    lower case, value or None). ``solo``: it cannot share a SQLite transaction. ``begin_mode`` is "DEFERRED",
-    "IMMEDIATE", "EXCLUSIVE" or "CONCURRENT" of a BEGIN.
-    ``functions`` are those a write calls, in lower case. ``private``: it
-    touches temporary or attached tables, which only this connection has. ``counting``: it may ask what earlier
-    statements of its connection did.
-
-    Of a write, ``functions`` has the collations as well that it names; ``tables`` are those whose rows it changes
-    (lower case), ``updated`` the (table, column) that it sets, and ``selects`` says that there is a SELECT in it.
+    - ``keyword`` is the verb in upper case (after any `WITH ...`).
+    - ``dml`` means that the statement has a rowcount, and ``insert`` that the statement sets lastrowid.
+    - ``returning`` marks a DML statement that returns rows.
+    - ``for_update``, ``nowait`` and ``skip_locked`` reflect the FOR UPDATE marker of a SELECT.
+    - ``savepoint`` is the name in SAVEPOINT, RELEASE or ROLLBACK TO.
+    - ``pragma`` is (lower-case name, value or None).
+    - ``solo`` means that the statement cannot share a SQLite transaction.
+    - ``begin_mode`` is "DEFERRED", "IMMEDIATE", "EXCLUSIVE" or "CONCURRENT" for a BEGIN.
+    - ``functions`` holds the functions that a write calls and the collations that it names, in lower case.
+    - ``tables`` holds the tables whose rows a write changes, in lower case.
+    - ``updated`` holds the (table, column) pairs that a write sets.
+    - ``selects`` means that a write contains a SELECT.
+    - ``private`` means that the statement touches temporary or attached tables, which only this connection has.
+    - ``counting`` means that the statement may read the connection's counters, such as `changes()`.
     """
 
     kind: Kind
@@ -83,48 +89,48 @@ class Classified:
 
 
 def classify(connection: apsw.Connection, sql: str) -> Classified:
-    """Classify one statement; prepares it on ``connection``, without running it, unless its text tells all.
+    """Classify one statement. Unless the text suffices, prepare the statement on ``connection`` without running it.
 
-    The classification is kept by text, for all connections with the same registrars, and stays right when the
-    schema changes: READ or WRITE follows from the verb alone, as long as the connection has no temporary or
-    attached tables. Once it has (``connection.private``), its statements are classified afresh each time.
+    Classifications are cached by text for all connections with the same registrars, and stay valid when the schema
+    changes: READ or WRITE follows from the verb alone, as long as the connection has no temporary or attached tables.
+    Once the connection has such tables (``connection.private``), every statement is classified afresh.
 
-    Raises ProgrammingError for several statements in one text; NotSupportedError for what a replicated
-    database refuses; apsw.Error where SQLite cannot prepare it.
+    Raises ProgrammingError for several statements in one text, NotSupportedError for SQL that cannot be replicated,
+    and apsw.Error if SQLite cannot prepare the statement.
     """
     try:
-        found: Classified = connection.classified[sql]  # type: ignore[attr-defined]
+        cached: Classified = connection.classified[sql]  # type: ignore[attr-defined]
     except (KeyError, AttributeError):
         return _classify_uncached(connection, sql)
-    return found
+    return cached
 
 
 def _classify_uncached(connection: apsw.Connection, sql: str) -> Classified:
-    found = _classify(connection, sql)
+    classified = _classify(connection, sql)
     if isinstance(connection, Connection):
-        if found.private:
+        if classified.private:
             connection.private = True
             connection.classified = {}
-        if not connection.private and found.kind is not Kind.LOCAL:
-            _remember(connection.classified, sql, found)
-    return found
+        if not connection.private and classified.kind is not Kind.LOCAL:
+            _remember(connection.classified, sql, classified)
+    return classified
 
 
-def _remember(cache: dict[str, Classified], sql: str, found: Classified) -> None:
+def _remember(cache: dict[str, Classified], sql: str, classified: Classified) -> None:
     if len(sql) > LONGEST_KEPT:
         return
     if len(cache) >= _CACHE_SIZE:
-        # The oldest quarter goes: a hit must stay one dictionary look-up, so there is no order of use to keep.
+        # Evict the oldest quarter. A hit must remain a single dictionary lookup, so the order of use is not tracked.
         for text in list(islice(cache, _CACHE_SIZE // 4)):
             cache.pop(text, None)
-    cache[sql] = found
+    cache[sql] = classified
 
 
 def _classify(connection: apsw.Connection, sql: str) -> Classified:
     verb = traits(sql).verb
     handler = _HANDLERS.get(verb)
     if handler is None:
-        # Whatever SQLite makes of it: a syntax error, in most cases.
+        # Treat every other verb as a write. For an unknown verb, SQLite usually reports a syntax error.
         return _write(connection, sql, verb)
     return handler(connection, sql, verb)
 
@@ -174,7 +180,7 @@ def _empty(_connection: apsw.Connection, _sql: str, verb: str) -> Classified:
 def _begin(connection: apsw.Connection, sql: str, verb: str) -> Classified:
     words = [token.text.upper() for token in tokens(sql) if token.text != ";"]
     mode = words[1] if words[1:2] in (["IMMEDIATE"], ["EXCLUSIVE"], ["CONCURRENT"]) else "DEFERRED"
-    # Only a branch of SQLite knows CONCURRENT.
+    # Only a branch of SQLite supports CONCURRENT.
     _prepare(connection, renamed(sql, {"concurrent": "DEFERRED"}) if mode == "CONCURRENT" else sql)
     return Classified(Kind.BEGIN, verb, begin_mode=mode)
 
@@ -194,7 +200,7 @@ def _control(connection: apsw.Connection, sql: str, verb: str) -> Classified:
 
 
 def _statement_tokens(connection: apsw.Connection, sql: str) -> list[Token]:
-    """The tokens of one statement that SQLite finds well-formed."""
+    """Return the tokens of one statement, after SQLite has checked the syntax."""
     _prepare(connection, sql)
     return [token for token in tokens(sql) if token.text != ";"]
 
@@ -212,7 +218,7 @@ def _vacuum(connection: apsw.Connection, sql: str, verb: str) -> Classified:
 
 
 def _pragma(connection: apsw.Connection, sql: str, verb: str) -> Classified:
-    # Never prepared: many pragmas act while they are being prepared (https://sqlite.org/pragma.html).
+    # A pragma is never prepared here, because many pragmas act during preparation (https://sqlite.org/pragma.html).
     words = list(tokens(sql))
     if ";" in [word.text for word in words] and not is_blank(sql[sql.rindex(";") :]):
         _refuse_stacked()
@@ -232,7 +238,7 @@ def _pragma(connection: apsw.Connection, sql: str, verb: str) -> Classified:
         if present is None or not _same_setting(str(present[0]), value or ""):
             ruling = pragmas.Rule.REFUSE
         else:
-            # To run it would be to ask for it; its answer is that of the question.
+            # Running the assignment would request the change, so run the query form, which has the same answer.
             return Classified(Kind.LOCAL, verb, pragma=(name, None))
     if ruling is pragmas.Rule.REFUSE:
         raise NotSupportedError(pragmas.refusal(name, value))
@@ -251,7 +257,7 @@ _PRAGMA_KINDS: Final = {
 
 
 def _pragma_parts(words: list[Token]) -> tuple[str | None, str | None, str | None]:
-    """(schema, name, value) of `PRAGMA [schema.]name [= value | (value)]`."""
+    """Return the (schema, name, value) of `PRAGMA [schema.]name [= value | (value)]`."""
     rest = words[1:]
     schema = None
     if len(rest) >= 3 and rest[1].text == ".":
@@ -265,8 +271,8 @@ def _pragma_parts(words: list[Token]) -> tuple[str | None, str | None, str | Non
     return schema, name, None
 
 
-def _same_setting(present: str, asked: str) -> bool:
-    return present.lower().replace("-", "") == asked.lower().replace("-", "")
+def _same_setting(present: str, requested: str) -> bool:
+    return present.lower().replace("-", "") == requested.lower().replace("-", "")
 
 
 def _write(connection: apsw.Connection, sql: str, verb: str) -> Classified:
@@ -285,7 +291,7 @@ def _write(connection: apsw.Connection, sql: str, verb: str) -> Classified:
     counting = not COUNTING.isdisjoint(details.functions)
     private = details.schemas - {"main"}
     if private:
-        # CREATE TEMP TRIGGER on a main table and the like touch main's schema only to read it.
+        # A statement such as CREATE TEMP TRIGGER on a main table only reads the main schema, and is allowed.
         if "main" in details.written:
             raise NotSupportedError(
                 "A replicated write cannot use temporary or attached tables: only this connection has them. Copy the"
@@ -325,9 +331,9 @@ def _write(connection: apsw.Connection, sql: str, verb: str) -> Classified:
 
 
 def _of_modules(connection: apsw.Connection, tables: frozenset[str]) -> bool:
-    """Whether these are virtual tables, and any at all."""
-    found = connection.execute("SELECT lower(name) FROM sqlite_schema WHERE sql LIKE 'CREATE VIRTUAL%'")
-    return bool(tables) and tables <= {name for (name,) in found}
+    """Return whether ``tables`` is not empty and contains only virtual tables."""
+    rows = connection.execute("SELECT lower(name) FROM sqlite_schema WHERE sql LIKE 'CREATE VIRTUAL%'")
+    return bool(tables) and tables <= {name for (name,) in rows}
 
 
 def _collations(sql: str) -> frozenset[str]:
@@ -337,10 +343,10 @@ def _collations(sql: str) -> frozenset[str]:
 
 
 def _selects(sql: str, verb: str, *, prepared: bool) -> bool:
-    """Whether a SELECT is part of a write.
+    """Return whether a write contains a SELECT.
 
-    ``prepared``: SQLite runs one, as it does for several rows of VALUES, for UPDATE ... FROM and within ALTER TABLE,
-    but not for each `IN (SELECT ...)`.
+    ``prepared`` says that SQLite reported a SELECT while preparing the write. SQLite also reports one for multi-row
+    VALUES, UPDATE ... FROM and ALTER TABLE, but not for every `IN (SELECT ...)`.
     """
     if verb in DML:
         return "SELECT" in sql.upper() or (prepared and not _inserts(verb)) or _is_in_table(sql)
@@ -380,11 +386,13 @@ _HANDLERS: Final[dict[str, _Handler]] = {
 
 @dataclass(frozen=True, slots=True)
 class _Prepared:
-    """SQLite's description of a statement: see https://sqlite.org/c3ref/c_alter_table.html for the actions.
+    """SQLite's description of a statement, from the authorizer's actions
+    (https://sqlite.org/c3ref/c_alter_table.html).
 
-    ``schemas`` it touches ("main", "temp", an attached one), those it has ``written`` to, the tables it ``changed``
-    (lower case), the ``functions`` it calls (lower case), the ``physical`` tables it reads: those that describe pages
-    or this connection, not rows. ``selects``: SQLite runs a SELECT for it. ``updated``: see :class:`Classified`.
+    ``schemas`` holds the schemas that the statement touches ("main", "temp" or an attached schema), and ``written``
+    the schemas written to. ``changed`` holds the changed tables and ``functions`` the called functions, in lower
+    case. ``physical`` holds the tables read that describe pages or this connection rather than rows. ``selects``
+    means that SQLite runs a SELECT for the statement. ``updated`` is as in :class:`Classified`.
     """
 
     schemas: frozenset[str]
@@ -402,15 +410,15 @@ _SILENT_ACTIONS: Final = {apsw.SQLITE_SELECT, apsw.SQLITE_READ, apsw.SQLITE_RECU
 
 
 def _prepare(connection: apsw.Connection, sql: str) -> _Prepared:
-    """Prepare, collecting what SQLite would ask an authorizer, and do not run.
+    """Prepare a statement without running it, and collect the actions that SQLite reports to the authorizer.
 
-    Raises apsw.Error, and ProgrammingError where a second statement follows.
+    Raises apsw.Error, or ProgrammingError if a second statement follows.
     """
     try:
         return _prepare_once(connection, sql)
     except apsw.SQLError:
-        # SQLite looks for a newer schema when a statement is run, not (in most cases) when it cannot be prepared:
-        # the table that "already exists" may have been dropped by another connection since.
+        # SQLite reloads a changed schema when a statement runs, but usually not when preparation fails. Another
+        # connection may have dropped the table that "already exists", so force a reload and try again.
         connection.execute("SELECT 1 FROM sqlite_schema LIMIT 1").fetchall()
         return _prepare_once(connection, sql)
 
@@ -436,7 +444,7 @@ def _prepare_once(connection: apsw.Connection, sql: str) -> _Prepared:
         if action == apsw.SQLITE_FUNCTION:
             functions.add((fourth or "").lower())
         elif action == apsw.SQLITE_ALTER_TABLE:
-            # Renaming also rewrites what temporary triggers say of the table; that is not what it is about.
+            # A rename also rewrites temporary triggers that mention the table. Only the table's own schema counts.
             altered.add(third or "main")
         elif schema is not None:
             schemas.add(schema)
@@ -444,7 +452,7 @@ def _prepare_once(connection: apsw.Connection, sql: str) -> _Prepared:
                 changed.add((third or "").lower())
             if action == apsw.SQLITE_UPDATE:
                 updated.add(((third or "").lower(), (fourth or "").lower()))
-            # A table's definition is a row of sqlite_schema or sqlite_temp_schema: seen as an INSERT there.
+            # A table's definition is a row of sqlite_schema or sqlite_temp_schema, so CREATE appears as an INSERT.
             if action not in _SILENT_ACTIONS:
                 written.add(schema)
         return apsw.SQLITE_OK
@@ -460,7 +468,7 @@ def _prepare_once(connection: apsw.Connection, sql: str) -> _Prepared:
     previous = connection.authorizer
     connection.authorizer = authorizer
     try:
-        # can_cache: a statement from the cache was authorized before, and would tell nothing now.
+        # Bypass the statement cache, because a cached statement would not call the authorizer again.
         cursor.execute(sql, apsw._null_bindings, can_cache=False)  # type: ignore[attr-defined]
     except apsw.ExecTraceAbort:
         pass
@@ -484,7 +492,7 @@ def _prepare_once(connection: apsw.Connection, sql: str) -> _Prepared:
 
 
 def _by_text(sql: str) -> _Prepared:
-    """Classify a write to a view, or DROP TRIGGER, by its text: a read-only connection does not know triggers."""
+    """Describe a write to a view, or DROP TRIGGER, from the text, because a read-only connection sees no triggers."""
     names = frozenset(token.name.lower() for token in tokens(sql))
     main, physical = frozenset({"main"}), frozenset(filter(_is_physical, names))
     return _Prepared(main, main, frozenset(), names, physical, returns_rows="returning" in names, selects=True)

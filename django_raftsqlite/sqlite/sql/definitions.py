@@ -1,7 +1,8 @@
-"""Names in definitions that SQLite does not look up before the definition is used.
+"""A check of the names that SQLite resolves only when a definition is used.
 
-Functions in triggers and views, and modules of virtual tables. A name that no node has would fail every later write
-that meets it, as a fault, on the apply connection of every node at once; so it is refused where it is defined.
+Such names are the functions in triggers and views, and the modules of virtual tables. A name that no node has would
+make every later write that reaches the definition fail as a node fault, on all nodes at once. So the CREATE statement
+is refused.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from ..text import Token, quoted, tokens
 
 
 def check_definition(connection: apsw.Connection, sql: str) -> None:
-    """Raise NotSupportedError where a `CREATE ...` statement names a function or a module that is not there."""
+    """Raise NotSupportedError if a `CREATE ...` statement names a function or module that does not exist."""
     words = [token for token in tokens(sql) if token.text != ";"]
     upper = [word.text.upper() if word.kind == "word" else "" for word in words]
     head = upper[1:4]
@@ -95,7 +96,7 @@ _NOT_CALLS: Final = frozenset(
 
 
 def _unknown_calls(connection: apsw.Connection, words: list[Token], upper: list[str]) -> str | None:
-    """The first name before a parenthesis that is neither a function, a module, a keyword nor a declaration."""
+    """Return the first name before a parenthesis that is not a function, module, keyword or declaration, or None."""
     known = _known(connection, "function") | _known(connection, "module")
     for i in range(1, len(words) - 1):
         word = words[i]
@@ -103,7 +104,7 @@ def _unknown_calls(connection: apsw.Connection, words: list[Token], upper: list[
             continue
         if upper[i] in _NOT_CALLS or upper[i - 1] == "INTO" or _is_type(upper, i):
             continue
-        # `WITH name(columns) AS (` and `CREATE VIEW name(columns) AS SELECT`, against `f(x) AS alias`.
+        # Skip `WITH name(columns) AS (` and `CREATE VIEW name(columns) AS SELECT`, but not `f(x) AS alias`.
         after = _closing(words, i + 1) + 1
         if upper[after : after + 1] == ["AS"] and after + 1 < len(words):
             following = words[after + 1]
@@ -115,14 +116,14 @@ def _unknown_calls(connection: apsw.Connection, words: list[Token], upper: list[
 
 
 def _is_type(upper: list[str], i: int) -> bool:
-    """Whether the word ends `AS type`, as in `CAST(a AS character varying(10))`."""
+    """Return whether word ``i`` is the end of `AS type`, as in `CAST(a AS character varying(10))`."""
     while i > 0 and upper[i] and upper[i] not in _NOT_CALLS:
         i -= 1
     return upper[i] == "AS"
 
 
 def _is_table(connection: apsw.Connection, name: str) -> bool:
-    """Whether it can stand after FROM, as `json_each` can, which no list has before its first use."""
+    """Return whether the name can follow FROM, like `json_each`, which SQLite lists only after first use."""
     try:
         connection.execute(f"SELECT 1 FROM {quoted(name)} LIMIT 0").fetchall()
     except apsw.Error:
@@ -142,6 +143,6 @@ def _closing(words: list[Token], opening: int) -> int:
     return len(words)
 
 
-def _known(connection: apsw.Connection, what: str) -> frozenset[str]:
-    """The names of all functions or modules of ``connection``, in lower case."""
-    return frozenset(row[0].lower() for row in connection.execute(f"PRAGMA {what}_list"))
+def _known(connection: apsw.Connection, kind: str) -> frozenset[str]:
+    """Return the names of all functions or all modules of ``connection``, in lower case."""
+    return frozenset(row[0].lower() for row in connection.execute(f"PRAGMA {kind}_list"))

@@ -1,9 +1,9 @@
-"""Decides which writes go into the log untried: those that cannot run away, nor fail because one machine lacks
-something.
+"""The rules for direct writes, which enter the log without a trial.
 
-Every node runs a statement in the log, and nobody can remove it again. Most writes are *plain*: they go through one
-table at most, and call nothing that could take very long or use much memory. All others are tried by their author
-first. What is known about the schema holds only for one number of it, which the transaction names.
+Every node runs each statement in the log, and a statement cannot be withdrawn. So a direct write must have a bounded
+cost, and must not be able to fail because one machine lacks a feature. Most writes qualify, by scanning at most one
+table and calling no function that could take very long or use much memory. The author tries all other writes first.
+The analysis of the schema is valid only for one schema number, which the transaction carries.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ from ..text import DML, Token, tokens
 from .classify import Classified, may_count
 from .expressions import COSTLY, SEARCHING, any_long, is_bounded
 
-# SQLite's give a value of about the size of what goes in, in one pass over it; Django's stand in the last lines.
+# Each SQLite function here makes one pass over the input and returns a value of about the same size. The last lines
+# list Django's functions.
 _NAMES: Final = """
     -> ->> abs acos acosh asin asinh atan atan2 atanh ceil ceiling changes char coalesce concat concat_ws cos cosh
     current_date current_time current_timestamp date datetime degrees exp floor glob hex if ifnull iif instr json
@@ -46,14 +47,18 @@ _NOT_CALLS: Final = frozenset(_KEYWORDS.split())
 
 @dataclass(frozen=True, slots=True)
 class Schema:
-    """Which writes are plain with the present schema. Names are in lower case.
+    """The facts about the current schema that decide which writes are direct. Names are in lower case.
 
-    ``definitions`` is its number, None before the group counts; ``cookie`` is SQLite's own, of this node's file.
-    ``plain`` are the plain functions and collations. Of the tables, ``computing`` are virtual ones, and those whose
-    constraints, columns or indexes are not plain; ``reacting`` are those, and tables on which a write runs triggers.
-    For each row deleted from a ``searched`` table, SQLite reads the whole of another one; it does the same when one
-    of the ``keys`` (table, column) is set. ``counting``: a trigger or a column's default may ask what earlier
-    statements of its connection did. ``borrowing`` is what each table's definitions leave to the C library.
+    - ``definitions`` is the cluster's schema number, or None before the cluster counts schema changes.
+    - ``cookie`` is SQLite's `schema_version` of this node's file.
+    - ``plain`` holds the functions and collations that a direct write may use.
+    - ``computing`` holds the virtual tables, and the tables whose constraints, columns or indexes make calls that a
+      direct write may not make.
+    - ``reacting`` holds the ``computing`` tables, and the tables on which a write runs triggers.
+    - ``searched`` holds the tables for which deleting a row makes SQLite scan another table in full. Setting one of
+      the ``keys`` (table, column) causes the same scan.
+    - ``counting`` means that a trigger or a column default may read the connection's counters, such as `changes()`.
+    - ``borrowing`` maps each table to the C library functions that the table's definitions use.
     """
 
     definitions: int | None
@@ -67,7 +72,7 @@ class Schema:
     borrowing: dict[str, frozenset[str]]
 
     def is_direct(self, sql: str, found: Classified, parameters: Any = ()) -> bool:
-        """Whether a write may go into the log untried."""
+        """Return whether a write may enter the log without a trial."""
         verb = found.keyword
         if found.selects or (not found.functions.isdisjoint(SEARCHING) and any_long(parameters)):
             return False
@@ -81,7 +86,7 @@ class Schema:
         if verb == "REINDEX":
             return not self.computing
         if verb in {"CREATE", "ALTER", "DROP"}:
-            # A connection that only reads cannot prepare DROP TRIGGER, as what is sent untried is.
+            # A direct write is prepared on a read-only connection, which cannot prepare DROP TRIGGER.
             concerned = self.reacting | {"trigger"} if verb == "DROP" else self.computing
             names = [token.name.lower() for token in tokens(sql)]
             if names[:2] == ["create", "virtual"]:  # the author's connection may have a module that apply lacks
@@ -89,14 +94,16 @@ class Schema:
             return concerned.isdisjoint(names) and self.plain.issuperset(_calls(sql)) and is_bounded(sql)
         return True
 
-    def _removes_keys(self, sql: str, found: Classified) -> bool:
-        return found.keyword == "DELETE" or "REPLACE" in sql.upper() or not found.updated.isdisjoint(self.keys)
+    def _removes_keys(self, sql: str, classified: Classified) -> bool:
+        return (
+            classified.keyword == "DELETE" or "REPLACE" in sql.upper() or not classified.updated.isdisjoint(self.keys)
+        )
 
     def c_functions_for(self, found: Classified) -> frozenset[str]:
-        """Return what the schema may have the C library compute for an INSERT, UPDATE or DELETE."""
+        """Return the C library functions that an INSERT, UPDATE or DELETE may call through the schema."""
         if not self.borrowing or not found.dml:
             return frozenset()
-        # Triggers and views reach other tables, and what could not be prepared names none.
+        # Triggers and views reach other tables, and a statement that could not be prepared lists no tables.
         anywhere = found.selects or not found.tables or not found.tables.isdisjoint(self.reacting)
         return frozenset(
             name for table, names in self.borrowing.items() if anywhere or table in found.tables for name in names
@@ -104,26 +111,30 @@ class Schema:
 
 
 class KnownSchema:
-    """The schema of one file, as this process read it last. Any thread."""
+    """A cache of the schema of one file, as this process last read it. Any thread may use the cache."""
 
     def __init__(self) -> None:
         self._schema: Schema | None = None
         self._references = _References()
 
     def get(self, reader: Callable[[], Connection]) -> Schema:
-        """Return the schema. Apply checks its number; before there is one, SQLite's own is read each time."""
+        """Return the cached schema, or read the schema if necessary.
+
+        A stale schema number is detected when the write is applied. Until the cluster counts schema changes, every
+        call checks SQLite's `schema_version` instead.
+        """
         schema = self._schema
         if schema is None or (schema.definitions is None and schema.cookie != _cookie(reader())):
             schema = self._schema = _read(reader(), self._references)
         return schema
 
     def forget(self) -> None:
-        """It is another one by now."""
+        """Discard the cached schema, because the schema has changed."""
         self._schema = None
 
 
 class _References:
-    """The foreign keys of each table. They are read again only for tables whose definitions have changed."""
+    """A cache of each table's foreign keys, which are read again only when the table's definitions change."""
 
     def __init__(self) -> None:
         self._known: dict[tuple[str, ...], list[Any]] = {}
@@ -151,7 +162,7 @@ def _cookie(connection: Connection) -> int:
 
 
 def _read(connection: Connection, known: _References) -> Schema:
-    # The numbers first: an old one for a new schema is found out, a new one for an old schema is not.
+    # Read the numbers first. An old number with a new schema is detected later, but the reverse is not.
     counted = read_protocol(connection) >= DEFINITIONS_SINCE
     definitions = load_definitions(connection) if counted else None
     cookie = _cookie(connection)
@@ -162,14 +173,14 @@ def _read(connection: Connection, known: _References) -> Schema:
     counting = False
     borrowing: dict[str, frozenset[str]] = {}
     for kind, table, sql in rows:
-        calls, bounded, counts, borrowed = _examine(sql)
+        calls, bounded, counts, c_functions = _examine(sql)
         if kind in {"trigger", "view"} or counts:
             running.add(table)
         elif sql.startswith("CREATE VIRTUAL") or not (bounded and calls <= plain):
             computing.add(table)
         counting = counting or counts
-        if borrowed:
-            borrowing[table] = borrowed.union(borrowing.get(table, ()))
+        if c_functions:
+            borrowing[table] = c_functions.union(borrowing.get(table, ()))
     references = known.get(connection, stored, cookie)
     acting = [(parent, child) for parent, child, acts, _ in references if acts]
     searched = _with_parents({parent for parent, _, _, indexed in references if not indexed}, acting)
@@ -183,7 +194,7 @@ def _read(connection: Connection, known: _References) -> Schema:
 
 
 def _with_parents(tables: Iterable[str], acting: list[tuple[str, str]]) -> frozenset[str]:
-    """Return the tables, and those whose writes reach them through the ``acting`` foreign keys (parent, child)."""
+    """Return the tables, plus all tables whose writes cascade there through the ``acting`` keys (parent, child)."""
     found = frozenset(tables)
     while parents := {parent for parent, child in acting if child in found} - found:
         found |= parents
@@ -195,7 +206,7 @@ SELECT 'rowid' UNION SELECT lower(name) FROM pragma_table_info(?1) WHERE pk
 UNION SELECT lower(key."to") FROM sqlite_schema AS child, pragma_foreign_key_list(child.name) AS key
 WHERE child.type = 'table' AND child.sql NOT LIKE 'CREATE VIRTUAL%' AND lower(key."table") = ?1 AND key."to" NOT NULL
 """
-"""The columns of a table to which foreign keys may refer."""
+"""A query for the columns of a table to which foreign keys may refer."""
 
 
 _FOREIGN_KEYS: Final = """
@@ -210,14 +221,15 @@ FROM sqlite_schema AS child, pragma_foreign_key_list(child.name) AS key
 WHERE child.type = 'table' AND child.sql NOT LIKE 'CREATE VIRTUAL%' AND key.seq = 0
 AND child.tbl_name IN ({})
 """
-"""For each foreign key of some tables: its table as stored, then the table that it names, the one that has it,
-whether it acts, and whether it has an index."""
+"""A query for the foreign keys of some tables. Each row has the child table's name as stored, the parent and the
+child in lower case, whether the key has an ON UPDATE or ON DELETE action, and whether the key is indexed.
+"""
 
 
 def _calls(sql: str) -> Iterator[str]:
-    """Return the functions and collations in a definition, in lower case; perhaps some other names too."""
+    """Yield the functions and collations in a definition, in lower case. Some other names may be included."""
     words = [token for token in tokens(sql) if token.text != ";"]
-    # A parenthesis within the first ones of a table follows a type, or the table that a foreign key names.
+    # In CREATE TABLE, a parenthesis directly inside the column list follows a type or a referenced table, not a call.
     depth, least = 0, 2 if [word.text.upper() for word in words[:2]] == ["CREATE", "TABLE"] else 1
     for word, following in pairwise([*words, Token("other", "")]):
         upper = word.text.upper() if word.kind == "word" else ""
@@ -233,5 +245,7 @@ def _calls(sql: str) -> Iterator[str]:
 
 @lru_cache(maxsize=DEFINITIONS_KEPT)
 def _examine(sql: str) -> tuple[frozenset[str], bool, bool, frozenset[str]]:
-    """Return a definition's calls, whether they are bounded, whether it counts, and what it borrows."""
+    """Return four facts about a definition: the functions called, whether the calls are bounded, whether SQLite's
+    counters are read, and the C library functions used.
+    """
     return frozenset(_calls(sql)), is_bounded(sql), may_count(sql), c_functions_of_statement(sql, ())

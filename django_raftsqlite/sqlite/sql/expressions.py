@@ -13,22 +13,22 @@ from ..text import LONGEST_KEPT, Token, tokens
 
 _OPERATORS: Final = frozenset({"glob", "like"})
 SEARCHING: Final = _OPERATORS | {"instr", "json_patch", "jsonb_patch", "ltrim", "rtrim", "trim", "unhex"}
-"""These go through one value for each part of the other one."""
+"""The functions that scan one argument once for each part of another argument."""
 
 _JSON: Final = ("array", "insert", "object", "quote", "replace", "set")
 _GROWING: Final = {"concat_ws", "hex", "quote"} | {f"{kind}_{name}" for kind in ("json", "jsonb") for name in _JSON}
-"""These can return a multiple of their argument, so each level of nesting multiplies the size."""
+"""The functions whose result can be several times the size of the argument, so that nesting multiplies the size."""
 
 COSTLY: Final = SEARCHING | _GROWING
 
 _LONG: Final = 1000
-"""Characters of a search text above which a search may take minutes."""
+"""The length in characters of a search text above which a search may take minutes."""
 _DEEPEST: Final = 3
 _END: Final = Token("other", ";")
 
 
 def any_long(parameters: Any) -> bool:
-    """Return whether a parameter is too long to be searched for."""
+    """Return whether any parameter is too long to be a safe search text."""
     values = parameters.values() if isinstance(parameters, Mapping) else parameters or ()
     return any(isinstance(value, str | bytes) and len(value) > _LONG for value in values)
 
@@ -40,7 +40,7 @@ def is_bounded(sql: str) -> bool:
 
 def _is_bounded(sql: str) -> bool:
     words = [_END, *tokens(sql), _END, _END, _END]
-    calls: list[str] = []  # the name before each parenthesis that is open
+    calls: list[str] = []  # the name before each open parenthesis
     for place, word in enumerate(words):
         if word.text == "(":
             calls.append(words[place - 1].name.lower())
@@ -58,7 +58,7 @@ _kept_is_bounded = lru_cache(maxsize=1024)(_is_bounded)
 
 
 def _is_short(words: list[Token]) -> bool:
-    """Return whether the operand that begins with these three tokens is one parameter or one short literal."""
+    """Return whether the operand that begins with the three given tokens is one parameter or one short literal."""
     first, following, third = words
     if first.text in {":", "@", "$"} or (first.text == "?" and following.text.isdigit()):
         following = third

@@ -1,6 +1,6 @@
-"""SQLite's pragmas, sorted by who may say them: https://sqlite.org/pragma.html.
+"""The rules for SQLite's pragmas (https://sqlite.org/pragma.html).
 
-One that is on no list is refused: a pragma SQLite adds later may change results or the file.
+An unlisted pragma is refused, because a pragma that SQLite adds later may change results or the file.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ STATE: Final[dict[str, int]] = {
     "legacy_alter_table": 0,
     "recursive_triggers": 0,
 }
-"""Connection state that changes what a statement means, with our defaults: it travels with every transaction."""
+"""The pragmas that change the meaning of statements, with this package's defaults. Transactions carry the values."""
 
 REPLICATED: Final = frozenset({"application_id", "user_version"})
-"""Fields of the file: read locally, written through the log."""
+"""The fields of the file header that are read locally and written through the log."""
 
 READS: Final = frozenset(
     {
@@ -47,7 +47,7 @@ READS: Final = frozenset(
         "table_xinfo",
     }
 )
-"""They only look; a value is the name of what to look at."""
+"""The pragmas that only read. An argument names the object to inspect."""
 
 LOGICAL: Final = REPLICATED | {
     "foreign_key_check",
@@ -59,7 +59,7 @@ LOGICAL: Final = REPLICATED | {
     "table_list",
     "table_xinfo",
 }
-"""Their table-valued functions tell what is the same on every node, so that a write may use them."""
+"""The pragmas whose table-valued functions give the same result on every node, and so may be used in a write."""
 
 HARMLESS: Final = frozenset(
     {
@@ -80,10 +80,10 @@ HARMLESS: Final = frozenset(
         "wal_autocheckpoint",
     }
 )
-"""Tuning of one connection, usual in an `init_command`: run on the reader, where they change no result and no file.
+"""The pragmas that tune one connection, as is usual in an `init_command`.
 
-`synchronous` and `wal_autocheckpoint` mean nothing on a connection that cannot write: what is on disk before a
-write is acknowledged is the node's promise, not the connection's.
+Such pragmas run on the reader, and change neither results nor the file. `synchronous` and `wal_autocheckpoint` have
+no effect on a read-only connection: the node, not the connection, guarantees that an acknowledged write is on disk.
 """
 
 IGNORED: Final = {
@@ -94,7 +94,9 @@ IGNORED: Final = {
     "optimize": "what it does depends on the history of one connection; ANALYZE is replicated",
     "secure_delete": "the node owns the file",
 }
-"""What guides to SQLite in production advise, and what the node sees to itself: accepted, and without effect."""
+"""The pragmas that are accepted but ignored, with the reasons. Guides to SQLite in production recommend such
+settings, but the node handles the matters concerned.
+"""
 
 NODE_OWNED: Final[dict[str, str]] = {
     "case_sensitive_like": "it changes what LIKE means on one connection; use GLOB",
@@ -116,16 +118,17 @@ NODE_OWNED: Final[dict[str, str]] = {
     "wal_checkpoint": "the node runs checkpoints itself, on its apply connection",
     "writable_schema": "it can damage the file",
 }
-"""What the node decides, and why: may be read, or set to what it is already."""
+"""The pragmas that the node controls, with the reasons. A user may read one, or set it to the current value."""
 
 _UNREADABLE: Final = frozenset({"case_sensitive_like", "incremental_vacuum", "optimize", "wal_checkpoint"})
 
 
 class StatePragmas:
-    """The state pragmas of one connection, set as each transaction wants them.
+    """The state pragmas of one connection, which are set to the values that each transaction requires.
 
-    To set one expires every prepared statement, so it is done only where the value changes: `_present` are those that
-    are known. SQLite ignores `foreign_keys` within a transaction, and forgets `defer_foreign_keys` outside of one.
+    Setting a pragma expires every prepared statement, so a pragma is set only when the value changes. `_present`
+    holds the known values. SQLite ignores `foreign_keys` within a transaction, and resets `defer_foreign_keys`
+    outside of one.
     """
 
     def __init__(self, connection: apsw.Connection) -> None:
@@ -133,11 +136,11 @@ class StatePragmas:
         self._present: dict[str, int] = {}
 
     def set_outside(self, state: Mapping[str, int]) -> None:
-        """Set what the next transaction must begin with. ``state`` are those that differ from their defaults."""
+        """Set `foreign_keys` before a transaction. ``state`` holds the pragmas that differ from the defaults."""
         self._set("foreign_keys", state)
 
     def set_within(self, state: Mapping[str, int]) -> None:
-        """Set all others. Within the transaction."""
+        """Set all state pragmas except `foreign_keys`. Call this method within the transaction."""
         if not state and self._present == STATE:
             return
         for name in STATE:
@@ -145,42 +148,43 @@ class StatePragmas:
                 self._set(name, state)
 
     def transaction_ended(self) -> None:
-        """To be called after each COMMIT and ROLLBACK.
+        """Mark `defer_foreign_keys` as unknown unless it was off. Call this method after each COMMIT and ROLLBACK.
 
-        `defer_foreign_keys` is "automatically switched off at each COMMIT or ROLLBACK" (https://sqlite.org/pragma.html)
-        but, unlike by the pragma, without expiring the statements that were prepared while it was on. Those have no
-        statement journal for a foreign key that fails at once, and would keep the row. Not known: so the next
-        transaction sets it.
+        The pragma is "automatically switched off at each COMMIT or ROLLBACK" (https://sqlite.org/pragma.html), but
+        that does not expire the statements that were prepared while the pragma was on. Such statements have no
+        statement journal for an immediate foreign key violation, and would keep the row. With the value unknown, the
+        next transaction sets the pragma explicitly, which expires the statements.
         """
         if self._present.get("defer_foreign_keys") != 0:
             self._present.pop("defer_foreign_keys", None)
 
     def clear_deferred(self) -> None:
-        """Set SQLite's count of open foreign keys to 0. Call it between two transactions, if no key is open.
+        """Reset SQLite's count of deferred foreign key violations. Call between transactions, with no violation open.
 
-        The count becomes negative when a transaction gives orphaned rows their parent. SQLite then reports no open
-        key, but refuses the COMMIT, and the next transaction could make up the difference with violations of its own.
+        The count becomes negative when a transaction inserts the missing parent of orphaned rows. SQLite then reports
+        no violation but refuses the COMMIT, and new violations in the next transaction could cancel out the negative
+        count.
 
-        Switching `defer_foreign_keys` off clears the count as soon as the pragma is prepared. With EXPLAIN it is not
-        run as well, which would expire all prepared statements (https://sqlite.org/lang_explain.html).
+        Switching `defer_foreign_keys` off clears the count as soon as the pragma is prepared. EXPLAIN keeps the
+        pragma from also running, which would expire all prepared statements (https://sqlite.org/lang_explain.html).
         """
         for value in (0, 1) if self._present.get("defer_foreign_keys") else (0,):
             self._connection.execute(f"EXPLAIN PRAGMA defer_foreign_keys = {value}", can_cache=False).close()
 
     def forget(self) -> None:
-        """A statement may have set any of them."""
+        """Discard the known values, because a statement may have set any state pragma."""
         self._present.clear()
 
     def _set(self, name: str, state: Mapping[str, int]) -> None:
         value = state.get(name, STATE[name])
         if self._present.get(name) != value:
-            self._present.pop(name, None)  # it acts when it is prepared, so also if it is then interrupted
+            self._present.pop(name, None)  # the pragma acts when prepared, even if then interrupted
             self._connection.execute(f"PRAGMA {name} = {value:d}")
             self._present[name] = value
 
 
 class Rule(enum.Enum):
-    """How a pragma is handled."""
+    """The way in which a pragma is handled."""
 
     READ = "read"
     STATE = "state"
@@ -197,8 +201,8 @@ def rule(name: str, value: str | None) -> Rule:
         return Rule.STATE
     if name in HARMLESS:
         return Rule.LOCAL
-    asks = value is None and name not in _UNREADABLE
-    if name in READS or (asks and name in REPLICATED | IGNORED.keys() | NODE_OWNED.keys()):
+    is_query = value is None and name not in _UNREADABLE
+    if name in READS or (is_query and name in REPLICATED | IGNORED.keys() | NODE_OWNED.keys()):
         return Rule.READ
     if name in REPLICATED:
         return Rule.WRITE
@@ -208,14 +212,14 @@ def rule(name: str, value: str | None) -> Rule:
 
 
 def refusal(name: str, value: str | None) -> str:
-    """Why, for the person who wrote it."""
-    what = f"PRAGMA {name}" + ("" if value is None else f" = {value}")
+    """Return the message that explains to the user why a pragma is refused."""
+    statement = f"PRAGMA {name}" + ("" if value is None else f" = {value}")
     reason = NODE_OWNED.get(name, "it is not known to be safe in a replicated database")
-    return f"{what} is refused: {reason}."
+    return f"{statement} is refused: {reason}."
 
 
 def boolean(value: str) -> int | None:
-    """Return a boolean pragma value as SQLite reads it (1, on, yes, true...); None if it is not one."""
+    """Return a boolean pragma value as SQLite reads it (1, on, yes, true...), or None if the value is not boolean."""
     folded = value.strip().lower()
     if folded in {"on", "yes", "true"}:
         return 1
