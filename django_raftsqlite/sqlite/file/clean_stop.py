@@ -1,4 +1,4 @@
-"""The database as one whole file: how a clean stop leaves it, and by what that file is known again."""
+"""The clean stop, which merges the WAL into the database file, and the identity by which that file is recognised."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ from ..determinism.connections import IN_WAL_MODE, Connection, keep_wal, open_fo
 from ..tables import load_state
 
 HEADER_BYTES = 100
-_COUNTED = Struct(">24x I 12x I")  # changes, and those of the schema; a copy by SQLite's backup API begins again
+_COUNTED = Struct(">24x I 12x I")  # the file change counter and the schema cookie; SQLite's backup API resets both
 
 
 class FileIdentity(NamedTuple):
-    """Identifies a complete file, wherever it was copied to.
+    """The identity of a complete database file, which survives copying the file.
 
-    SQLite counts in its ``header`` every change by any program to a file that is not in WAL mode
-    (https://sqlite.org/fileformat.html#file_change_counter); reading changes nothing. ``applied`` and ``digest`` are
-    those of our own state, -1 and empty if there is none.
+    In the ``header``, SQLite counts every change that any program makes to a file that is not in WAL mode
+    (https://sqlite.org/fileformat.html#file_change_counter). Reading changes nothing. ``applied`` and ``digest`` come
+    from the package's own state in the file, and are -1 and empty if the file has no such state.
     """
 
     header: bytes
@@ -31,26 +31,26 @@ class FileIdentity(NamedTuple):
 
     @property
     def in_wal_mode(self) -> bool:
-        """Whether it was copied from a file that was in use, or is one (https://sqlite.org/fileformat.html)."""
+        """Whether the file is in use, or was copied while in use (https://sqlite.org/fileformat.html)."""
         return self.header[18:20] == IN_WAL_MODE
 
     def may_succeed(self, earlier: FileIdentity) -> bool:
-        """Whether a file that was once known by ``earlier`` may have become this one, by nothing but use."""
+        """Return whether normal use alone could have turned the file identified by ``earlier`` into this file."""
         if self.applied == earlier.applied and self.digest != earlier.digest:
             return False
-        before, now = (_COUNTED.unpack_from(whole.header) for whole in (earlier, self))
+        before, now = (_COUNTED.unpack_from(identity.header) for identity in (earlier, self))
         return self.applied >= earlier.applied and all(then <= since for then, since in zip(before, now, strict=True))
 
 
 def merge_wal(connection: Connection) -> FileIdentity | None:
-    """Put all of the WAL into the file, take the -wal away, and leave WAL mode.
+    """Checkpoint the whole WAL, remove the -wal file, leave WAL mode, and return the file's identity.
 
-    None where another connection is on the file: then the -wal stays. Raises apsw.Error.
+    Return None, and keep the -wal file, if another connection has the database open. Raises apsw.Error.
     """
     keep_wal(connection, keep=False)
     try:
         with forking.opening:
-            # To its end: the file is written when the row has been read.
+            # Run the statement to completion: SQLite writes the file only after the row has been read.
             modes = connection.execute("PRAGMA journal_mode = DELETE").fetchall()
     except apsw.BusyError:
         keep_wal(connection, keep=True)
@@ -59,7 +59,7 @@ def merge_wal(connection: Connection) -> FileIdentity | None:
 
 
 def identify(path: Path) -> FileIdentity:
-    """Identify a file that no connection of a node uses, without changing it. Raises apsw.Error."""
+    """Identify a file that no node has open, without changing the file. Raises apsw.Error."""
     connection = open_for_inspection(path)
     try:
         return known_by(connection)
@@ -68,22 +68,22 @@ def identify(path: Path) -> FileIdentity:
 
 
 def identify_without_wal(path: Path) -> FileIdentity | None:
-    """Identify a file without its -wal, which is not read; None if it cannot be read like that."""
+    """Identify a database file while ignoring the -wal file. Return None if the database is unreadable that way."""
     with suppress(apsw.Error), closing(open_without_wal(path)) as connection:
         return known_by(connection)
     return None
 
 
 def is_intact_without_wal(path: Path) -> bool:
-    """Whether a file is whole without its -wal. Takes as long as to read it."""
+    """Return whether a database file passes SQLite's quick check without the -wal file. This reads the whole file."""
     with suppress(apsw.Error), closing(open_without_wal(path)) as connection:
         return bool(connection.execute("PRAGMA quick_check(1)").fetchall() == [("ok",)])
     return False
 
 
 def known_by(connection: Connection) -> FileIdentity:
-    """Identify a file whose -wal is empty, or written back. Raises apsw.Error."""
-    # Through SQLite's own descriptor: to close another one would drop the locks of this process.
+    """Identify the connection's database, whose WAL must be empty or fully checkpointed. Raises apsw.Error."""
+    # Read through SQLite's own descriptor, because closing another descriptor would drop this process's locks.
     _, header = connection.read("main", 0, 0, HEADER_BYTES)
     try:
         state = load_state(connection)

@@ -1,4 +1,4 @@
-"""A hash over all that a database holds, which does not depend on how it lies in the file."""
+"""A hash of a database's whole content, independent of how the content is laid out in the file."""
 
 from __future__ import annotations
 
@@ -20,15 +20,17 @@ from ..text import quoted
 
 BYTES_AT_ONCE = 128 * 1024
 MAX_PAUSE_SECONDS = 0.02
-"""Seconds; else a pause is as long as the work before it: others have the processor half of the time at least."""
+"""The longest pause in hashing. Up to this limit, a pause lasts as long as the work before the pause, which leaves
+half of the processor's time to other threads.
+"""
 _STEPS = 100_000
-"""Of SQLite's virtual machine, between two looks at whether to continue."""
+"""The number of steps of SQLite's virtual machine between two checks for cancellation."""
 
 
 class Content(NamedTuple):
     """The hash (32 bytes) and size of the content after the log entry ``at``.
 
-    ``problem`` is the report of SQLite's integrity check, or why some of it could not be read.
+    ``problem`` is the finding of SQLite's integrity check, or the reason why some content could not be read.
     """
 
     at: int
@@ -38,26 +40,27 @@ class Content(NamedTuple):
 
 
 def pin(path: Path, registrars: Iterable[Registrar]) -> Connection:
-    """A reader that sees the present state, whatever is committed later. Raises apsw.Error."""
+    """Open a reader that keeps seeing the present state despite later commits. Raises apsw.Error."""
     connection = open_reader(path, registrars)
     try:
         connection.execute("BEGIN")
-        load_state(connection)  # from here on
+        load_state(connection)  # the first read fixes the snapshot
     except BaseException:
         connection.close(True)
         raise
     return connection
 
 
-def hash_content(connection: Connection, go_on: Callable[[], object]) -> Content:
-    """Hash all rows of all tables, and the schema, as the connection's transaction sees them.
+def hash_content(connection: Connection, check_cancelled: Callable[[], object]) -> Content:
+    """Hash the schema and all rows of all tables, as the connection's transaction sees the database.
 
-    As https://sqlite.org/dbhash.html, but with row ids, our own tables and SQLite's; without the shadow tables of
-    virtual ones, which depend on when they were flushed, and without error texts. Indexes are compared with their
-    tables by SQLite's integrity check, and whether they agree is part of the hash. ``go_on`` is called often, and
-    may raise to end it. One row is in memory at a time, whatever its size.
+    The hash resembles https://sqlite.org/dbhash.html, but includes rowids, the package's tables and SQLite's tables.
+    Error messages are left out, and so are the shadow tables of virtual tables, whose content depends on the time of
+    flushing. SQLite's integrity check compares the indexes with the tables, and the verdict is part of the hash.
+
+    ``check_cancelled`` is called often, and may raise to cancel. One row is in memory at a time, however large.
     """
-    hashing = _Hashing(connection, go_on)
+    hashing = _Hashing(connection, check_cancelled)
     connection.set_progress_handler(hashing.on_progress, _STEPS)
     try:
         return hashing.run()
@@ -66,16 +69,16 @@ def hash_content(connection: Connection, go_on: Callable[[], object]) -> Content
 
 
 class _Hashing:
-    def __init__(self, connection: Connection, go_on: Callable[[], object]) -> None:
+    def __init__(self, connection: Connection, check_cancelled: Callable[[], object]) -> None:
         self._connection = connection
-        self._check_cancelled = go_on
+        self._check_cancelled = check_cancelled
         self._digest = hashlib.blake2b(digest_size=32)
         self._size = 0
         self._problem: str | None = None
         self._ended: BaseException | None = None
 
     def on_progress(self) -> bool:
-        """SQLite's progress handler: whether to interrupt."""
+        """Return whether to interrupt the running statement. This method is SQLite's progress handler."""
         try:
             self._check_cancelled()
         except BaseException as error:
@@ -109,11 +112,11 @@ class _Hashing:
         self._note(["unreadable"])
 
     def _check(self) -> None:
-        found: Any = self._connection.execute("PRAGMA integrity_check(3)").fetchall()
-        sound = found == [("ok",)]
+        findings: Any = self._connection.execute("PRAGMA integrity_check(3)").fetchall()
+        sound = findings == [("ok",)]
         self._note([sound])
         if not sound:
-            self._problem = "integrity check: " + "; ".join(text for (text,) in found)
+            self._problem = "integrity check: " + "; ".join(text for (text,) in findings)
 
     def _table(self, name: str, *, virtual: bool, without_rowid: bool) -> None:
         connection = self._connection
@@ -127,11 +130,11 @@ class _Hashing:
         taken = {column.lower() for column in names}
         rowid = next((alias for alias in ("rowid", "_rowid_", "oid") if alias not in taken), None)
         key = [] if without_rowid or rowid is None else [rowid]
-        order = f" ORDER BY {rowid}" if key else ""  # a full scan is in the order of the key
+        order = f" ORDER BY {rowid}" if key else ""  # a full scan returns rows in key order
         source = f"FROM {quoted(name)}{'' if virtual else ' NOT INDEXED'}{order}"
         try:
             self._feed(connection.execute(f"SELECT {', '.join([*key, *map(quoted, names)])} {source}"))
-        except UnicodeDecodeError:  # text that is none
+        except UnicodeDecodeError:  # a text value is not valid Unicode
             raw = [
                 f"typeof({c}), CASE typeof({c}) WHEN 'text' THEN CAST({c} AS BLOB) ELSE {c} END"
                 for c in map(quoted, names)
@@ -140,7 +143,7 @@ class _Hashing:
         except apsw.Error as error:
             if self._ended is not None or not virtual:
                 raise
-            self._note([type(error).__name__])  # a module may not be readable as a whole
+            self._note([type(error).__name__])  # some virtual tables do not support a full scan
 
     def _outcomes(self) -> None:
         rows: Any = self._connection.execute(

@@ -1,4 +1,4 @@
-"""Consistent copies of the database file: how one is made while others write, and how one is read."""
+"""Consistent copies of the database file: making a copy during writes, reading a copy, and installing a copy."""
 
 from __future__ import annotations
 
@@ -20,21 +20,21 @@ from ..determinism.connections import Connection, open_reader
 from ..tables import load_state
 
 BYTES_AT_ONCE = 2 * 1024 * 1024
-"""Copied between two looks at whether to continue; the interpreter is free meanwhile."""
+"""The number of bytes that are copied between two checks for cancellation. The GIL is released meanwhile."""
 SYNC_BYTES = 4 * 1024 * 1024
-"""Written between two fsyncs, so that no other fsync of the disk waits for all of it at the end."""
+"""The number of bytes written between two fsyncs. One large fsync at the end would delay the disk's other fsyncs."""
 MAX_PAUSE_SECONDS = 0.1
 SPARE_BYTES = 32 * 1024 * 1024
-"""Space on the disk that copies leave to others."""
+"""The disk space that must remain free after a copy is made."""
 
 
 class NoSpace(Exception):
-    """The disk has not enough space for a copy. The text says how much is missing."""
+    """The disk has too little space for a copy. The message says how much space is needed and how much is free."""
 
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """What two databases must have in common for one to accept the other's pages."""
+    """The settings that two databases must share for one to accept the other's pages."""
 
     page_size: int
     encoding: str
@@ -42,7 +42,7 @@ class Layout:
 
 @dataclass(frozen=True, slots=True)
 class Copied:
-    """The content of a copy: the state after the log entry ``index`` of ``term``; ``size`` is in bytes."""
+    """A description of a copy: the state after the log entry ``index`` of ``term``. ``size`` is in bytes."""
 
     index: int
     term: int
@@ -51,14 +51,14 @@ class Copied:
 
 
 def layout_of(connection: apsw.Connection) -> Layout:
-    """The layout of a connection's database."""
+    """Return the page size and text encoding of a connection's database."""
     page_size: Any = connection.pragma("page_size")
     encoding: Any = connection.pragma("encoding")
     return Layout(page_size, encoding)
 
 
 def need_space(folder: Path, size: int) -> None:
-    """Raise NoSpace unless ``size`` bytes fit on the disk of ``folder``, and something is left."""
+    """Raise NoSpace unless ``size`` bytes fit on the disk of ``folder`` with :data:`SPARE_BYTES` to spare."""
     free = shutil.disk_usage(folder).free
     if free < size + SPARE_BYTES:
         raise NoSpace(
@@ -66,12 +66,12 @@ def need_space(folder: Path, size: int) -> None:
         )
 
 
-def copy_database(source: Path, target: Path, mode: int, go_on: Callable[[], object]) -> Copied:
-    """Copy a database while others write to it. ``target`` must not exist.
+def copy_database(source: Path, target: Path, mode: int, check_cancelled: Callable[[], object]) -> Copied:
+    """Copy a database while other connections write. ``target`` must not exist.
 
-    One read transaction is held meanwhile; otherwise every commit would restart the copy. The WAL cannot be reused
-    during that time, so the copy is made as fast as the disk allows. ``go_on`` is called again and again, and may
-    raise to end it. Raises NoSpace, OSError, apsw.Error; then the target is gone.
+    The copy runs in one read transaction, since otherwise every commit would restart the copy. The WAL cannot be
+    reused during that time, so the copy is made as fast as the disk allows. ``check_cancelled`` is called repeatedly,
+    and may raise to cancel. Raises NoSpace, OSError and apsw.Error. If the copying fails, ``target`` is removed.
     """
     reader = open_reader(source, ())
     try:
@@ -81,7 +81,7 @@ def copy_database(source: Path, target: Path, mode: int, go_on: Callable[[], obj
         need_space(target.parent, pages * page_size)
         descriptor = files.create(target, mode)
         try:
-            _copy(reader, target, descriptor, page_size, go_on)
+            _copy(reader, target, descriptor, page_size, check_cancelled)
         except BaseException:
             target.unlink(missing_ok=True)
             raise
@@ -93,18 +93,18 @@ def copy_database(source: Path, target: Path, mode: int, go_on: Callable[[], obj
 
 
 def _copy(
-    reader: apsw.Connection, target: Path, descriptor: int, page_size: int, go_on: Callable[[], object]
+    reader: apsw.Connection, target: Path, descriptor: int, page_size: int, check_cancelled: Callable[[], object]
 ) -> None:
     with forking.opening:
         writer = Connection(str(target), flags=apsw.SQLITE_OPEN_READWRITE)
     try:
-        # A copy that a crash leaves half made is thrown away.
+        # No journal is needed, because a copy that a crash leaves incomplete is discarded.
         writer.pragma("journal_mode", "off")
         writer.pragma("synchronous", 0)
         synced = None
         with writer.backup("main", reader, "main") as backup:
             while not backup.done:
-                go_on()
+                check_cancelled()
                 backup.step(BYTES_AT_ONCE // page_size)
                 synced = backup.remaining if synced is None else synced
                 if synced - backup.remaining >= SYNC_BYTES // page_size:
@@ -115,30 +115,30 @@ def _copy(
 
 
 def pace(sync: Callable[[], object]) -> None:
-    """Sync, and leave the disk to others for as long as that took."""
+    """Call ``sync``, then pause equally long (:data:`MAX_PAUSE_SECONDS` at most) to share the disk."""
     began = monotonic()
     sync()
     time.sleep(min(monotonic() - began, MAX_PAUSE_SECONDS))
 
 
-def put_in_place(copy: Path, path: Path, mode: int, go_on: Callable[[], object]) -> Callable[[], None]:
-    """Write a copy down beside ``path``, on the disk; what is returned puts that in the place of ``path`` and its
-    WAL.
+def put_in_place(copy: Path, path: Path, mode: int, check_cancelled: Callable[[], object]) -> Callable[[], None]:
+    """Duplicate ``copy`` durably beside ``path``, and return a function that moves the duplicate to ``path``.
 
-    That must be called when no connection of this process is on the file at ``path``. The copy itself stays: whoever
-    closes a descriptor of it drops no lock of SQLite's on the new file. Raises NoSpace and OSError.
+    That function also removes the old WAL, and must be called only when this process has no connection to ``path``.
+    ``copy`` remains a separate file, so closing a descriptor of ``copy`` drops none of SQLite's locks on the new
+    file. Raises NoSpace and OSError.
     """
     size = copy.stat().st_size
     need_space(path.parent, size)
-    made = path.with_name(f"{path.name}-sound")
-    made.unlink(missing_ok=True)
+    duplicate = path.with_name(f"{path.name}-sound")
+    duplicate.unlink(missing_ok=True)
     source = os.open(copy, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        target = files.create(made, mode)
+        target = files.create(duplicate, mode)
         try:
             done = 0
             while done < size:
-                go_on()
+                check_cancelled()
                 written = os.pwrite(target, os.pread(source, min(SYNC_BYTES, size - done), done), done)
                 if not written:
                     raise OSError(f"{copy} became shorter")
@@ -148,24 +148,24 @@ def put_in_place(copy: Path, path: Path, mode: int, go_on: Callable[[], object])
         finally:
             os.close(target)
     except BaseException:
-        made.unlink(missing_ok=True)
+        duplicate.unlink(missing_ok=True)
         raise
     finally:
         os.close(source)
 
     def put() -> None:
-        # The WAL first: SQLite would play the old one into the new file.
+        # Remove the WAL first, or SQLite would replay the old WAL into the new file.
         for suffix in ("-wal", "-shm"):
             path.with_name(path.name + suffix).unlink(missing_ok=True)
-        made.replace(path)
+        duplicate.replace(path)
         files.sync(path.parent)
 
     return put
 
 
 def open_copy(path: Path) -> Connection:
-    """A connection to a copy, which nobody writes to. Raises apsw.Error."""
-    # Immutable: otherwise SQLite would make a WAL beside it, since the copied header says so.
+    """Open a read-only connection to a copy, which must not change while open. Raises apsw.Error."""
+    # Without "immutable", SQLite would create a -wal file, since the copied header specifies WAL mode.
     with forking.opening:
         return Connection(
             f"file:{urllib.parse.quote(str(path))}?immutable=1",
@@ -174,7 +174,7 @@ def open_copy(path: Path) -> Connection:
 
 
 def inspect_copy(path: Path) -> Copied:
-    """Return what a copy contains. Raises apsw.Error if it is not one."""
+    """Return a description of a copy. Raises apsw.Error if the file is not a copy of a node's database."""
     connection = open_copy(path)
     try:
         state = load_state(connection)

@@ -1,4 +1,4 @@
-"""The database file as the apply connection has it open, and the upkeep of its WAL."""
+"""The apply connection to the database file, and the maintenance of the file's WAL."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from .wal import WriteAheadLog
 
 
 class DatabaseFile:
-    """Opens and closes the file, and writes its WAL back. It knows nothing of entries.
+    """The open database file, with the operations that checkpoint the WAL. This class does not handle log entries.
 
-    :meth:`open` makes ``connection``, ``wal``, ``watch`` and ``layout``, and makes them again after the file was
-    replaced, so nobody else should keep them. ``watch`` finds out whether another program wrote to the file.
-    ``wal_room`` is the size that the disk can afford for the WAL.
+    :meth:`open` creates ``connection``, ``wal``, ``watch`` and ``layout``, and creates new ones after the file was
+    replaced, so other objects should not keep references to them. ``watch`` detects writes by other programs.
+    ``wal_room`` is the disk space that is available to the WAL.
 
-    It belongs to the thread that uses the state machine. Any thread may read ``layout`` and ``wal.size``, and call
-    ``wal.sync()``.
+    The object belongs to the thread that uses the state machine. Any thread may read ``layout`` and ``wal.size``, and
+    call ``wal.sync()``.
     """
 
     def __init__(
@@ -43,7 +43,7 @@ class DatabaseFile:
         self._written_back: Callable[[FileIdentity], object] = lambda _whole: None
 
     def open(self) -> None:
-        """Open the file, and create it and our tables if they are missing. Raises apsw.Error."""
+        """Open the file, creating the file and the package's tables if missing. Raises apsw.Error."""
         self.connection = open_writer(
             self.path, self.registrars, self.mode, self._durable, applies=True, page_size=self._page_size
         )
@@ -57,13 +57,13 @@ class DatabaseFile:
             self.connection.close(True)
             raise
 
-    def observe_checkpoints(self, tell: Callable[[FileIdentity], object]) -> None:
-        """Call ``tell`` with what identifies the file without its WAL, now and whenever all of it is written back."""
-        self._written_back = tell
+    def observe_checkpoints(self, observer: Callable[[FileIdentity], object]) -> None:
+        """Call ``observer`` with the file's identity whenever the WAL is fully checkpointed, starting now."""
+        self._written_back = observer
         self.note_written_back()
 
     def note_written_back(self) -> None:
-        """Accept what a checkpoint may have written to the file, and report it if the file now has everything."""
+        """Accept a checkpoint's writes to the file, and notify the observer if the WAL is now fully checkpointed."""
         self.watch.note()
         with suppress(apsw.Error):
             frames, written = self.wal.frames()
@@ -71,28 +71,28 @@ class DatabaseFile:
                 self._written_back(known_by(self.connection))
 
     def accept(self) -> None:
-        """Take the present content for this connection's own, after it has replaced all of it."""
+        """Accept the present content as valid, after this connection has replaced the whole content."""
         self.watch.reset()
         self.wal.own_frames = self.wal.frames()[0]
 
     def after_failed_write(self) -> None:
-        """Keep a write that failed and was rolled back from looking like another program's."""
+        """Prevent a write that failed and was rolled back from being mistaken for another program's write."""
         with suppress(apsw.Error):
-            # The failed write may have begun the WAL again. A checkpoint by another program would show in the file.
+            # The failed write may have restarted the WAL. Another program's checkpoint would show in the main file.
             self.watch.excuse(lambda: self.wal.frames()[0] in {0, self.wal.own_frames})
 
     @property
     def wal_seen(self) -> int:
-        """The size of the -wal file as of the latest entry. Reading it needs no system call."""
+        """The size of the -wal file as of the latest entry. Reading this property needs no system call."""
         return max(self.watch.wal_bytes, self.wal.committed_bytes)
 
     def page_bytes(self) -> tuple[int, int]:
-        """Return the bytes of all pages, including those in the WAL, and of the free pages. Raises apsw.Error."""
+        """Return the size in bytes of all pages, including the WAL's, and of the free pages. Raises apsw.Error."""
         pages, free = self.connection.pragma("page_count"), self.connection.pragma("freelist_count")
         return pages * self.layout.page_size, free * self.layout.page_size
 
     def will_shrink(self) -> bool:
-        """Return whether the file gets shorter when all of the WAL is written back, as it does after VACUUM.
+        """Return whether a full checkpoint will shrink the file, as happens after VACUUM.
 
         Raises OSError and apsw.Error.
         """
@@ -100,44 +100,45 @@ class DatabaseFile:
         return self.path.stat().st_size > pages * self.layout.page_size and self.wal.size > 0
 
     def empty_wal(self, keep_waiting: Callable[[], bool]) -> bool:
-        """Write all of the WAL back and truncate it. Return False if its readers did not end in time.
+        """Checkpoint the whole WAL and truncate the -wal file. Return False if readers did not finish in time.
 
-        Scratch must be rolled back, and nobody can write meanwhile. ``keep_waiting`` is called repeatedly while a
-        reader is in the way, and may sleep. Raises LostWrite, ForeignWrite and apsw.Error. What was not written back
-        then stays in the WAL.
+        The scratch connection must be rolled back first, and no connection can write meanwhile. ``keep_waiting`` is
+        called repeatedly while a reader blocks the checkpoint, and may sleep. Raises LostWrite, ForeignWrite and
+        apsw.Error. Frames that were not checkpointed then stay in the WAL.
         """
         self.watch.check_before()
         return self.wal.empty(keep_waiting)
 
     def trim_wal(self) -> None:
-        """Cut off the WAL behind its last commit. Unlike a checkpoint, that needs no room in the file.
+        """Truncate the WAL after the last commit. Unlike a checkpoint, this needs no disk space for the main file.
 
-        Scratch must be rolled back. Raises ForeignWrite, OSError and apsw.Error.
+        The scratch connection must be rolled back first. Raises ForeignWrite, OSError and apsw.Error.
         """
         frames, _ = self.wal.frames()
         self.connection.execute("BEGIN IMMEDIATE")
         try:
-            self.watch.check_data_version()  # so nobody has committed behind these frames
+            self.watch.check_data_version()  # ensures that no commit has followed these frames
             if frames >= 0:
                 self.wal.truncate(frames)
         finally:
             self.connection.execute("ROLLBACK")
 
     def merge_wal(self) -> FileIdentity | None:
-        """Leave one whole file, which can be read, copied and moved. Nothing may be applied afterwards.
+        """Leave one complete file that can be read, copied and moved, and return the file's identity.
 
-        Return None if somebody else has the file open. The WAL then stays, and as much as possible is written back.
-        Scratch must be closed. Raises LostWrite, Damaged and apsw.Error.
+        Return None if another connection has the file open. The WAL then stays, and is checkpointed as far as
+        possible. The scratch connection must be closed first, and no entry may be applied afterwards. Raises
+        LostWrite, Damaged and apsw.Error.
         """
         self.wal.repair()
         with self.wal.noticing():
-            whole = merge_wal(self.connection)
-        if whole is None:
+            identity = merge_wal(self.connection)
+        if identity is None:
             self.wal.write_back()
-        return whole
+        return identity
 
     def leave_wal(self) -> None:
-        """Keep :meth:`close` from writing the WAL back, because it is damaged or belongs to another file."""
+        """Prevent :meth:`close` from checkpointing, because the WAL is damaged or belongs to another file."""
         self.connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
 
     def close(self) -> None:

@@ -1,4 +1,4 @@
-"""Whether something else than this node's apply connection has written to the file."""
+"""Detection of writes to the database file that did not come from this node's apply connection."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from .wal import was_restarted
 
 
 class Watch:
-    """Notices changes by other programs before the file is written to again.
+    """A detector of changes by other programs, which is consulted before each write to the database file.
 
-    It remembers the file as its connection left it: :meth:`note` must be called after anything that may have run a
-    checkpoint, :meth:`reset` after another file was installed. ``wal_bytes`` is the size of the -wal file at the
-    latest look. Belongs to the connection's thread.
+    The watch remembers the state in which the apply connection left the file. :meth:`note` must be called after any
+    operation that may have run a checkpoint, and :meth:`reset` after another file was installed. ``wal_bytes`` is the
+    size of the -wal file at the latest check. The watch belongs to the connection's thread.
     """
 
     def __init__(self, path: Path, connection: Connection) -> None:
@@ -33,74 +33,77 @@ class Watch:
         self._written_back = self._count_written_back()
 
     def reset(self) -> None:
-        """Accept what is there now."""
+        """Accept the present state of the files as this connection's own work."""
         self.note()
         self._data_version = self._read_data_version()
 
     def note(self) -> None:
-        """A checkpoint may have written to the file."""
-        with suppress(OSError):  # the next check will tell
+        """Record the present state of the files, after an operation that may have run a checkpoint."""
+        with suppress(OSError):  # the next check reports the problem
             before, self._files = self._files, self._identify_files()
             if before[0] != self._files[0]:
                 self._written_back = self._count_written_back()
 
     def excuse(self, only_own_commits: Callable[[], bool]) -> None:
-        """Accept the present ``data_version`` if the WAL holds no commit of anybody else. Raises apsw.Error.
+        """Accept the present ``data_version`` if the WAL holds only this connection's commits. Raises apsw.Error.
 
-        A write that fails makes SQLite drop this connection's page cache, which changes ``data_version`` as another
-        program's commit does. The WAL is asked second, so that no commit can slip in unnoticed.
+        A failed write makes SQLite drop this connection's page cache, which changes ``data_version`` just as another
+        program's commit does. The WAL is examined after the version is read, so that no commit can go unnoticed.
         """
-        found = self._read_data_version()
-        if found != self._data_version and only_own_commits():
-            self._data_version = found
+        version = self._read_data_version()
+        if version != self._data_version and only_own_commits():
+            self._data_version = version
 
     def may_have_changed(self) -> bool:
-        """Whether :meth:`check` may find something; cheap, and keeps nobody waiting. Raises ForeignWrite,
-        apsw.Error.
+        """Return whether :meth:`check` may find a foreign write. This test is cheap and blocks no other connection.
+
+        Raises ForeignWrite and apsw.Error.
         """
         self.check_files()
         return self._read_data_version() != self._data_version
 
     def check(self) -> None:
-        """Look whether the file is still the one that this connection alone wrote to. Raises ForeignWrite and
-        apsw.Error.
+        """Verify that the file is still the same, and that only this connection has written to the file.
 
-        Scratch must be rolled back.
+        The scratch connection must be rolled back first. Raises ForeignWrite and apsw.Error.
         """
         self.check_files()
         self.check_before()
 
     def check_files(self) -> None:
-        """Whether they are the same files, and nobody wrote to them beside SQLite. Raises ForeignWrite."""
+        """Raise ForeignWrite if the database or -wal file was replaced or removed, or the main file was modified."""
         try:
-            found = self._identify_files()
+            current = self._identify_files()
         except OSError as error:
             raise ForeignWrite(f"{error.filename} is gone") from error
-        if found != self._files:
-            database, wal = (before[:3] == now[:3] for before, now in zip(self._files, found, strict=True))
+        if current != self._files:
+            database, wal = (before[:3] == now[:3] for before, now in zip(self._files, current, strict=True))
             if not database or not wal:
                 raise ForeignWrite(
                     f"{self._path} or its -wal is another file than the one this node opened", replaced=not database
                 )
-            # Another program's checkpoint, which it does at its commits: SQLite has counted it.
+            # If SQLite's count of checkpointed frames has changed, another program committed and checkpointed.
             edited = self._count_written_back() not in (0, self._written_back)
             raise ForeignWrite(f"something else wrote to {self._path}", edited=edited, replaced=not edited)
 
     def check_data_version(self, *, thorough: bool = True) -> None:
-        """Whether nobody committed through SQLite; within a transaction of this connection's, so that nothing can
-        happen in between. Raises ForeignWrite; unless ``thorough``, also if only reading the WAL rules it out.
+        """Raise ForeignWrite if another connection has committed through SQLite.
+
+        Call this method within a transaction of this connection, so that no commit can intervene. Unless
+        ``thorough`` is true, ForeignWrite is also raised when only reading the WAL could rule out a foreign commit.
         """
-        # Own commits do not change it, nor do transactions of scratch, which are rolled back
-        # (https://sqlite.org/pragma.html#pragma_data_version), but for a large one that was the first to write after
-        # a complete checkpoint: it begins the WAL again.
-        found = self._read_data_version()
-        if found != self._data_version:
+        # This connection's commits do not change data_version, nor do the rolled-back transactions of the scratch
+        # connection (https://sqlite.org/pragma.html#pragma_data_version). The exception is a large scratch
+        # transaction that is the first to write after a complete checkpoint, because that transaction restarts the
+        # WAL.
+        version = self._read_data_version()
+        if version != self._data_version:
             if not (thorough and was_restarted(self._wal)):
                 raise ForeignWrite(f"something else wrote to {self._path}", edited=True)
-            self._data_version = found
+            self._data_version = version
 
     def check_before(self) -> None:
-        """:meth:`check_data_version`, before what changes the WAL outside of our transactions."""
+        """Run :meth:`check_data_version` in a new transaction, before the WAL is changed outside of a transaction."""
         self._connection.execute("BEGIN IMMEDIATE")
         try:
             self.check_data_version()
@@ -112,12 +115,13 @@ class Watch:
         return int(version)
 
     def _count_written_back(self) -> int:
-        """How many frames of the WAL are in the file."""
+        """Return the number of WAL frames that have been checkpointed."""
         return self._connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_NOOP)[1]
 
     def _identify_files(self) -> tuple[tuple[int, ...], ...]:
-        # By name, never opened: closing a descriptor would drop SQLite's locks in this process. Only checkpoints
-        # write to the database itself, and they run on this connection; scratch may write to the WAL.
+        # The files are examined by name and never opened, since closing a descriptor would drop this process's SQLite
+        # locks. Only checkpoints write to the main file, and checkpoints run on this connection. The scratch
+        # connection may write to the WAL.
         database, wal = os.stat(self._connection.filename), os.stat(self._connection.filename_wal)  # noqa: PTH116
         self.wal_bytes = wal.st_size
         return (

@@ -1,11 +1,11 @@
-"""A copy-on-write view of the database: it can be changed like a copy, and nothing is copied to make it.
+"""A copy-on-write view of the database, which can be changed like a copy without the cost of copying.
 
-Pages that were not written are read from the file and its WAL, while a reader keeps both as they are. Written pages
-go to a temporary file. SQLite has no call that returns a page of a snapshot, so the WAL's index is read here
+Unchanged pages are read from the file and the WAL, while a read transaction keeps both stable. Written pages go to a
+temporary file. SQLite has no call that returns a page of a snapshot, so this module reads the WAL index directly
 (https://sqlite.org/walformat.html).
 
-Closing a file drops all of a process's POSIX locks on it. So this is only for a process that has no other connection
-to the database.
+Closing a file drops all of the process's POSIX locks on that file. So only a process that has no other connection to
+the database may use this module.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ _WAL_HEADER, _FRAME_HEADER = 32, 24
 
 
 def _frames(index: BinaryIO) -> dict[int, int]:
-    """Return the newest frame of each page that the WAL has and the file lacks. The caller holds a snapshot."""
+    """Map each page that awaits a checkpoint to the page's newest WAL frame. The caller holds a snapshot."""
     for _ in range(1000):
         index.seek(0)
         header = index.read(_INDEX_HEADER)
-        if header[:48] == header[48:96]:  # otherwise a writer is changing it
+        if header[:48] == header[48:96]:  # the two copies differ while a writer updates the header
             break
     (last,), (copied,) = struct.unpack_from("=I", header, 16), struct.unpack_from("=I", header, 96)
     skipped = _INDEX_HEADER // 4  # the header takes the place of that many frames in the first block
@@ -50,7 +50,7 @@ def _frames(index: BinaryIO) -> dict[int, int]:
 
 
 class _Snapshot:
-    """The pages of one state of the database, as those of a file without a WAL."""
+    """The pages of one state of the database, presented as a file that has no WAL."""
 
     def __init__(self, reader: Connection, index: BinaryIO) -> None:
         self._reader = reader
@@ -59,18 +59,18 @@ class _Snapshot:
         self.size = int.from_bytes(self.page(1)[28:32]) * self.page_size
 
     def page(self, number: int) -> bytes:
-        """Return a page. The first one has the number 1."""
+        """Return a page by number, counting from 1."""
         size, frame = self.page_size, self._frames.get(number)
         if frame is None:
-            found = self._reader.read("main", 0, (number - 1) * size, size)[1]
+            data = self._reader.read("main", 0, (number - 1) * size, size)[1]
         else:
             offset = _WAL_HEADER + frame * (_FRAME_HEADER + size) + _FRAME_HEADER
-            found = self._reader.read("main", 1, offset, size)[1]
-        return found[:18] + b"\1\1" + found[20:] if number == 1 else found
+            data = self._reader.read("main", 1, offset, size)[1]
+        return data[:18] + b"\1\1" + data[20:] if number == 1 else data
 
 
 class _File(apsw.VFSFile):
-    """A snapshot, and over it the pages that were written."""
+    """A virtual database file in which written pages overlay the pages of a snapshot."""
 
     def __init__(self, snapshot: _Snapshot) -> None:
         super().__init__("", None, [_TEMPORARY, 0])
@@ -100,7 +100,7 @@ class _File(apsw.VFSFile):
 
 
 class _VFS(apsw.VFS):
-    """Gives SQLite the overlay as its database, and temporary files for all else."""
+    """A VFS that opens the overlay as the main database, and a temporary file for every other purpose."""
 
     def __init__(self, snapshot: _Snapshot) -> None:
         super().__init__(_NAME, "")
@@ -120,7 +120,7 @@ class _VFS(apsw.VFS):
 
 @contextmanager
 def open_overlay(path: Path, registrars: Iterable[Registrar]) -> Iterator[Connection]:
-    """Lend a connection that sees the present state of the file, and whose writes nobody else ever sees.
+    """Yield a connection that sees the present state of the file, and whose writes no other connection ever sees.
 
     Raises apsw.Error and OSError.
     """

@@ -1,4 +1,4 @@
-"""A pool of read-only connections: opening one with all functions costs as much as a get() of Django's."""
+"""A pool of read-only connections. Opening a connection with all functions costs as much as a Django ``get()``."""
 
 from __future__ import annotations
 
@@ -17,21 +17,22 @@ from ..sql.direct_writes import KnownSchema
 
 
 class Borrower(Protocol):
-    """A user of readers, which may leave SELECTs half-read on them."""
+    """A user of pooled connections, which may leave SELECTs partly read."""
 
     def free_snapshots(self, *, drain_before: float, end_before: float, far_above: bool) -> list[Snapshot]:
-        """See :meth:`ReaderPool.free_snapshots`."""
+        """Free this borrower's old snapshots, as described in :meth:`ReaderPool.free_snapshots`."""
 
     def release_idle_reader(self) -> None:
-        """Give back a connection on which nothing is being read. Any thread; waits for no other."""
+        """Release a connection that has no read in progress. Any thread may call this method, which never blocks."""
 
 
 class ReaderPool:
-    """Read-only connections of one file, lent to one thread at a time; ``schema`` is what they showed last.
+    """A pool of read-only connections to one file, each of which is lent to one thread at a time.
 
-    Thread-safe; a connection may be used by another thread than the one that opened it. At most
-    ``maximum_idle`` wait unused, the most recently used first (its page cache is warm). Not for use after a fork:
-    the child makes a pool of its own.
+    ``schema`` is the schema as the connections last saw the database. The pool is thread-safe, and a connection may
+    be used by a thread other than the opening thread. At most ``maximum_idle`` connections are kept idle. The most
+    recently used connection is lent first, because that page cache is warm. The pool must not be used after a fork:
+    the child creates a new pool.
     """
 
     def __init__(
@@ -42,7 +43,7 @@ class ReaderPool:
         maximum_idle: int = 16,
         permit: Callable[[], int] = lambda: 0,
     ) -> None:
-        """``permit`` raises where the file must not be read at present; otherwise it gives the file's generation."""
+        """Create a pool. ``permit`` returns the file's generation, or raises while the file must not be read."""
         self.permit = permit
         self.schema = KnownSchema()
         self._path = path
@@ -51,15 +52,15 @@ class ReaderPool:
         self._idle: deque[Connection] = deque()
         self._lock = threading.Lock()
         self._closed = False
-        # With a lock of its own: collection, which may happen under it, gives readers back.
+        # The registry has a separate, reentrant lock: garbage collection may release readers while the lock is held.
         self._registry = threading.RLock()
         self._opened: weakref.WeakSet[Connection] = weakref.WeakSet()
         self._borrowers: weakref.WeakSet[Borrower] = weakref.WeakSet()
 
     def acquire(self) -> Connection:
-        """Return a connection outside of any transaction.
+        """Return a connection that is not in a transaction.
 
-        Raises apsw.CantOpenError if there is no file, and whatever ``permit`` raises.
+        Raises apsw.CantOpenError if the file is missing, and any exception of ``permit``.
         """
         generation = self.permit()
         while True:
@@ -73,7 +74,7 @@ class ReaderPool:
         return self._open(generation)
 
     def fresh(self) -> Connection:
-        """As :meth:`acquire`, but one that nobody had before. To be released with ``reuse=False``."""
+        """Acquire a newly opened connection, which the caller must release with ``reuse=False``."""
         return self._open(self.permit())
 
     def _open(self, generation: int) -> Connection:
@@ -84,21 +85,24 @@ class ReaderPool:
         return connection
 
     def join(self, borrower: Borrower) -> None:
-        """Let the pool ask the borrower to free old snapshots, for as long as it exists."""
+        """Register a borrower for :meth:`free_snapshots` and :meth:`close`. The pool keeps only a weak reference."""
         with self._registry:
             self._borrowers.add(borrower)
 
     def oldest_snapshot(self) -> Snapshot | None:
-        """Return this process's oldest open read; any thread."""
+        """Return the snapshot of this process's oldest open read. Any thread may call this method."""
         with self._registry:
             return min((snapshot for each in self._opened if (snapshot := each.snapshot) is not None), default=None)
 
     def free_snapshots(self, *, drain_before: float, end_before: float, far_above: bool = False) -> list[Snapshot]:
-        """Free the snapshots of SELECTs that are half read in autocommit; any thread, and waits for no other.
+        """Free the snapshots of partly read SELECTs in autocommit mode, and return the snapshots that were ended.
 
-        Those begun before ``drain_before`` (`monotonic()`) are read to their end at their next fetch; those
-        begun before ``end_before`` are ended, and returned: their next fetch fails. ``far_above``: so are those of
-        transactions that have not written, whose next read fails.
+        A SELECT that began before ``drain_before`` (a `monotonic()` time) is read to completion at the next fetch. A
+        SELECT that began before ``end_before`` is ended, and the next fetch fails. ``far_above`` means that the WAL
+        is far above the size limit. Equally old transactions that have not written are then ended too, and fail at
+        the next read.
+
+        Any thread may call this method, which never waits for another thread.
         """
         with self._registry:
             borrowers = list(self._borrowers)
@@ -111,14 +115,14 @@ class ReaderPool:
         ]
 
     def release(self, connection: apsw.Connection, *, reuse: bool = True) -> None:
-        """Give a connection back; it is closed when ``reuse`` is false or it has tables of its own."""
+        """Return a connection to the pool, or close the connection if ``reuse`` is false or it has private tables."""
         if isinstance(connection, Connection):
             connection.snapshot = None
         if reuse and isinstance(connection, Connection) and not connection.private:
             try:
                 if connection.in_transaction:
                     connection.execute("ROLLBACK")
-                # A cursor left half read keeps its snapshot, and so would the next borrower's statements.
+                # A partly read cursor keeps a snapshot open, which the next borrower's statements would then see.
                 clean = connection.txn_state("main") == apsw.SQLITE_TXN_NONE
             except apsw.Error:
                 clean = False
@@ -130,7 +134,7 @@ class ReaderPool:
         connection.close(True)
 
     def close(self) -> None:
-        """Close those on which nothing is being read now, and the others when they come back."""
+        """Close the idle connections now, and each of the others on release."""
         with self._lock:
             self._closed = True
             idle, self._idle = self._idle, deque()

@@ -1,4 +1,4 @@
-"""Recognises files that people take for a SQLite database: an archive, a dump, half of a database."""
+"""Recognition of files that people mistake for a SQLite database, such as archives, dumps and truncated files."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _HEAD = 512
 
 
 def explain_non_database(path: Path) -> str | None:
-    """Return why a file is not a SQLite database, and what to do about it; None if it looks like one."""
+    """Return why a file is not a SQLite database, with advice, or None if the file appears to be a database."""
     with path.open("rb") as file:
         head = file.read(_HEAD)
         size = os.fstat(file.fileno()).st_size
@@ -49,9 +49,9 @@ def _kind(head: bytes, path: Path) -> str:
 
 
 def uri_of(path: Path) -> str:
-    """How SQLite reads a file that this process may read, in a folder where it may make nothing.
+    """Return a URI with which SQLite can read a database, even in a folder where this process may not create files.
 
-    A database in WAL mode that nobody has open has no -wal, and to read it would make one.
+    A database in WAL mode that is not open has no -wal file, and a normal read would create that file.
     """
     name = urllib.parse.quote(str(path.absolute()))
     unused = not path.with_name(f"{path.name}-wal").exists()

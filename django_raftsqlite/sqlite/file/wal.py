@@ -1,4 +1,4 @@
-"""The write-ahead log of the database file, as it lies on disk (https://sqlite.org/fileformat2.html#walformat)."""
+"""The database's write-ahead log (WAL) as a file on disk (https://sqlite.org/fileformat2.html#walformat)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ from ..errors import Damaged, LostWrite
 logger = logging.getLogger("django_raftsqlite.sqlite")
 
 CHECKPOINT_PAGES = 4000
-"""16 MiB of WAL between checkpoints: every one fsyncs twice, and the same few pages are written by every entry."""
+"""The number of WAL pages between two checkpoints, about 16 MiB.
+
+Checkpoints are rare because each needs two fsyncs, and every entry writes the same few pages.
+"""
 
 _PIECE = 1024 * 1024
 
@@ -34,10 +37,10 @@ _SUMS = Struct(">2I")
 def was_restarted(path: Path) -> bool:
     """Return whether the WAL was restarted without a commit since.
 
-    This happens when the first transaction after a complete checkpoint outgrows its page cache and is rolled back.
-    Only for a caller that holds SQLite's write lock.
+    This happens when the first transaction after a complete checkpoint outgrows the page cache and is rolled back.
+    The caller must hold SQLite's write lock.
     """
-    # POSIX locks are on the database and its -shm: closing a descriptor of this file drops none.
+    # SQLite's POSIX locks are on the database and the -shm file, so closing a descriptor of the WAL drops no lock.
     with path.open("rb") as file:
         header = file.read(_HEADER_BYTES)
         if len(header) < _HEADER_BYTES:
@@ -45,7 +48,7 @@ def was_restarted(path: Path) -> bool:
         page_size, salts = _HEADER.unpack_from(header)
         while len(frame := file.read(_FRAME_BYTES)) == _FRAME_BYTES:
             committed, frame_salts = _FRAME.unpack_from(frame)
-            if frame_salts != salts:  # from before
+            if frame_salts != salts:  # the frame is left over from before the restart
                 break
             if committed:
                 return False
@@ -54,17 +57,17 @@ def was_restarted(path: Path) -> bool:
 
 
 def sync(path: Path) -> None:
-    """Sync everything that was written to the WAL, so that no commit before this is ever lost. Raises OSError.
+    """Sync the WAL and the folder, so that no earlier commit can be lost. Raises OSError.
 
-    A checkpoint syncs the database before the WAL is reused, so both together are safe. A passive checkpoint alone
-    need not sync anything.
+    A checkpoint syncs the database before the WAL is reused, so the two files together hold every commit. A passive
+    checkpoint alone is not enough, because SQLite may then sync nothing.
     """
     files.sync(path)
     files.sync(path.parent)
 
 
 def truncate(connection: Connection, frames: int) -> None:
-    """Truncate the WAL behind so many frames. The connection holds SQLite's write lock. Raises OSError."""
+    """Truncate the WAL to ``frames`` frames. The connection must hold SQLite's write lock. Raises OSError."""
     size = _HEADER_BYTES + frames * (_FRAME_BYTES + connection.pragma("page_size"))
     descriptor = os.open(connection.filename_wal, os.O_RDWR | os.O_CLOEXEC)
     try:
@@ -75,23 +78,25 @@ def truncate(connection: Connection, frames: int) -> None:
 
 
 def intact(path: Path, frames: int) -> bool:
-    """Whether the file still holds the first ``frames`` frames as they were written: each has a checksum of all until
-    there. Takes a second for 80 MiB."""
+    """Return whether the first ``frames`` frames of the WAL are unchanged, according to the cumulative checksums.
+
+    The check takes about a second for 80 MiB.
+    """
     with path.open("rb") as file:
         header = file.read(_HEADER_BYTES)
         magic, page_size, salts = _CHECKED_HEADER.unpack_from(header)
         order = ">" if magic & 1 else "<"
         head, page = Struct(f"{order}2I"), Struct(f"{order}{page_size // 4}I")
-        found = _checksum(Struct(f"{order}6I").unpack_from(header), 0, 0)
-        if found != _SUMS.unpack_from(header, 24):
+        checksum = _checksum(Struct(f"{order}6I").unpack_from(header), 0, 0)
+        if checksum != _SUMS.unpack_from(header, 24):
             return False
         for _ in range(frames):
             frame = file.read(_FRAME_BYTES + page_size)
             if len(frame) < _FRAME_BYTES + page_size or frame[8:16] != salts:
                 return False
-            found = _checksum(head.unpack_from(frame), *found)
-            found = _checksum(page.unpack_from(frame, _FRAME_BYTES), *found)
-            if found != _SUMS.unpack_from(frame, 16):
+            checksum = _checksum(head.unpack_from(frame), *checksum)
+            checksum = _checksum(page.unpack_from(frame, _FRAME_BYTES), *checksum)
+            if checksum != _SUMS.unpack_from(frame, 16):
                 return False
     return True
 
@@ -105,16 +110,19 @@ def _checksum(words: tuple[int, ...], first: int, second: int) -> tuple[int, int
 
 
 class WriteAheadLog:
-    """The WAL of the apply connection: how it gets to the disk, and back into the file.
+    """The apply connection's WAL, with the operations that sync, checkpoint and repair the WAL.
 
-    An fsync that fails says so once. The system then takes for written what is not, so the next fsync succeeds and
-    proves nothing: a checkpoint would write pages to the file while the WAL that has them whole is not on the disk,
-    and the Raft log would be cut behind entries that a power failure takes away. So ``lost`` has the system's word on
-    it, nothing is written back, and :meth:`sync` fails, until :meth:`repair` has written all of the WAL once more.
+    The operating system reports a failed fsync only once, and then treats the unwritten pages as written. The next
+    fsync therefore succeeds and proves nothing. A checkpoint would write pages to the main file while the only
+    complete version, in the WAL, is not on disk, and the Raft log would drop entries that a power failure can still
+    undo. So ``lost`` keeps the system's error message, and checkpoints and :meth:`sync` fail until :meth:`repair` has
+    rewritten the whole WAL.
 
-    SQLite's own automatic checkpoints throw their errors away, hence :meth:`committed`. ``written`` is called when
-    the file may have been written to. :meth:`sync` and ``size`` are for any thread, all else is for the connection's.
-    ``own_frames`` is the length at which this connection left the WAL.
+    SQLite's automatic checkpoints discard errors, so :meth:`committed` runs the checkpoints instead. ``written`` is
+    called whenever the main file may have changed. ``own_frames`` is the length at which this connection left the
+    WAL.
+
+    Any thread may use :meth:`sync` and ``size``. Everything else belongs to the connection's thread.
     """
 
     def __init__(self, connection: Connection, *, durable: bool, written: Callable[[], object]) -> None:
@@ -130,8 +138,8 @@ class WriteAheadLog:
         self.own_frames = self.frames()[0]
         connection.set_wal_hook(self._count)
         if durable:
-            # An fsync may have failed in a former process. What the system holds is right as long as the machine
-            # runs, and is written once more when it is changed, be it to the same.
+            # An fsync may have failed in an earlier process. The system's cache stays correct until the machine
+            # stops, and rewriting the same bytes makes the system write the cached pages to disk again.
             with suppress(LostWrite):
                 self._write_again(self.frames()[0])
 
@@ -140,7 +148,7 @@ class WriteAheadLog:
         return apsw.SQLITE_OK
 
     def frames(self) -> tuple[int, int]:
-        """Return the number of frames in the WAL, and how many of them are checkpointed.
+        """Return the number of frames in the WAL, and the number of checkpointed frames.
 
         Both are -1 if the database is not in WAL mode.
         """
@@ -148,12 +156,12 @@ class WriteAheadLog:
 
     @property
     def size(self) -> int:
-        """Bytes of the file. Raises OSError."""
+        """The size of the -wal file in bytes. Raises OSError."""
         return self._path.stat().st_size
 
     @property
     def committed_bytes(self) -> int:
-        """How long the latest commit has made it at least."""
+        """A lower bound for the size of the -wal file in bytes, as of the latest commit."""
         return self._pages * self._frame_bytes
 
     @property
@@ -162,23 +170,25 @@ class WriteAheadLog:
         return self.lost is not None or self._pages >= CHECKPOINT_PAGES
 
     def committed(self) -> None:
-        """Write the WAL back if it has grown long; an error is reported the next time."""
+        """Checkpoint the WAL after a commit if the WAL has grown long. Errors are left for a later operation to
+        report.
+        """
         if self._pages >= CHECKPOINT_PAGES:
             with suppress(apsw.Error, LostWrite):
                 self.write_back()
 
     def write_back(self) -> tuple[int, int]:
-        """A passive checkpoint: waits for nobody. How many frames the WAL has, and how many are in the file now.
+        """Run a passive checkpoint, which never waits. Return the numbers of all frames and of checkpointed frames.
 
-        Less than all, where somebody reads an older state. Raises LostWrite and apsw.Error.
+        Some frames remain if a reader still uses an older state. Raises LostWrite and apsw.Error.
         """
         with self.noticing():
             return self._connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_PASSIVE)
 
     def empty(self, keep_waiting: Callable[[], bool]) -> bool:
-        """Write all of it back and truncate it; False where its readers did not end in time.
+        """Checkpoint the whole WAL and truncate the -wal file. Return False if readers did not finish in time.
 
-        ``keep_waiting`` is asked again and again while a reader is in the way. Raises LostWrite and apsw.Error.
+        ``keep_waiting`` is called repeatedly while a reader blocks the checkpoint. Raises LostWrite and apsw.Error.
         """
         self._connection.set_busy_handler(lambda _attempt: keep_waiting())
         try:
@@ -192,12 +202,12 @@ class WriteAheadLog:
         return True
 
     def truncate(self, frames: int) -> None:
-        """Cut the file off behind so many frames, under SQLite's write lock. Raises OSError."""
+        """Truncate the WAL to ``frames`` frames. The caller must hold SQLite's write lock. Raises OSError."""
         truncate(self._connection, frames)
 
     @contextmanager
     def noticing(self) -> Iterator[None]:
-        """Around whatever writes the WAL back on this connection. Raises LostWrite."""
+        """Guard a block that checkpoints on this connection. Raise LostWrite on a new or unrepaired fsync failure."""
         with self._writing_back:
             if self.lost is not None:
                 raise self._lost_write()
@@ -212,24 +222,24 @@ class WriteAheadLog:
                 self._written()
 
     def sync(self) -> None:
-        """Have on the disk what was committed before. Raises OSError, after which nothing is known."""
+        """Make all earlier commits durable. Raises OSError, after which the content of the disk is unknown."""
         if not self._durable:
             return
         with self._syncing:
             try:
                 sync(self._path)
             except OSError as error:
-                if error.filename is None:  # else it could not be opened, which has lost nothing
+                if error.filename is None:  # a failure to open the file loses no data
                     self.lost = self.lost or str(error)
                 raise
-        with self._writing_back:  # a checkpoint may have been told of a failure instead of this
+        with self._writing_back:  # a concurrent checkpoint may have received the fsync error instead
             if self.lost is not None:
                 raise OSError(str(self._lost_write()))
 
     def repair(self) -> None:
         """Write and sync the WAL again after a failed fsync. The caller must have rolled back the scratch connection.
 
-        Raises LostWrite if that fails too, and Damaged if the system's cache no longer holds what was written.
+        Raises LostWrite if that fails too, and Damaged if the system's cache no longer holds the written frames.
         """
         if self.lost is None:
             return
@@ -247,7 +257,7 @@ class WriteAheadLog:
     def _write_again(self, frames: int) -> None:
         if not frames:
             return
-        self._connection.execute("BEGIN IMMEDIATE")  # nobody else may write to it meanwhile
+        self._connection.execute("BEGIN IMMEDIATE")  # keeps other writers out of the WAL
         try:
             _write_again(self._path, _HEADER_BYTES + frames * self._frame_bytes)
         except OSError as error:
