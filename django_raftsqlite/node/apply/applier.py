@@ -1,4 +1,4 @@
-"""The apply thread: committed entries in, the database file forward, outcomes out."""
+"""The apply thread, which applies committed entries to the database file and publishes the outcomes."""
 
 from __future__ import annotations
 
@@ -47,30 +47,33 @@ logger = logging.getLogger("django_raftsqlite.node")
 COUNT_INTERVAL_SECONDS = 0.5
 RETRY_TIMEOUT_SECONDS = 5.0
 CHECK_INTERVAL_SECONDS = 1.0
-"""Seconds without an entry after which the file is checked for writes of other programs."""
+"""The idle time after which the database file is checked for writes by other programs."""
 INTERRUPT_INTERVAL_SECONDS = 0.1
 CLOSE_TIMEOUT_SECONDS = 20.0
-"""Seconds that a closing node waits for the current entry. Process managers wait for 30 or more."""
+"""The time that a closing node waits for the current entry. Process managers wait for 30 seconds or more."""
 SLOW_ENTRY_SECONDS = 0.25
-"""Seconds after which the other members are told that an entry is still being applied."""
+"""The time after which this node reports to the other members that an entry is still being applied."""
 SHOWN = 80
-"""Characters of a statement that status shows."""
+"""The maximum number of characters of a statement in the node's status."""
 REASON_SHOWN = 600
-"""Characters of the reason why it is stuck, which the other members are told twice a second."""
+"""The maximum number of characters of a stuck node's reason, which is reported to the members twice a second."""
 QUEUE_BYTES = 64 * 1024 * 1024
 QUEUE_ENTRIES = 8192
 BATCH_ENTRIES = 64
 BATCH_SECONDS = 0.01
-"""After so many entries or seconds, those that share a SQLite transaction are committed."""
+"""A batch (entries that share a SQLite transaction) is committed after this time, or after BATCH_ENTRIES entries."""
 BRIEF_BYTES = 16 * 1024
-"""The most that the loop applies itself at a time."""
+"""The maximum size of the entries that the loop thread applies at once without the apply thread."""
 BRIEF_PAUSE_ENTRIES = 32
-"""Entries that the loop hands over unread, after one that it could not apply itself."""
+"""The number of entries that go straight to the apply thread after the loop thread could not apply an entry."""
 
 
 class AppliedState(NamedTuple):
-    """What the database file holds, as far as others are told, after the entry ``at``. ``counts`` are up to half a
-    second old, but for the number of transactions of which parts are kept. ``protocol`` is the group's."""
+    """A summary of the database file after the entry ``at``, as published to other threads and members.
+
+    ``counts`` are up to half a second old, except for the number of transactions with stored parts. ``protocol`` is
+    the cluster's protocol version.
+    """
 
     at: int
     base: Base
@@ -81,9 +84,7 @@ class AppliedState(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Applying:
-    """A long application of the entry at ``index``, for ``seconds`` so far; ``statement`` is the text of the present
-    one.
-    """
+    """The progress of a slow entry: the log index, the seconds spent so far, and the current statement's text."""
 
     index: int
     seconds: float
@@ -94,11 +95,11 @@ class Applying:
 
 
 Committed = tuple[int, int, bytes]
-"""A log entry: its index, its term and its payload."""
+"""A committed log entry: index, term and payload."""
 
 
 class RepeatedCrash(RequestFault):
-    """Processes ended, one after the other, while they applied an entry."""
+    """Several processes in a row died while applying the same entry."""
 
     def __init__(self, deaths: int, pause: float, position: int) -> None:
         super().__init__(
@@ -110,35 +111,38 @@ class RepeatedCrash(RequestFault):
 
 
 class HeldBack(NodeFault):
-    """The log has a motion about the entry that is not decided yet."""
+    """An entry must not be applied yet, because the cluster is deciding whether to abort a request in the entry."""
 
     def __init__(self) -> None:
         super().__init__("the cluster is deciding whether to abort a request in it")
 
 
 class RetryApply:
-    """It is time to try the entry again that could not be applied."""
+    """A task that makes the apply thread retry the entry that could not be applied."""
 
 
 Task = deque[Committed] | Callable[[], object] | RetryApply | None
 
 
 class Applier:
-    """Applies committed entries in order. It owns the state machine and the apply thread.
+    """The owner of the state machine and the apply thread, which applies committed entries in order.
 
-    Whoever holds ``_working`` may use the machine. That is the apply thread, except while it waits for a task.
-    The loop may then apply brief entries itself, which saves waking it. The loop never waits for the lock.
+    Only the thread that holds ``_working`` may use the machine. The apply thread holds that lock except while waiting
+    for a task. The loop thread may then apply brief entries directly, which saves waking the apply thread. The loop
+    thread never waits for the lock.
 
     :meth:`put` is called on the loop thread, with every committed index in order. An entry that cannot be applied is
-    tried again and again. Those behind it wait, since this node would otherwise differ from the others; ``stuck`` has
+    retried indefinitely. Later entries wait, since this node would otherwise diverge from the others; ``stuck`` holds
     the reason meanwhile. ``verdicts`` say which entries are held back, and which requests are aborted. ``promised``
-    is the proposal for which the apply thread has found the next entry unapplied, and holds it back.
+    is the abort proposal for which the apply thread has found the next entry unapplied and is holding that entry
+    back.
 
     Two parts share the apply thread through :meth:`call`: ``installer`` installs other nodes' copies, and ``guard``
-    handles writes of other programs. While the guard is halted, entries are dropped.
+    handles writes by other programs. While the guard is halted, entries are dropped.
 
-    ``whole`` identifies the file after :meth:`close`, if one whole file was left. Any thread may read it, ``state``,
-    ``digests``, ``applied``, ``stuck``, ``promised`` and ``closing``, and call :meth:`applying` and :meth:`working`.
+    ``file_identity`` identifies the file after :meth:`close`, if the WAL was merged into the file. Any thread may
+    read ``file_identity``, ``state``, ``digests``, ``applied``, ``stuck``, ``promised`` and ``closing``, and call
+    :meth:`applying` and :meth:`working`.
     """
 
     def __init__(
@@ -154,7 +158,7 @@ class Applier:
         wal_limit: int,
         halted: bool = False,
     ) -> None:
-        """``halted``: begin as after :meth:`halt`."""
+        """Set up the applier. If ``halted`` is true, begin as if :meth:`halt` had been called."""
         self._host = host
         self._figures = figures
         self._machine = machine
@@ -162,8 +166,8 @@ class Applier:
         self._attempts = attempts
         self._reserve = reserve
         self.verdicts: Mapping[int, Verdict] = {}
-        self._verdict: Verdict | None = None  # under which the present attempt began
-        self._paused_under: Verdict | None = None  # under which the first waiting entry was last looked at
+        self._verdict: Verdict | None = None  # the verdict under which the current attempt began
+        self._paused_under: Verdict | None = None  # the first waiting entry's verdict when last examined
         self.promised = 0
         machine.begins = self._begins
         self._queue: queue.SimpleQueue[Task] = queue.SimpleQueue()
@@ -174,8 +178,8 @@ class Applier:
         self.installer = Installer(host, machine, lane, self.guard, applier=self)
         self._checkpoints = Checkpoints(machine.file, lane, wal_limit, name=name, host=host, applier=self)
         self._collected: deque[Committed] = deque()
-        self._singly_until = attempts.index  # an entry that ended a process is tried alone
-        # In, by the loop thread; out, under _working: one writer each, so no update is lost.
+        self._singly_until = attempts.index  # an entry that crashed a process is applied outside a batch
+        # The loop thread counts "in", and the holder of _working "out": with one writer each, no update is lost.
         self._bytes_in = self._entries_in = 0
         self._bytes_out = self._entries_out = 0
         self.closing = False
@@ -192,18 +196,18 @@ class Applier:
         self._thread = threading.Thread(target=self._run, name=f"raftsqlite-apply {name}", daemon=True)
 
     def start(self) -> None:
-        """Start the thread."""
+        """Start the apply thread."""
         self._thread.start()
 
     def put(self, index: int, term: int, payload: bytes) -> None:
-        """An entry is committed; an empty payload is Raft's own. It waits for :meth:`wake`. Loop thread."""
+        """Queue a committed entry until :meth:`wake`. An empty payload marks an internal Raft entry. Loop thread."""
         self._bytes_in += len(payload)
         self._entries_in += 1
         self._collected.append((index, term, payload))
 
     @property
     def collected(self) -> int:
-        """How many entries wait for :meth:`wake`."""
+        """The number of entries that are waiting for :meth:`wake`."""
         return len(self._collected)
 
     @property
@@ -212,7 +216,7 @@ class Applier:
         return self._entries_in > self._entries_out
 
     def wake(self) -> None:
-        """Have all entries applied that were put. Loop thread."""
+        """Apply the collected entries here if that is quick, and pass the rest to the apply thread. Loop thread."""
         if self._collected and self._collected[0][0] >= self._brief_from and self._working.acquire(blocking=False):
             try:
                 self._apply_briefly()
@@ -234,27 +238,27 @@ class Applier:
                 self._brief_from = entries[0][0] + BRIEF_PAUSE_ENTRIES
 
     def hand_over(self) -> None:
-        """Pass the entries that were put to the apply thread. Loop thread."""
+        """Pass the collected entries to the apply thread. Loop thread."""
         if self._collected:
             collected, self._collected = self._collected, deque()
             self._queue.put(collected)
 
     def halt(self) -> None:
-        """Apply nothing more, after the present entry: the file is not to be relied on. Any thread."""
+        """Stop applying after the current entry, because the database file cannot be trusted. Any thread."""
         self.guard.halted = True
         self.try_again()
 
     def try_again(self) -> None:
-        """Try at once what could not be applied; any thread."""
+        """Retry the failed entry at once, or repair the WAL if no entry is waiting. Any thread."""
         self._queue.put(RetryApply())
 
     def follow(self, verdicts: Mapping[int, Verdict]) -> None:
-        """Apply entries by these verdicts from now on. Loop thread."""
+        """Use ``verdicts`` from now on to hold entries back and to abort requests. Loop thread."""
         self.verdicts = verdicts
         self.call(self._reconsider)
 
     def _reconsider(self) -> None:
-        """End the pause before an entry if its own verdict has changed. Another attempt may end the process."""
+        """End the backoff only if the next entry's verdict has changed, since a retry may crash the process."""
         if self._put_off:
             verdicts = self.verdicts
             self._check_aborts(verdicts)
@@ -262,43 +266,44 @@ class Applier:
                 self._backoff.end()
 
     def promised_ahead(self, index: int) -> int:
-        """Return the proposal for which a later entry than the present one will be held back, or 0. Loop thread.
+        """Return the abort proposal for which the entry at ``index`` will be held back. Loop thread.
 
-        The apply thread reads the verdicts anew for each entry. So if it is still at an earlier entry after
-        :meth:`follow` has returned, it will find the proposal.
+        Return 0 if there is no such proposal, or unless the apply thread is still at an earlier entry. The apply
+        thread rereads the verdicts for each entry, so a thread that is at an earlier entry after :meth:`follow` has
+        returned is certain to find the proposal.
         """
         verdict, present, stuck = self.verdicts.get(index), self._present, self.stuck
         at = present[0] if present is not None else stuck.index if stuck is not None else index
         return verdict.proposal if verdict is not None and max(at, self._machine.applied_index) < index else 0
 
     def interrupt_if_overruled(self) -> None:
-        """Interrupt an attempt that began under another verdict. Call it again and again, on the loop thread."""
+        """Interrupt the current attempt if the entry's verdict has changed. Call repeatedly, on the loop thread."""
         present = self._present
         if present is not None and self._machine.work is not None and self.verdicts.get(present[0]) != self._verdict:
             self._machine.interrupt()
 
     def working(self) -> tuple[int, Work] | None:
-        """Return the entry that is being applied, and the request in it that is being executed."""
+        """Return the index of the entry that is being applied and the request that is being executed, or None."""
         present, work = self._present, self._machine.work
         return None if present is None or work is None or present is not self._present else (present[0], work)
 
     @property
     def vacuumed(self) -> int:
-        """The entry whose VACUUM ran last."""
+        """The log index of the entry that ran the most recent VACUUM."""
         return self._machine.vacuumed
 
     def call(self, job: Callable[[], object]) -> None:
-        """Have the apply thread run ``job`` after it has tried the entries that were handed over. Any thread."""
+        """Run ``job`` on the apply thread, once the entries handed over so far have been attempted. Any thread."""
         self._queue.put(job)
 
     def room(self) -> bool:
-        """Whether more should be handed over: what waits is bounded in memory."""
+        """Return whether the applier accepts more entries: not when halted, stuck, or at the queue's size limit."""
         if self.guard.halted or self.stuck is not None:
             return False
         return self._bytes_in - self._bytes_out < QUEUE_BYTES and self._entries_in - self._entries_out < QUEUE_ENTRIES
 
     def applying(self) -> Applying | None:
-        """The entry that is being applied, if that takes long."""
+        """Return the progress of the entry that is being applied if that entry is slow, otherwise None."""
         present = self._present
         if present is None or (seconds := monotonic() - present[1]) < SLOW_ENTRY_SECONDS:
             return None
@@ -310,16 +315,16 @@ class Applier:
 
     @property
     def wal_bytes(self) -> int | None:
-        """Size of the -wal file, if it can be had."""
+        """The size of the -wal file, or None if the size cannot be read."""
         try:
             return self._machine.file.wal.size
         except OSError:
             return None
 
     def sync(self) -> int:
-        """Sync the file, and return the index up to which it is safe on the disk. Any thread. Raises OSError.
+        """Sync the database file, and return the log index up to which the file is durable. Any thread.
 
-        What the disk has lost is written again, if that is possible.
+        Raises OSError if the sync fails. The apply thread then rewrites the data that the disk has lost, if possible.
         """
         try:
             return self._machine.sync()
@@ -329,35 +334,35 @@ class Applier:
 
     @property
     def layout(self) -> Layout:
-        """The layout of the file."""
+        """The layout of the database file."""
         return self._machine.file.layout
 
     @property
     def committed_state(self) -> State:
-        """The state after the last entry in the file; any thread."""
+        """The state after the last entry in the database file. Any thread."""
         return self._machine.state
 
     @property
     def archive(self) -> Archive | None:
-        """The archive of the group's log, if it was begun."""
+        """The archive of the cluster's log, or None if no archive has been started."""
         return self._machine.archive
 
     def locks(self) -> Locks:
-        """The locks of the group, as of the newest entry that is applied; any thread."""
+        """Return the cluster's locks as of the last applied entry. Any thread."""
         return self._machine.locks
 
     def is_open(self, origin: bytes) -> bool:
-        """Whether the origin's requests are accepted. Apply thread."""
+        """Return whether requests from ``origin`` are accepted. Apply thread."""
         return self._machine.is_open(origin)
 
     def has_backup(self, name: bytes) -> bool:
-        """See :meth:`StateMachine.has_backup`. Apply thread."""
+        """Return the result of :meth:`StateMachine.has_backup` for the backup ``name``. Apply thread."""
         return self._machine.has_backup(name)
 
     def close(self) -> None:
-        """Apply what was put, end the thread, close the file. Scratch is closed.
+        """Apply the remaining entries, end the apply thread, and close the file. Scratch must already be closed.
 
-        An entry that takes long is given LAST_ENTRY seconds. Then it is undone, and applied after the next start.
+        After CLOSE_TIMEOUT_SECONDS, a slow entry is rolled back, to be applied after the next start.
         """
         self.closing = True
         self.hand_over()
@@ -412,7 +417,7 @@ class Applier:
         self._catch_up()
 
     def _catch_up(self) -> None:
-        """Apply the entries that wait, as far as that is possible now."""
+        """Apply as many of the waiting entries as can be applied now."""
         entries = self._put_off
         while entries and (self.guard.halted or not self._backoff.left()):
             verdicts = self.verdicts
@@ -429,14 +434,14 @@ class Applier:
             self._clear_stuck()
 
     def _check_aborts(self, verdicts: Mapping[int, Verdict]) -> None:
-        """Distrust the file if it holds a request that was aborted, as an operator can order without this member."""
+        """Distrust the file if an applied request was aborted, which an operator can force without this member."""
         applied, known = self._machine.applied_index, self._machine.last_abort
         for index, verdict in verdicts.items():
             if not self.guard.halted and any(index <= applied < each.index > known for each in verdict.carried):
                 self.guard.distrust(Distrust(f"it has applied a request of log entry {index} that was aborted"))
 
     def _apply_batch(self, entries: deque[Committed], *, brief: bool = False) -> bool:
-        """Apply the first entries in one SQLite transaction; False if the next one has to be applied alone."""
+        """Apply the first entries in one SQLite transaction. Return False if the next entry must be applied alone."""
         machine, first, index = self._machine, monotonic(), 0
         outcomes: Outcomes = []
         steps: list[tuple[int, bytes, float, int, int]] = []
@@ -454,9 +459,9 @@ class Applier:
                             break
                         self._present = index, began
                         self._attempts.begin(index)
-                        found = machine.apply(index, term, payload)
-                        outcomes += found
-                        steps.append((index, machine.latest.digest, monotonic() - began, len(found), len(payload)))
+                        results = machine.apply(index, term, payload)
+                        outcomes += results
+                        steps.append((index, machine.latest.digest, monotonic() - began, len(results), len(payload)))
                 settled(outcomes)
             for applied, digest, seconds, transactions, size in steps:
                 self.digests.add(applied, digest)
@@ -464,10 +469,10 @@ class Applier:
             if steps:
                 self._publish(steps[-1][0], outcomes)
         except Distrust as error:
-            if not brief:  # otherwise the apply thread finds it again
+            if not brief:  # otherwise the apply thread will meet the same error
                 self.guard.distrust(error)
             return True
-        except Exception:  # alone, the entry that caused it is decided, or reported
+        except Exception:  # when retried alone, the failing entry gets an outcome or is reported as stuck
             self._singly_until = max(index, self._singly_until)
             return False
         finally:
@@ -481,7 +486,7 @@ class Applier:
         self._bytes_out += len(entries.popleft()[2])
 
     def _apply_one(self, index: int, term: int, payload: bytes, verdicts: Mapping[int, Verdict]) -> bool:
-        """Apply the entry; False where that is not possible."""
+        """Apply one entry outside a batch, and return whether that succeeded."""
         began = monotonic()
         verdict = verdicts.get(index) if index > self._machine.applied_index else None
         self._paused_under = verdict
@@ -500,13 +505,13 @@ class Applier:
                 self._wait_after_crashes(index, payload, pause)
                 return False
             if verdict is None and self.stuck is not None:
-                self._reserve.make()  # or this attempt would fill the room that the last one left for a decision
+                self._reserve.make()  # otherwise this attempt would fill the disk space released for an abort
             self._apply(index, term, payload, aborts)
         except Distrust as error:
             self.guard.distrust(error)
             return False
-        except Exception as error:  # whatever it was
-            if isinstance(error, RequestFault):  # trials may have executed other requests since
+        except Exception as error:  # any other failure leads to a retry
+            if isinstance(error, RequestFault):  # trial runs may have recorded other requests since the failure
                 self._attempts.begin(index, error.work.position)
             self._attempts.failed()
             if isinstance(error, RequestFault) and error.cause is Cause.NO_ROOM:
@@ -523,7 +528,7 @@ class Applier:
     def _wait_after_crashes(self, index: int, payload: bytes, pause: float) -> None:
         position = self._attempts.position
         error: NodeFault = RepeatedCrash(self._attempts.deaths, pause, position)
-        texts = {asked.position: asked.text for asked in requests_in(payload)}
+        texts = {request.position: request.text for request in requests_in(payload)}
         if position not in texts:
             error = NodeFault(str(error))
         self._get_stuck(index, error, monotonic(), statement=texts.get(position, ""))
@@ -543,7 +548,7 @@ class Applier:
         self._host.on_stuck_changed(self.stuck)
 
     def _clear_stuck(self) -> None:
-        """Stop being stuck. The host hears first, so that a caller who sees the recovery is not refused."""
+        """Clear ``stuck``. The host is notified first, so that a caller who sees the recovery is not refused."""
         if self.stuck is not None:
             self._host.on_stuck_changed(None)
             self.stuck, self.promised = None, 0
@@ -560,7 +565,7 @@ class Applier:
             self._present = None
 
     def continue_after_copy(self, *, resync: bool) -> None:
-        """Publish the state of a copy that was installed, and drop the entries that it contains. Apply thread."""
+        """Publish the state of a newly installed copy, and drop the entries that the copy covers. Apply thread."""
         machine = self._machine
         self._host.on_protocol(machine.protocol)
         self.digests.clear()
@@ -574,7 +579,7 @@ class Applier:
             self._maintaining = True
 
     def refresh_state(self) -> None:
-        """Publish the machine's state after something other than an entry has changed it. Apply thread."""
+        """Publish the machine's state after a change that did not come from a log entry. Apply thread."""
         self.state = self._read_state()
 
     def _read_state(self) -> AppliedState:
@@ -609,7 +614,7 @@ class Applier:
             self._working.acquire()
 
     def _maintain(self, chore: Callable[[], None]) -> None:
-        """Look after the file or its WAL, between entries."""
+        """Run a maintenance task on the database file or the WAL, between two entries."""
         if self.guard.halted or not (self._maintaining or self.stuck):
             return
         try:
@@ -617,7 +622,7 @@ class Applier:
         except Distrust as error:
             self.guard.distrust(error)
         except Exception:
-            if self.stuck is None:  # else it is in the way of the entry as well, which is tried again
+            if self.stuck is None:  # otherwise the error also blocks the stuck entry, which is retried
                 self._maintaining = False
                 logger.exception("the WAL is no longer kept below its limit")
 
@@ -639,7 +644,7 @@ class Applier:
         finally:
             self._present = None
         self._figures.applied(monotonic() - began, len(outcomes), len(payload))
-        # That of a later entry, if this one's group was committed although an error was reported.
+        # The digest is a later entry's if this entry's batch was committed although an error was reported.
         self.digests.add(self._machine.applied_index, self._machine.digest)
         for abort in aborts.values():
             self._host.on_aborted(abort)
@@ -648,7 +653,7 @@ class Applier:
         self._publish(index, outcomes)
 
     def _publish(self, index: int, outcomes: Outcomes) -> None:
-        """The file holds the entries up to ``index``: let everybody know."""
+        """Publish the state after the entries up to ``index``, and pass the outcomes to the host."""
         machine, counts = self._machine, self.state.counts
         if monotonic() - self._counted > COUNT_INTERVAL_SECONDS:
             self._counted, counts = monotonic(), machine.counts()

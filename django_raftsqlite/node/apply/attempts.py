@@ -1,4 +1,4 @@
-"""A note of what is being applied, so that an entry that ends the process does not end the next one at once."""
+"""A record of the entry that is being applied, so that an entry that crashes the process causes no crash loop."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ NAME = "applying"
 
 FIRST_PAUSE_SECONDS = 30.0
 MAX_PAUSE_SECONDS = 3600.0
-"""Seconds that a node waits before an entry at which two processes in a row have ended; each time twice as long."""
+"""The longest pause before an entry that has crashed two or more processes in a row. Each crash doubles the pause."""
 
 NO_POSITION = 2**32 - 1
 """The position of an attempt that has not executed any request yet."""
@@ -37,18 +37,18 @@ class ApplyAttempt(NamedTuple):
 
 
 class Attempts:
-    """Writes down each entry before it is applied: a few bytes, without a sync, which cost a microsecond.
+    """A small file in which each entry is recorded before being applied. Without a sync, a write takes a microsecond.
 
-    The system keeps them when the process is killed, and may lose them with the machine's power: what was under way
-    then says nothing about the entry. Nor does the end of a process that was asked to stop. ``index`` is the entry at
-    which the process before this one ended, ``position`` the request in it, and ``deaths`` how many have done so in a
-    row.
+    The record survives when the process is killed. A record from before a reboot is not counted as a crash, since a
+    power failure may lose writes and says nothing about the entry. The death of a process that was asked to stop is
+    not counted either. ``index`` is the entry at which the previous process died, ``position`` the request in that
+    entry, and ``deaths`` the number of processes in a row that died there.
 
-    Belongs to the thread that applies, except for :meth:`stop`. Never raises for a fault of the disk.
+    Only the thread that applies entries may call the methods, except for :meth:`stop`. Disk errors are never raised.
     """
 
     def __init__(self, folder: Path, applied: int) -> None:
-        """``applied`` is the last entry in the database file."""
+        """Open the file and count the crashes. ``applied`` is the index of the last entry in the database file."""
         self._path = folder / NAME
         self._state = _APPLYING
         self.index = self.deaths = 0
@@ -67,19 +67,19 @@ class Attempts:
         try:
             with suppress(FileNotFoundError, PermissionError):
                 return os.open(self._path, os.O_RDWR | os.O_CLOEXEC)
-            self._path.unlink(missing_ok=True)  # another user's
+            self._path.unlink(missing_ok=True)  # the file belongs to another user
             return files.create(self._path, self._path.parent.stat().st_mode & 0o666)
         except OSError as error:
             logger.warning("the entry that is being applied could not be recorded in %s: %s", self._path, error)
             return None
 
     def _read(self, form: struct.Struct, offset: int) -> tuple[Any, ...]:
-        """Return what is written there; zeros if nothing is."""
-        found = b""
+        """Return the fields stored at ``offset``. Missing bytes are read as zeros."""
+        data = b""
         if self._descriptor is not None:
             with suppress(OSError):
-                found = os.pread(self._descriptor, form.size, offset)
-        return form.unpack(found.ljust(form.size, b"\0"))
+                data = os.pread(self._descriptor, form.size, offset)
+        return form.unpack(data.ljust(form.size, b"\0"))
 
     def _write(self, data: bytes, offset: int) -> None:
         if self._descriptor is not None:
@@ -87,15 +87,15 @@ class Attempts:
                 os.pwrite(self._descriptor, data, offset)
 
     def begin(self, index: int, position: int = 0) -> None:
-        """The request at ``position`` is about to be applied."""
+        """Record that the request at ``position`` in the entry ``index`` is about to be applied."""
         self._write(_PRESENT.pack(self._state, index, position), 0)
 
     def failed(self) -> None:
-        """It is not being applied any more, and the process lives."""
+        """Record that the attempt has ended without a crash."""
         self._write(bytes([_IDLE]), 0)
 
     def pause(self, index: int) -> float:
-        """Seconds to wait before the entry is tried; asked once, since then it is."""
+        """Return the seconds to wait before applying an entry that has caused crashes. Later calls return 0."""
         if index != self.index or self.deaths < 2:
             return 0.0
         seconds = min(FIRST_PAUSE_SECONDS * 2.0 ** (self.deaths - 2), MAX_PAUSE_SECONDS)
@@ -103,7 +103,7 @@ class Attempts:
         return seconds
 
     def stop(self) -> None:
-        """The process was asked to end: whatever ends it now, it is not the entry. Any thread."""
+        """Record that the process was asked to stop, so that no entry is blamed if the process dies. Any thread."""
         self._state = _IDLE
         self.failed()
 
@@ -115,10 +115,10 @@ class Attempts:
 
 
 def last_attempt(folder: Path) -> ApplyAttempt | None:
-    """Return what was being applied when the node was stopped, or tried last, if that is known."""
+    """Return the request that the node was applying when stopped, or attempted last. Return None if unknown."""
     with suppress(OSError):
-        found = (folder / NAME).read_bytes()[: _PRESENT.size]
-        if len(found) == _PRESENT.size:
-            _, index, position = _PRESENT.unpack(found)
+        data = (folder / NAME).read_bytes()[: _PRESENT.size]
+        if len(data) == _PRESENT.size:
+            _, index, position = _PRESENT.unpack(data)
             return ApplyAttempt(index, position)
     return None

@@ -1,4 +1,4 @@
-"""When the node empties its WAL, and what is said when it cannot."""
+"""The checkpoints that empty the WAL, and the warnings about a WAL that cannot be emptied."""
 
 from __future__ import annotations
 
@@ -24,31 +24,31 @@ if TYPE_CHECKING:
 logger = logging.getLogger("django_raftsqlite.node")
 
 FIRST_WAIT_SECONDS = 0.005
-"""Seconds that a checkpoint waits at first for its readers, when entries wait for it; twice as long the next time."""
+"""The time that a first checkpoint waits for readers while entries are queued. Each attempt doubles the time."""
 MAX_WAIT_SECONDS = 0.1
-OVERSIZED_WAIT_SECONDS = 2.0  # from FAR_ABOVE times the limit on
-IDLE_WAIT_SECONDS = 0.1  # when nobody waits
+OVERSIZED_WAIT_SECONDS = 2.0  # the longest wait once the WAL exceeds FAR_ABOVE times the limit
+IDLE_WAIT_SECONDS = 0.1  # the shortest wait while no entry is queued
 
 FIRST_PAUSE_SECONDS = 0.1
 PAUSE_FACTOR = 20
-"""The pause after a failure is this many times as long as it waited at most; twice the last one, if that is less."""
+"""The limit on the doubling pause after a failed checkpoint, as a multiple of the time waited for readers."""
 WARN_AFTER_SECONDS = 5.0
 POLL_SECONDS = 0.001
 
 QUIET_SECONDS = 3.0
-"""Seconds without a commit after which all of the WAL is written back, so that a plain copy of the file has it."""
+"""The time without a commit after which the whole WAL is checkpointed, so that the main file alone is complete."""
 
 
 class Checkpoints:
-    """Keeps the WAL below ``limit`` (bytes) as far as its readers allow, and frees the disk space that VACUUM leaves.
+    """The task that keeps the WAL below ``limit`` bytes as far as readers allow, and frees disk space after VACUUM.
 
-    On a quiet site everything is written back to the file. Belongs to the apply thread.
+    When the database is idle, the whole WAL is written back to the main file. Apply thread only.
 
-    Every commit of the apply connection runs a passive checkpoint. That does nothing beyond the oldest snapshot, and
-    the WAL is reused from its beginning only when nobody reads it. Above the limit it is truncated here. Writes then
-    wait while current readers finish: for milliseconds, longer after each failure, and not at all while the same old
-    reader is in the way. A transaction on scratch is run again after that, but only once: if it has filled the WAL
-    again by then, its own changes exceed the limit.
+    Every commit of the apply connection runs a passive checkpoint. A passive checkpoint stops at the oldest reader's
+    snapshot, and SQLite restarts the WAL only when no reader uses the WAL. So this class truncates a WAL that exceeds
+    the limit. Writes then wait for the current readers to finish: for milliseconds at first, longer after each
+    failure, and not at all while the same old reader blocks the checkpoint. A transaction on scratch is interrupted
+    and run again, but only once: if the WAL is then full again, the transaction's own changes exceed the limit.
     """
 
     def __init__(
@@ -79,17 +79,17 @@ class Checkpoints:
 
     @property
     def above_limit(self) -> bool:
-        """Whether the WAL is too large. For whichever thread has the state machine."""
+        """Whether the WAL exceeds the limit. Only for the thread that currently holds the state machine."""
         return self._file.wal_seen > self._limit
 
     def left(self) -> float | None:
-        """Seconds until :meth:`maintain` is to be called; None when the WAL need not be emptied."""
+        """Return the seconds until :meth:`maintain` is due, or None if the WAL need not be emptied."""
         return None if self._since is None else max(self._next - monotonic(), 0.0)
 
     def on_idle(self) -> None:
-        """Nothing is being applied: see whether the file is longer than it has to be, and whether it has everything.
+        """Check whether the file can shrink, and write the WAL back after QUIET_SECONDS without a commit.
 
-        Raises OSError and apsw.Error.
+        Called while no entry is being applied. Raises OSError and apsw.Error.
         """
         self._shrinks = self._file.will_shrink()
         frames, written = self._file.wal.frames()
@@ -97,18 +97,18 @@ class Checkpoints:
         if frames != self._frames:
             self._frames, self._quiet_since = frames, now
         elif written < frames and now - self._quiet_since >= QUIET_SECONDS and self._write_back_fits():
-            with suppress(apsw.Error, LostWrite):  # the next entry will find out
+            with suppress(apsw.Error, LostWrite):  # the next entry will meet a lasting error
                 self._file.wal.write_back()
 
     def _write_back_fits(self) -> bool:
-        """Return whether the file can grow by what the WAL holds. A checkpoint that fails takes the last bytes."""
+        """Return whether the disk has space to write the WAL back. A checkpoint that fails would fill the disk."""
         size: int = self._file.connection.pragma("page_count") * self._file.layout.page_size
         return size - self._file.path.stat().st_size <= free_bytes(self._file.path.parent)
 
     def maintain(self) -> None:
-        """Empty the WAL if it is above its limit, or the file is to shrink, and it is time to try.
+        """Empty the WAL if an attempt is due, and either the WAL exceeds the limit or the file can shrink.
 
-        Never raises for a fault of the disk.
+        Disk errors are never raised.
         """
         size, now = self._file.wal_seen, monotonic()
         if size <= self._limit and not self._shrinks:
@@ -125,12 +125,12 @@ class Checkpoints:
             if self._try(size):
                 self._below(0)
                 return
-        except (apsw.Error, ForeignWrite, LostWrite) as error:  # the next entry will stop the node, if that is needed
+        except (apsw.Error, ForeignWrite, LostWrite) as error:  # the next entry will stop the node if necessary
             problem = str(error)
         self._failed(self._since, size, problem)
 
     def give_back(self) -> None:
-        """Free the room that a failed write has taken: it has left the WAL as large as it could get."""
+        """Trim the WAL, which a failed write has grown to fill the available disk space."""
         with suppress(apsw.Error, OSError, ForeignWrite), self._lane.apply():
             self._file.trim_wal()
 
@@ -145,7 +145,7 @@ class Checkpoints:
         held = None if written >= frames else (frames - written, written)
         stuck = held is not None and self._held is not None and held[1] == self._held[1]
         self._held = held
-        if stuck:  # the same reader as at the last time: to wait for it would only keep writes waiting
+        if stuck:  # the same reader as last time: waiting again would only delay writes
             return False
         if self._fills():
             return False
@@ -164,7 +164,7 @@ class Checkpoints:
             return self._file.empty_wal(keep_waiting)
 
     def _fills(self) -> bool:
-        """Whether a transaction is at work that has been interrupted for this before."""
+        """Return whether the transaction on scratch has already been interrupted for a checkpoint."""
         return self._interrupted is not None and self._interrupted is self._lane.turn
 
     def _failed(self, since: float, size: int, problem: str | None) -> None:

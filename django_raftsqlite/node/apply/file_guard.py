@@ -1,4 +1,4 @@
-"""What the apply thread does when another program has written to the database file, or the file is damaged."""
+"""The apply thread's handling of a database file that is damaged, or was changed by another program."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ POLL_SECONDS = 0.1
 
 
 class FileGuard:
-    """Looks for writes of other programs, and decides whether entries may still be applied to the file.
+    """The guard that detects writes by other programs, and decides whether entries may still be applied to the file.
 
-    ``halted`` means that nothing is applied until the file is replaced. Any thread may read it and set it, and only
-    :meth:`replaced` clears it. ``resyncs`` counts these replacements, and any thread may read it.
+    ``halted`` means that no entry is applied until the file is replaced. Any thread may read and set ``halted``, but
+    only :meth:`replaced` clears the flag. ``resyncs`` counts the replacements, and may be read by any thread.
 
-    :meth:`confirm` is for any thread that may wait. The other methods belong to the apply thread, or to the thread
+    Any thread that may block can call :meth:`confirm`. The other methods belong to the apply thread, or to the thread
     that closes the applier after the apply thread has ended.
     """
 
@@ -50,20 +50,20 @@ class FileGuard:
                 self._file.watch.check()
 
     def confirm(self, go_on: Callable[[], object], *, resyncs: int) -> None:
-        """Wait until it is certain that no other program's write is in what the caller has read of the file.
+        """Wait for confirmation that no other program's write is in the data that the caller has read.
 
-        Such a write may be noticed up to a second after a copy was made of it. ``resyncs`` is the value of that
-        attribute before the caller began to read. ``go_on`` is called repeatedly, and may raise to end the wait.
-        Raises Distrust, and Stopped if the applier is halted or the file was replaced meanwhile.
+        Such a write may be detected up to a second after the caller has copied the data. ``resyncs`` is the value of
+        that attribute before the caller began to read. ``go_on`` is called repeatedly, and may raise to end the wait.
+        Raises Distrust, or Stopped if the applier is halted or the file was replaced meanwhile.
         """
 
         def left() -> float:
             go_on()
             return POLL_SECONDS
 
-        question: Latch[Exception | bool] = Latch()
-        self._applier.call(lambda: question.set(self._answer()))
-        answer = question.wait(left)
+        reply: Latch[Exception | bool] = Latch()
+        self._applier.call(lambda: reply.set(self._answer()))
+        answer = reply.wait(left)
         if isinstance(answer, Exception):
             raise answer
         if self.resyncs != resyncs:
@@ -89,11 +89,11 @@ class FileGuard:
                 self._file.wal.repair()
         except Distrust as error:
             self.distrust(error)
-        except (apsw.Error, NodeFault) as error:  # the next entry finds it in its way
+        except (apsw.Error, NodeFault) as error:  # the next entry will meet the same error
             logger.warning("%s", error)
 
     def distrust(self, error: Distrust) -> None:
-        """Halt and tell the host, unless this node is alone and can accept another program's changes."""
+        """Halt and notify the host, unless this node is the only member and can adopt another program's changes."""
         if isinstance(error, ForeignWrite):
             if error.edited and self._host.alone() and self._adopt(str(error)):
                 return
@@ -117,6 +117,6 @@ class FileGuard:
         return True
 
     def replaced(self) -> None:
-        """Allow entries again, because another node's copy has taken the place of the file."""
+        """Allow entries to be applied again, because another node's copy has replaced the file."""
         self.resyncs += 1
         self.halted = False

@@ -1,4 +1,4 @@
-"""How another node's copy of the database is installed between two entries."""
+"""The installation of another node's copy of the database, between two entries."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ Done = Callable[[Exception | None], object]
 
 
 class Installer:
-    """Installs copies of the database, and decides what a failure means: another attempt, or a failed node.
+    """A stateless helper that installs copies of the database, and decides whether an error fails the node.
 
-    :meth:`install` is called on the loop thread. The work is done on the apply thread. It has no state of its own.
+    :meth:`install` is called on the loop thread. The work is done on the apply thread.
     """
 
     def __init__(
@@ -38,11 +38,12 @@ class Installer:
         self._applier = applier
 
     def install(self, copy: Path, index: int, done: Done, *, resync: bool = False) -> None:
-        """Replace the file's content by a copy at ``index``, after the entries that the applier already has.
+        """Replace the file's content by a copy at ``index``, after applying the entries that the applier already has.
 
-        A halted applier drops these entries instead. It must be given no others until ``done`` is called on the apply
-        thread, with None or with the reason why the old content is still there. If it is unknown which content the
-        disk holds, the node fails instead. ``resync`` means that the file cannot be trusted, and is itself replaced.
+        A halted applier drops the queued entries instead. The applier must be given no further entries until ``done``
+        is called on the apply thread, with None or with the error that left the old content in place. If the content
+        on disk is unknown after an error, the node fails instead. ``resync`` means that the file cannot be trusted,
+        so the whole file is replaced rather than overwritten through SQLite.
         """
         self._applier.hand_over()
         self._applier.call(lambda: self._install(copy, index, done, resync=resync))

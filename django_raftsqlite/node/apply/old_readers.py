@@ -1,4 +1,4 @@
-"""A thread of each process that finds out who reads an old state of the file while the WAL is above its limit."""
+"""A thread in each process that finds long-running reads while the WAL exceeds the size limit."""
 
 from __future__ import annotations
 
@@ -14,21 +14,25 @@ logger = logging.getLogger("django_raftsqlite.node")
 
 CHECK_INTERVAL_SECONDS = 5.0
 MAX_AGE_SECONDS = 60.0
-"""Seconds after which a SELECT half read in autocommit is read to its end at its next fetch; after twice as many
-without one, it is ended."""
+"""The age at which a partly read SELECT in autocommit is read to the end by the next fetch.
+
+A SELECT that reaches twice this age without such a fetch is ended.
+"""
 
 FAR_ABOVE = 4
-"""From this multiple of its limit on, the WAL is kept from growing at a price: writes wait longer for readers,
-and the snapshots of transactions are ended, too."""
+"""The multiple of the WAL limit above which stronger measures stop the growth of the WAL.
+
+Writes then wait longer for readers, and the snapshots of transactions are ended too.
+"""
 
 
 class SnapshotWatch:
-    """While the -wal file is above ``limit`` (bytes): frees the snapshots of this process's old SELECTs.
+    """A thread that frees the snapshots of this process's old SELECTs while the -wal file exceeds ``limit`` bytes.
 
-    Only those of autocommit; a transaction that only reads is named in the log, once, and ended when the file is
-    FAR_ABOVE times as large. The thread never waits for
-    one of the application's: what is at work is left alone until the next time. ``also`` is called each time, for
-    what else a process does now and then. Times are seconds.
+    At first, only SELECTs in autocommit are affected. A read-only transaction is logged once, and ended when the -wal
+    file exceeds FAR_ABOVE times the limit. The thread never waits for an application thread: a reader that is in use
+    is skipped until the next check. ``also`` is called before each check, for the process's other periodic work.
+    ``old`` and ``every`` are in seconds.
     """
 
     def __init__(
@@ -63,7 +67,7 @@ class SnapshotWatch:
             self._thread.join()
 
     def check(self) -> None:
-        """Look once; the thread does so every few seconds."""
+        """Free or log old snapshots if the WAL exceeds the limit. The thread calls this method every few seconds."""
         try:
             size = self._wal.stat().st_size
         except OSError:
@@ -100,5 +104,5 @@ class SnapshotWatch:
 
 
 def shown(sql: str) -> str:
-    """The beginning of a statement's text, on one line."""
+    """Return the beginning of a statement's text, on one line."""
     return " ".join(sql[:800].split())[:200]

@@ -1,4 +1,4 @@
-"""When a statement on scratch has had its time: it keeps the write lease from others."""
+"""Time limits for a statement on the scratch connection, which keeps other writers from getting the write lease."""
 
 from __future__ import annotations
 
@@ -9,18 +9,19 @@ from ...common.clock import monotonic
 from ..cluster.lease import Turn
 
 _CHECK_AFTER_SECONDS = 1.0
-"""Seconds of a statement after which it is looked whether anybody still waits for it."""
+"""The running time after which a statement is stopped if the process that sent the statement has ended."""
 _ABANDON_AFTER_SECONDS = 1.0
-"""Seconds after which a statement that was interrupted is taken to be within one call that nothing interrupts."""
+"""The time after which an interrupted statement is assumed to be inside a call that cannot be interrupted."""
 _ENDLESS = re.compile(r"\b(?:SELECT|REGEXP|UPDATE\b.*\bFROM)\b", re.IGNORECASE | re.DOTALL)
-"""What a statement has that may run forever on its own. Without it, it goes through a table."""
+"""The keywords of statements that may run forever. Any other statement makes at most one pass through a table."""
 
 
 class Running:
-    """A statement that runs on scratch.
+    """A statement that is running on the scratch connection.
 
-    ``meant``: the schema was changed before it, as when a table is rebuilt, which takes as long as it takes.
-    ``stopped`` says why it was interrupted; where it does not, that was for apply, and it is run again.
+    ``meant`` means that the transaction has already changed the schema, as in a table rebuild, so no time limit
+    applies. ``stopped`` is the reason why the statement was interrupted. An interrupt without a reason came from the
+    applier, and the statement is run again.
     """
 
     __slots__ = ("_interrupted", "_since", "_sql", "meant", "stopped")
@@ -33,12 +34,18 @@ class Running:
         self._interrupted: float | None = None
 
     def ignores_interrupt(self) -> bool:
-        """Return whether it continues in spite of an interrupt. One thread."""
+        """Return whether the statement is still running too long after the first call of this method.
+
+        Call after each interrupt, and always from the same thread.
+        """
         self._interrupted = self._interrupted or monotonic()
         return monotonic() - self._interrupted > _ABANDON_AFTER_SECONDS
 
     def overtime(self, turn: Turn, *, wanted: bool) -> str | None:
-        """Why it is to be stopped now, if it is; ``wanted``: others wait for the write lease. Any thread."""
+        """Return the reason to stop the statement now, or None. Any thread.
+
+        ``wanted`` means that other writers are waiting for the write lease.
+        """
         seconds = monotonic() - self._since
         if seconds > _CHECK_AFTER_SECONDS and turn.gone():
             return "the process that ran it has ended"

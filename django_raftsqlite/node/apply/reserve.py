@@ -1,4 +1,4 @@
-"""Disk space that a node sets aside, so that it can still start and abort a request when its disk is full."""
+"""Disk space that is set aside, so that a node with a full disk can still start and abort a request."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from ...common.disks import free_bytes
 
 NAME = "reserve"
 SIZE = 1024 * 1024
-"""Bytes: enough for the outcome, and for the log to get its headroom back."""
+"""The size of the reserve in bytes: enough to store an abort's outcome, and to restore the log's headroom."""
 START_NAME = "start-reserve"
 START_SIZE = 512 * 1024
-"""Bytes that only a start may use. The other reserve is gone if the node has met a full disk while it ran."""
+"""The size in bytes of a second reserve, for starts only. A running node releases the first one on a full disk."""
 
 
 class Reserve:
-    """A file that only takes up room. Its methods never raise, and belong to the apply thread.
+    """A file whose only purpose is to occupy disk space. The methods never raise, and belong to the apply thread.
 
-    ``lacking`` is true while the disk has no room for the file. Any thread may read it.
+    ``lacking`` is true while the disk has no space for the file, and may be read by any thread.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -31,7 +31,7 @@ class Reserve:
         self._made = False
 
     def make(self) -> None:
-        """Make the file, unless it is there."""
+        """Create the reserve file if the file is missing or incomplete."""
         if self._made:
             return
         try:
@@ -51,20 +51,23 @@ class Reserve:
         _fill(self.path, SIZE)
 
     def release(self) -> None:
-        """Give the room to the log and the database."""
+        """Delete the reserve file, to free disk space for the log and the database."""
         self._made = False
         with suppress(OSError):
             self.path.unlink()
 
 
 def has_room_to_continue(folder: Path) -> bool:
-    """Return whether a node that is opened now would have room to write, once it has released its reserve."""
+    """Return whether a node that is opened now would have disk space for writes after releasing the reserve."""
     return (folder / NAME).exists() or free_bytes(folder) >= SIZE
 
 
 @contextmanager
 def room_to_start(folder: Path) -> Iterator[None]:
-    """Give a starting node the space that was set aside for it. The caller holds the folder's lock."""
+    """Free the reserved disk space while a node starts, then renew the reserve for the next start.
+
+    The caller holds the folder's lock.
+    """
     for name in (START_NAME, NAME) if free_bytes(folder) < SIZE else (START_NAME,):
         with suppress(OSError):
             (folder / name).unlink()
@@ -75,7 +78,7 @@ def room_to_start(folder: Path) -> Iterator[None]:
 
 
 def reserve_next_start(folder: Path) -> None:
-    """Set space aside for the next start, but no more than half of what is free. Never raises."""
+    """Set disk space aside for the next start, but take no more than half of the free space. Never raises."""
     path = folder / START_NAME
     with suppress(OSError):
         present = path.stat().st_size if path.exists() else 0
@@ -87,4 +90,4 @@ def reserve_next_start(folder: Path) -> None:
 
 def _fill(path: Path, size: int) -> None:
     with os.fdopen(files.create(path, path.parent.stat().st_mode & 0o666), "wb") as file:
-        file.write(os.urandom(size))  # a file system that compresses would set nothing aside for zeros
+        file.write(os.urandom(size))  # zeros would occupy no space on a file system that compresses

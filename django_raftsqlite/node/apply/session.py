@@ -23,10 +23,11 @@ _ENDS = {Status.DONE: COMMITTED, Status.REFUSED: UNKNOWN}
 
 
 class LocalSession:
-    """A :class:`~django_raftsqlite.node.api.BackendSession` on this process's scratch.
+    """An implementation of :class:`~django_raftsqlite.node.api.BackendSession` on this process's scratch connection.
 
-    Runs in its caller's thread; the lane keeps it apart from apply. It has the turn from the beginning until COMMIT
-    is sent or it is rolled back: while its COMMIT is being replicated, the next transaction of the node works on top.
+    The session runs in the caller's thread, and the ScratchLane keeps the session and the applier from writing at
+    once. The session holds the turn from the beginning until COMMIT is sent or the transaction is rolled back. While
+    the COMMIT is being replicated, the node's next transaction runs on top of this transaction's changes.
     """
 
     def __init__(
@@ -53,18 +54,15 @@ class LocalSession:
 
     @property
     def claim(self) -> bytes:
-        """See BackendSession."""
         return self._turn.claim
 
     def execute(self, statement: Statement) -> Result:
-        """See BackendSession."""
         (result,) = self.repeat([statement])
         if isinstance(result, StatementError):
             raise result
         return result
 
     def repeat(self, statements: Sequence[Statement]) -> list[Result | StatementError]:
-        """See BackendSession."""
         if self._over:
             raise LeaseLost("the transaction is over")
         if statements:
@@ -73,32 +71,28 @@ class LocalSession:
         return results
 
     def resume(self) -> None:
-        """See BackendSession."""
         self.base = self._enter()
         self._in_transaction = True
 
     def allow(self, allowance: Allowance) -> None:
-        """Replace the turn's allowance."""
+        """Replace the time limits for this transaction's statements."""
         self._turn.allowance = allowance
 
     def step_aside(self) -> None:
-        """Note that neither COMMIT nor ROLLBACK of this session ends its transaction."""
+        """Record that the transaction is giving up the turn, and will continue after this session has ended."""
         self._turn.steps_aside = True
 
     @property
     def in_transaction(self) -> bool:
-        """See BackendSession."""
         return self._in_transaction and not (self._over or self._sealed)
 
     def seal(self) -> None:
-        """See BackendSession."""
         self._check_foreign_keys()
         self._seen = self._lane.seen(self._turn)
         self._lane.leave(self._turn)
         self._sealed = True
 
     def commit(self, request: Request, *, timeout: float) -> Outcome:
-        """See BackendSession."""
         if not self._sealed:
             self._check_foreign_keys()
         with self._lease_queue.committing(self._turn):
@@ -121,12 +115,11 @@ class LocalSession:
             how = ROLLED_BACK
             raise
         finally:
-            self._lane.forget(request.id)  # where it was applied, that is known already
+            self._lane.forget(request.id)  # has no effect if the request was already applied
             self._finish()
             self._transactions.over(self._turn, how)
 
     def rollback(self) -> None:
-        """See BackendSession."""
         if not self._over:
             self._over = True
             self._lane.leave(self._turn)

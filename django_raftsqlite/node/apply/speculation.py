@@ -1,4 +1,4 @@
-"""Who may use SQLite's one writer: a transaction on scratch, or apply, which always comes first."""
+"""The sharing of SQLite's single writer between transactions on scratch and the applier, which has priority."""
 
 from __future__ import annotations
 
@@ -32,16 +32,16 @@ INTERRUPT_INTERVAL_SECONDS = 0.01
 POLL_SECONDS = 0.1
 
 MOST_BELOW = 24
-"""COMMITs on their way on which a transaction may be based: all of them are run again whenever one is applied."""
+"""The limit on pending COMMITs below a transaction. All pending COMMITs are run again whenever one is applied."""
 
-MAX_WORK_SECONDS = 0.05  # seconds on scratch, and
-MOST_BYTES = 64 * 1024  # encoded: beyond it, to run a transaction again would take longer than to wait for it
+MAX_WORK_SECONDS = 0.05  # A transaction that took longer on scratch, or whose encoding is larger, is
+MOST_BYTES = 64 * 1024  # quicker to wait for than to run again below the next transaction.
 
 Ran = Result | StatementError
 
 
 class Committing(NamedTuple):
-    """A transaction whose COMMIT is on its way. ``alone``: nothing can be based on it before it is applied."""
+    """A transaction whose COMMIT is pending. ``alone`` makes the next transaction wait until this one is applied."""
 
     request: RequestId
     payload: bytes
@@ -49,17 +49,19 @@ class Committing(NamedTuple):
 
 
 class ScratchLane:
-    """Lets scratch and apply take turns, and puts transactions on top of those that are still being committed.
+    """The arbiter between the scratch connection and the applier, which also stacks transactions on pending COMMITs.
 
-    A transaction's statements run in its own thread under the mutex, so that a long one does not block the node's
-    loop. SQLite has one writer, so apply interrupts it and rolls scratch back before it begins. The current
-    transaction is then ``moved``: it continues at :meth:`enter`, where what is being committed is run again below it,
-    and its author repeats its statements.
+    A transaction's statements run in the transaction's own thread under the mutex, so that a long statement does not
+    block the node's loop. SQLite has one writer, so the applier first interrupts the statement and rolls scratch
+    back. The current transaction is then marked as ``moved``. To continue, the author calls :meth:`enter`, which runs
+    the pending COMMITs again, and then repeats the transaction's statements.
 
-    Nothing done here is ever kept: apply runs each transaction from the log. Invariants: while ``_applying`` is true,
-    scratch is in no transaction, and nobody holds the mutex for longer than a moment (applying may take minutes).
-    ``_committing`` are this node's COMMITs that were sent and not applied yet, in order; when scratch is in a
-    transaction, it contains all of them.
+    No change on scratch is ever kept: the applier runs each transaction from the log. Invariants:
+
+    - While ``_applying`` is true, scratch is not in a transaction, and no thread holds the mutex for longer than a
+      moment (applying may take minutes).
+    - ``_committing`` lists, in order, this node's COMMITs that were sent and are not applied yet. When scratch is in
+      a transaction, that transaction contains every listed COMMIT.
     """
 
     def __init__(self, scratch: Scratch) -> None:
@@ -74,14 +76,14 @@ class ScratchLane:
 
     @property
     def turn(self) -> Turn | None:
-        """The transaction that is on scratch, if any (a snapshot; any thread)."""
+        """The turn whose transaction is on scratch at this moment, or None. Any thread."""
         return self._turn
 
     def enter(self, turn: Turn, pragmas: Mapping[str, int], left: Callable[[], float]) -> Base:
-        """Begin, or begin again, on top of all that is committed or on its way; what this state is called.
+        """Begin or restart a transaction on top of all committed and pending transactions, and return the base.
 
-        Raises LeaseLost, even when no seconds are ``left`` while it waits for a COMMIT on which nothing can be based,
-        or for what is being applied; NodeFault.
+        Raises LeaseLost if the lease is lost. Also raises LeaseLost if no seconds are ``left`` while waiting for the
+        applier, or for a COMMIT on which no transaction can be stacked. May raise NodeFault.
         """
         with self._mutex_in_time(turn, left):
             self._check_lease(turn)
@@ -103,9 +105,10 @@ class ScratchLane:
                     self._check_lease(turn)
 
     def execute(self, turn: Turn, statements: Sequence[Statement]) -> tuple[list[Ran], bool]:
-        """Run statements. Returns their results, up to the one that ended the transaction, and whether it continues.
+        """Run statements on scratch, and return the results and whether the transaction is still open.
 
-        Raises Moved or LeaseLost; then nothing of the transaction is on scratch.
+        The results stop at a statement that ended the transaction. Raises Moved or LeaseLost; none of the
+        transaction's changes then remain on scratch.
         """
         results: list[Ran] = []
         with self._mutex, _Working(self, turn):
@@ -113,14 +116,14 @@ class ScratchLane:
                 running = self._running = Running(statement.sql, meant=self._scratch.changed_schema)
                 try:
                     result = self._scratch.execute(statement)
-                    if running.stopped is not None:  # within its last step
+                    if running.stopped is not None:  # the interrupt came during the statement's last step
                         raise StatementError(apsw.SQLITE_INTERRUPT, running.stopped)
                     results.append(result)
                 except StatementError as error:
                     interrupted = error.code & 0xFF == apsw.SQLITE_INTERRUPT
                     if interrupted or running.stopped is not None:
                         self._scratch_back()
-                    if running.stopped is not None:  # also where a function failed before SQLite could stop
+                    if running.stopped is not None:  # even if a function failed before SQLite could stop
                         why = running.stopped if interrupted else error.message
                         results.append(StatementError(apsw.SQLITE_INTERRUPT, why))
                         break
@@ -134,15 +137,15 @@ class ScratchLane:
             return results, self._scratch.in_transaction
 
     def limit(self, *, wanted: bool) -> str | None:
-        """Stop the running statement if its time is up; ``wanted``: others wait for the write lease.
+        """Interrupt the running statement if a time limit is exceeded. Never waits. Loop thread.
 
-        Returns why scratch cannot be used, if the statement continues anyway: SQLite stops between two steps, not
-        within a function. Does not wait; loop thread.
+        ``wanted`` means that other writers are waiting for the write lease. If the statement ignores the interrupt,
+        return the reason why scratch is unusable: SQLite stops between two steps, not within a function.
         """
         running, turn = self._running, self._turn
         if running is not None and turn is not None:
             if turn.ended is not None:
-                self._scratch.interrupt()  # once more: it may have begun that very moment
+                self._scratch.interrupt()  # again: the statement may have begun just after the first interrupt
                 return None
             running.stopped = running.stopped or running.overtime(turn, wanted=wanted)
             if running.stopped is not None:
@@ -151,26 +154,26 @@ class ScratchLane:
         return None
 
     def open_foreign_keys(self, turn: Turn) -> bool:
-        """Whether a deferred foreign key is open, so that COMMIT would fail. Raises Moved or LeaseLost."""
+        """Return whether a deferred foreign key is violated, so that COMMIT would fail. Raises Moved or LeaseLost."""
         with self._mutex, _Working(self, turn):
             return self._scratch.deferred_violations() != 0
 
     def leave(self, turn: Turn) -> None:
-        """Roll back, if the transaction is still there. Never raises. Its own thread."""
+        """Roll the turn's transaction back if still on scratch. Never raises. Call from the transaction's thread."""
         if self._turn is not turn:
-            return  # and nobody else brings it there; the mutex may be another statement's for long
+            return  # only this thread enters the turn, and another statement may hold the mutex for long
         with self._mutex:
             if self._turn is turn:
                 self._turn = None
                 self._scratch.undo()
 
     def seen(self, turn: Turn) -> SeenChanges | None:
-        """Return what the transaction has changed; see :meth:`Scratch.seen`. Raises Moved or LeaseLost."""
+        """Return the transaction's changes, as :meth:`Scratch.seen` describes. Raises Moved or LeaseLost."""
         with self._mutex, _Working(self, turn):
             return self._scratch.seen()
 
     def commits(self, turn: Turn, request: Request) -> None:
-        """Its COMMIT is about to be sent: the next transaction lies on top of it. Raises Moved or LeaseLost."""
+        """Register a COMMIT that is about to be sent, as the next transaction's base. Raises Moved or LeaseLost."""
         with self._mutex, _Working(self, turn):
             request.seen = self._scratch.seen()
             alone = request.solo or self._scratch.changed_schema or turn.worked > MAX_WORK_SECONDS
@@ -183,27 +186,30 @@ class ScratchLane:
             self._committing.append(Committing(request.id, request.payload, alone))
 
     def commits_alone(self, turn: Turn, request: Request) -> None:
-        """As :meth:`commits`, of a transaction that has left scratch before. Raises LeaseLost."""
+        """Register the COMMIT of a transaction that has already left scratch. Raises LeaseLost.
+
+        The next transaction waits until this COMMIT is applied.
+        """
         with self._mutex:
             self._check_lease(turn)
             self._committing.append(Committing(request.id, b"", alone=True))
 
     def forget(self, request: RequestId) -> None:
-        """It was not committed, or its author has given up: nothing may be based on it any more."""
+        """Drop all pending COMMITs if ``request`` is among them: a failed or abandoned request must not be a base."""
         if any(committing.request == request for committing in self._committing):
             with self._preempting():
                 if any(committing.request == request for committing in self._committing):
                     self._committing = []
-                self._settled.notify_all()  # also whoever was interrupted for nothing
+                self._settled.notify_all()  # also wakes a transaction that was interrupted needlessly
 
     def interrupt(self, turn: Turn) -> None:
-        """Its lease is gone (``lost`` says why): stop its running statement. Does not wait; any thread."""
+        """Interrupt the statement of a turn that has lost the lease (see ``lost``). Never waits. Any thread."""
         if self._turn is turn and turn.busy:
             self._scratch.interrupt()
 
     @contextmanager
     def apply(self) -> Iterator[Callable[[Iterable[tuple[RequestId, Outcome]]], None]]:
-        """Keep scratch out of the way while one entry is applied. The yielded function takes the outcomes."""
+        """Keep transactions off scratch while the applier writes. Yield a function that takes the outcomes."""
         with self._preempting():
             self._applying = True
         try:
@@ -214,7 +220,10 @@ class ScratchLane:
                 self._settled.notify_all()
 
     def reserve(self) -> bool:
-        """If scratch is not in use, keep it so for an :meth:`apply` that must follow, and then need not wait."""
+        """Reserve scratch if unused, and return whether that succeeded.
+
+        After a success, the caller must enter :meth:`apply`, which then need not wait.
+        """
         if not self._mutex.acquire(blocking=False):
             return False
         try:
@@ -224,16 +233,16 @@ class ScratchLane:
             self._mutex.release()
 
     def replaced(self) -> None:
-        """The file holds another state now, whose outcomes nobody was told: nothing is based on what was here.
+        """Drop all pending COMMITs, because the file's content was replaced and the outcomes will never arrive.
 
-        Within :meth:`apply`.
+        Call within :meth:`apply`.
         """
         with self._mutex:
             self._committing = []
 
     @contextmanager
     def without_scratch(self) -> Iterator[None]:
-        """Close scratch while another file is put in the place of the present one. Within :meth:`apply`."""
+        """Keep scratch closed while the database file is replaced. Call within :meth:`apply`."""
         with self._mutex:
             self._committing = []
             self._scratch.close()
@@ -250,7 +259,7 @@ class ScratchLane:
 
     @contextmanager
     def _preempting(self) -> Iterator[None]:
-        """Hold the mutex, with scratch rolled back; a statement that runs there is interrupted."""
+        """Hold the mutex with scratch rolled back, interrupting any statement that is running on scratch."""
         while not self._mutex.acquire(timeout=INTERRUPT_INTERVAL_SECONDS):
             turn = self._turn
             if turn is not None and turn.busy:
@@ -271,7 +280,7 @@ class ScratchLane:
             if len(kept) == len(self._committing):
                 return
             if any(decided[c.request].status is not Status.DONE for c in self._committing if c.request in decided):
-                kept = []  # what lies on top of a transaction that failed will find its base gone
+                kept = []  # transactions stacked on a failed one have lost the base, and will fail too
             self._committing = kept
 
     @contextmanager
@@ -288,7 +297,7 @@ class ScratchLane:
     # Under the mutex --------------------------------------------------------------------------------------
 
     def _stack_unless_interrupted(self, pragmas: Mapping[str, int]) -> Base | None:
-        # A thread that interrupts is waiting for the mutex, has it next, and tells when it is done.
+        # The interrupting thread is waiting for the mutex, gets the mutex next, and notifies _settled when done.
         try:
             return self._stack(pragmas)
         except apsw.InterruptError:
@@ -299,7 +308,7 @@ class ScratchLane:
             raise
 
     def _stack(self, pragmas: Mapping[str, int]) -> Base | None:
-        """Begin at the newest state, with all that is being committed on top; None where that can't be done yet."""
+        """Stack the pending COMMITs on the newest state, and return the base, or None if that is not possible yet."""
         scratch, below = self._scratch, self._committing
         if len(below) >= MOST_BELOW or any(committing.alone for committing in below):
             return None
@@ -358,7 +367,7 @@ class ScratchLane:
 
 
 class _Busy:
-    """The time for which a turn works on scratch. A class, since one of them is made for every statement."""
+    """A context manager that marks a turn as busy and times the work. A class is cheap enough for every statement."""
 
     __slots__ = ("_began", "_turn")
 
@@ -378,7 +387,7 @@ class _Busy:
 
 
 class _Working(_Busy):
-    """As :class:`_Busy`, under the lane's mutex, where the turn's transaction is on scratch."""
+    """A :class:`_Busy` that also checks that the turn's transaction is on scratch. Use under the lane's mutex."""
 
     __slots__ = ("_lane",)
 
@@ -394,6 +403,6 @@ class _Working(_Busy):
         super().__exit__(*exc_info)
         self._turn.replay += self._turn.used - self._began
         if isinstance(exc_info[1], apsw.InterruptError):
-            # Also one that was meant for the statement before: the transaction is run again.
+            # Even if the interrupt was meant for the previous statement, the transaction is run again.
             self._lane._scratch_back()
             self._lane._check(self._turn)

@@ -1,4 +1,4 @@
-"""Why a node cannot apply the next log entry, and when it tries again."""
+"""The description of a log entry that this node cannot apply, and the timing of the retries."""
 
 from __future__ import annotations
 
@@ -13,10 +13,12 @@ MAX_PAUSE_SECONDS = 30.0
 
 @dataclass(frozen=True, slots=True)
 class Stuck:
-    """The entry at ``index`` cannot be applied on this machine, for ``reason``; ``statement`` is the text of the one
-    that failed, if it was one. It has been tried ``tries`` times since ``since`` (monotonic seconds). ``work``
-    is the request that is to blame, if one is, and ``cause`` says why. ``held`` means that the entry was not tried,
-    because the group is deciding about it."""
+    """The ``reason`` why the entry at ``index`` cannot be applied on this machine.
+
+    ``statement`` is the text of the failed statement, if a statement failed. The entry has been tried ``tries`` times
+    since ``since`` (monotonic seconds). ``work`` is the request that is to blame, if any, and ``cause`` says why.
+    ``held`` means that the entry was not tried, because the cluster is deciding on an abort.
+    """
 
     index: int
     statement: str
@@ -35,27 +37,27 @@ class Stuck:
 class Backoff:
     """The growing pauses between attempts to apply an entry.
 
-    They are never shorter than the last attempt, so that a table rebuild without enough disk space does not keep the
-    machine busy.
+    A pause is never shorter than the last attempt, so that a table rebuild without enough disk space does not keep
+    the machine busy.
     """
 
     def __init__(self) -> None:
         self.reset()
 
     def reset(self) -> None:
-        """An entry was applied."""
+        """Clear the current pause, and start again with the shortest one."""
         self._pause = FIRST_PAUSE_SECONDS
         self._next = float("-inf")
 
     def failed(self, took: float) -> None:
-        """A try is over that took so many seconds."""
+        """Start the pause after a failed attempt that lasted ``took`` seconds."""
         self._next = monotonic() + max(self._pause, took)
         self._pause = min(2 * self._pause, MAX_PAUSE_SECONDS)
 
     def end(self) -> None:
-        """The next try is due now."""
+        """End the current pause, so that the next attempt is due now."""
         self._next = float("-inf")
 
     def left(self) -> float:
-        """Seconds until the next try."""
+        """Return the seconds until the next attempt."""
         return max(self._next - monotonic(), 0.0)
