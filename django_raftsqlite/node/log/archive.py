@@ -1,4 +1,4 @@
-"""The archive: the leader keeps all committed entries somewhere else, so that any moment can be had back."""
+"""The archive: the leader uploads all committed entries to separate storage, for point-in-time recovery."""
 
 from __future__ import annotations
 
@@ -37,40 +37,42 @@ from .compaction import Hold
 logger = logging.getLogger("django_raftsqlite.node")
 
 SEGMENT_BYTES = 2 * 1024 * 1024
-"""Of entries in one segment, before they are packed; at least one entry."""
+"""The maximum size of the entries in one segment, before compression. A segment holds at least one entry."""
 MOTION_BYTES = LARGEST // 2
-"""Of entries in a segment that is made longer, so that it holds the decisions about its entries."""
+"""The maximum size of the entries in a segment that is extended to include the aborts of the segment's requests."""
 RECENT = 500
-"""How many of the newest known segments are listed again before an upload. What another database writes turns up
-among them, and a folder with tens of thousands of segments costs a single request."""
+"""The number of the newest known segments that are listed again before an upload.
+
+Segments written by another database appear in that range, and a folder with tens of thousands of segments costs a
+single request.
+"""
 MAX_RETRY_SECONDS = 60.0
 LOG_READ_TIMEOUT_SECONDS = 2.0
-"""Seconds in which the loop gives what its log has."""
+"""The time that the worker waits for the loop thread to read entries from the log."""
 CLOSE_TIMEOUT_SECONDS = 2.0
-"""Seconds for which the end of an upload is waited for when the node stops; it is of no use, and harmless."""
+"""The time that a stopping node waits for a running upload. An upload that outlasts this time is harmless."""
 
 
 class Archiver:
-    """Ships committed entries while this node leads, and reports up to where they are archived.
+    """The part of a node that uploads committed entries while the node leads, and reports the archived index.
 
-    What counts is what the storage holds: a new leader lists it, reads the newest segment again, and continues behind
-    it. So no entry is left out, and none is shipped twice, unless a deposed leader's last upload ends after that
-    look; both then hold the same committed entries. ``archived`` is the newest index known to be in the storage (on
-    other members, as the leader reported it), None while it is unknown. Entries that this node's log no longer has
-    are fetched from members that have them (``missing``). ``gap`` is the first index after entries that the archive
-    lacks, because all logs in reach were cut before they were shipped.
+    The storage is authoritative: a new leader lists the segments, rereads the newest one, and continues after that
+    segment. So no entry is left out. No entry is uploaded twice either, unless a deposed leader's last upload ends
+    after the listing; both segments then hold the same committed entries. ``archived`` is the newest index known to
+    be in the storage (on other members, as reported by the leader), or None while unknown. Entries that this node's
+    log no longer has are fetched from other members through ``missing``. ``gap`` is the first index after a range
+    that the archive lacks, because all reachable logs were truncated before the upload.
 
-    Segments carry this node's digests, as far as it remembers them. No upload waits for a digest.
+    Segments carry the digests that this node still remembers. No upload waits for a digest.
 
-    The group's log gets an archive by an entry of its own. It gets another one when the group is begun again from
-    what was left of it (``raft recover``). So nothing is shipped before everything is applied that was committed when
-    this node became leader.
+    A log entry assigns an archive to the cluster, and ``raft recover`` leads to a new archive. So no upload starts
+    until this node has applied all entries that were committed when the node became leader.
 
-    The storage may also contain what a copy of this database wrote, which runs elsewhere. So segments that this node
-    has not written are compared with its log: at the first look, and whenever one appears. If they differ, that
-    archive is left alone, and another one is requested, with the last index that the two have in common.
+    A copy of this database that runs elsewhere may write to the same storage. So segments that this node did not
+    write are compared with the node's log, at the first listing and whenever such a segment appears. If the entries
+    differ, the leader leaves that archive untouched, and requests a new archive from the last common index on.
 
-    Loop thread; everything that waits for the storage runs on a thread of its own.
+    Loop thread. All calls to the storage run on a worker thread.
     """
 
     def __init__(
@@ -90,19 +92,19 @@ class Archiver:
         self._entry_fetcher = missing
         self._worker = Worker(f"raftsqlite-archive {name}", driver)
         self._store: ArchiveStore | None = None
-        self._term: int | None = None  # in which this node, as the leader, knows where to continue
-        self._led: tuple[int, int] | None = None  # the term, and what was committed when it began to lead in it
+        self._term: int | None = None  # the term in which this leader found out where to continue
+        self._led: tuple[int, int] | None = None  # the term, and the commit index when this node began to lead
         self._busy = self._broken = False
         self._due = 0.0
         self._failures = 0
         self._name = b""
         self._sending: Sequence[LogEntry] = ()
-        self._digests: dict[int, bytes] = {}  # after the entries in _sending; a segment's name depends on them
+        self._digests: dict[int, bytes] = {}  # the digests after _sending's entries, which affect the segment's name
         self._sure = False
         self._given_up: int | None = None
         self._parted: tuple[bytes, int] | None = None  # the archive into which another database writes
-        self._doubted = b""  # one that may be so
-        self._known: set[SegmentName] = set()  # what was compared, or written, lately; the worker's
+        self._doubted = b""  # an archive that is suspected of the same
+        self._known: set[SegmentName] = set()  # segments that were recently compared or written; worker thread only
         self._first = 0
         self._written: str | None = None  # the path of the newest segment, while this node leads
         self._check = StorageCheck(self._worker, self._touch)
@@ -113,19 +115,19 @@ class Archiver:
         self.segments = 0
 
     def start(self) -> None:
-        """Start the thread."""
+        """Start the worker thread."""
         self._worker.start()
 
     def close(self) -> None:
-        """End the thread, or leave it to its last upload. Not on the loop's thread."""
+        """End the worker thread, or leave the thread to finish a slow upload. Not on the loop thread."""
         self._worker.close(CLOSE_TIMEOUT_SECONDS)
 
     def status(self, view: RaftView) -> dict[str, Any]:
-        """For the node's status. ``behind`` counts the entries that are not archived yet."""
+        """Return the archive's part of the node's status. ``behind`` counts the entries that are not archived yet."""
         archive = self._applier.archive
-        reports = {each: told.get("archive") for each, told in self._leader_client.reports().items()}
-        others = {each: told for each, told in reports.items() if isinstance(told, dict)}
-        unshared = {each: told.get("unshared") for each, told in others.items()}
+        reports = {each: report.get("archive") for each, report in self._leader_client.reports().items()}
+        others = {each: report for each, report in reports.items() if isinstance(report, dict)}
+        unshared = {each: report.get("unshared") for each, report in others.items()}
         unshared[self._driver.config.address] = self._check.problem
         return {
             "name": None if archive is None else archive.name.hex(),
@@ -142,18 +144,18 @@ class Archiver:
         }
 
     def report(self, view: RaftView) -> dict[str, Any]:
-        """Return this node's report for the others. About the archive, the leader's word counts."""
-        said = {"index": self.archived, "gap": self.gap, "problem": self.problem, "sure": self._sure}
+        """Return the archive's part of this node's report. The leader's view of the archive is authoritative."""
+        state = {"index": self.archived, "gap": self.gap, "problem": self.problem, "sure": self._sure}
         own = {"written": self._written, "unshared": self._check.problem, "drills": self._drills.own()}
-        return {**said, **own, "has": self._entry_fetcher.has(view)}
+        return {**state, **own, "has": self._entry_fetcher.has(view)}
 
     def hold(self, view: RaftView) -> Hold:
-        """Return which entries are still to be archived, if need be by this node as the next leader."""
+        """Return the hold on unarchived entries, which a follower also keeps in case of becoming the next leader."""
         index = view.first_index if self.archived is None else max(self.archived, view.first_index)
         return Hold(index, self._config.hold)
 
     def tick(self, view: RaftView) -> None:
-        """Do what is due; to be called often. Never raises: consensus must not depend on it."""
+        """Do the archiving that is due. Call often. Never raises: consensus must not depend on the archive."""
         if self._broken:
             return
         try:
@@ -193,13 +195,13 @@ class Archiver:
         self._term, self._due, self._failures, self._sure = None, 0.0, 0, False
         self._parted, self._doubted, self._written = None, b"", None
         self._entry_fetcher.drop()
-        said = self._leader_client.leader_report("archive")
-        if isinstance(said, dict) and said.get("sure"):
-            self.archived, self.gap, self.problem = said["index"], said["gap"], said["problem"]
-            self._check.follow(view.leader, said.get("written"))
+        report = self._leader_client.leader_report("archive")
+        if isinstance(report, dict) and report.get("sure"):
+            self.archived, self.gap, self.problem = report["index"], report["gap"], report["problem"]
+            self._check.follow(view.leader, report.get("written"))
 
     def _touch(self, path: str) -> None:
-        """Read the beginning of a file in the storage. The worker's thread."""
+        """Read the first byte of a file in the storage. Worker thread."""
         with self._opened().open(path) as file:
             file.read(1)
 
@@ -209,7 +211,7 @@ class Archiver:
         term, committed = view.term, view.commit_index
 
         def look() -> tuple[int, int | None]:
-            # One listing for all: what another leader writes meanwhile is neither gone behind nor compared here.
+            # One shared listing: segments that another leader adds meanwhile are neither skipped nor compared here.
             listed, compared, known = tee(self._backwards(archive), 3)
             newest = self._newest(archive, listed)
             if newest is None:
@@ -237,7 +239,7 @@ class Archiver:
         self._run(look, looked)
 
     def _newest(self, archive: Archive, names: Iterable[SegmentName]) -> SegmentName | None:
-        """The last of these segments; one that a leader's death left half written is removed."""
+        """Return the first intact segment in ``names``, deleting any that a crashed leader left half written."""
         for name in names:
             try:
                 self._read(archive, name)
@@ -249,7 +251,7 @@ class Archiver:
         return None
 
     def _backwards(self, archive: Archive) -> Iterator[SegmentName]:
-        """Yield what the storage holds, the newest first."""
+        """Yield the names of the archive's segments, the newest first."""
         store, root = self._opened(), folder_of(archive.name)
         for folder in sorted(store.folders(root), reverse=True):
             names = [found for name in store.names(f"{root}/{folder}") if (found := parse_name(name)) is not None]
@@ -262,11 +264,14 @@ class Archiver:
     def _compare(
         self, archive: Archive, names: Iterable[SegmentName], committed: int, *, since: int = 0
     ) -> int | None:
-        """See :func:`parting`. The worker's thread."""
+        """Return the last index shared with this node's log, or None if no entry differs. Worker thread.
+
+        See :func:`parting`.
+        """
         return parting(names, lambda name: self._read(archive, name), self._own, committed=committed, since=since)
 
     def _own(self, first: int, last: int) -> Sequence[LogEntry]:
-        """Entries of this node's log, as far as it has them. The worker's thread."""
+        """Return the entries from ``first`` to ``last`` that this node's log still has. Worker thread."""
         answer: Latch[Sequence[LogEntry]] = Latch()
 
         def look() -> None:
@@ -274,15 +279,16 @@ class Archiver:
             answer.set(self._driver.entries(start, last, LARGEST) if start <= last else ())
 
         self._driver.call(look)
-        found = answer.wait(LOG_READ_TIMEOUT_SECONDS)
-        if found is None:
+        entries = answer.wait(LOG_READ_TIMEOUT_SECONDS)
+        if entries is None:
             raise TimeoutError("this node's log could not be read in time")
-        return found
+        return entries
 
     def _part(self, archive: Archive, last: int, view: RaftView) -> None:
-        """Continue in another archive, since another database writes into this one.
+        """Switch to a new archive, because another database writes to the current archive.
 
-        Or the next leader of this group does, and this one has yet to hear of it. So it looks twice.
+        The writer may instead be this cluster's next leader, of which this node has not heard yet. So the first call
+        only schedules a second inspection.
         """
         if self._doubted != archive.name:
             self._doubted, self._term = archive.name, None
@@ -301,7 +307,7 @@ class Archiver:
     def _ship(self, archive: Archive, view: RaftView) -> None:
         assert self.archived is not None
         if self._sending and self._sending[0][0] == self.archived + 1:
-            entries = self._sending  # what failed may be there in part: under this name, and no other
+            entries = self._sending  # a failed upload may have left a partial file: reuse the name
         else:
             found = self._next(self.archived, view)
             if found is None:
@@ -327,15 +333,15 @@ class Archiver:
             self._written = name.path(archive.name)
             self.archived = max(self.archived or 0, name.last)
             if self.gap is not None and name.first < self.gap:
-                self.gap = None  # an earlier leader's word, who was lost before anything was archived behind it
+                self.gap = None  # an earlier leader reported the gap, but archived no entry after the gap
             if not more:
                 self._due = monotonic() + self._config.interval
 
         self._run(ship, shipped)
 
     def _next(self, archived: int, view: RaftView) -> Sequence[LogEntry] | None:
-        """Return what is to be shipped next; None while others are asked for it."""
-        # Of its first entry a log may have no more than the place.
+        """Return the entries to upload next, or None while entries are being fetched from other members."""
+        # The log's first entry may be only a placeholder without a payload.
         first = max(archived, view.first_index) + 1
         if first > archived + 1 and self._given_up != archived:
             found = self._entry_fetcher.get(archived + 1, first - 1, view)
@@ -352,7 +358,7 @@ class Archiver:
         return self._decided(first, view)
 
     def _decided(self, first: int, view: RaftView) -> Sequence[LogEntry]:
-        """Return entries that are applied here, and so can no longer be aborted, together with their aborts."""
+        """Return entries that are applied here, and so can no longer be aborted, together with any aborts."""
         applied = min(self._applier.applied.index, view.commit_index)
         entries = self._driver.entries(first, applied, SEGMENT_BYTES)
         if not entries:
@@ -366,9 +372,9 @@ class Archiver:
         return entries if last == entries[-1][0] else self._driver.entries(first, last, MOTION_BYTES)
 
     def _keep(self, archive: Archive, name: SegmentName, data: bytes, committed: int) -> int | None:
-        """Write a segment, and read it again. One of this name that is there already may be half of it.
+        """Write a segment, replacing a partial file of the same name, and read the segment back. Return None.
 
-        Where another database has written something, nothing is written: the last index in common with that.
+        If another database has written to the archive, skip the write and return the last common index.
         """
         store, path = self._opened(), name.path(archive.name)
         recent = sorted(self._known)[-RECENT:]
@@ -392,7 +398,7 @@ class Archiver:
                 raise BadSegment(f"{path} is not what was written")
         return None
 
-    # Inside -----------------------------------------------------------------------------------------------
+    # Helpers ----------------------------------------------------------------------------------------------
 
     def _opened(self) -> ArchiveStore:
         if self._store is None:

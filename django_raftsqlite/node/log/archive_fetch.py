@@ -1,4 +1,4 @@
-"""Fetches entries that the archive and the leader's own log lack from members whose logs still have them."""
+"""The fetching of entries that both the archive and the leader's log lack, from the logs of other members."""
 
 from __future__ import annotations
 
@@ -12,23 +12,23 @@ from ..messages import Message
 from .archive_segments import LogEntry
 
 PREFIX = "node.archive_"
-"""What the types of its messages begin with."""
+"""The prefix of this module's message types."""
 
 PIECE = 512 * 1024
-"""Bytes of entries in one answer, about; small enough not to be in the way of heartbeats."""
+"""The approximate maximum size in bytes of the entries in one response, small enough not to delay heartbeats."""
 ANSWER_TIMEOUT_SECONDS = 2.0
-"""Seconds after which an answer is not waited for any more, and another member is asked, if there is one."""
+"""The time after which an unanswered request is sent again, to another member if there is one."""
 FETCH_TIMEOUT_SECONDS = 30.0
-"""Seconds without a single entry after which they are given up; a member that was restarted is back by then."""
+"""The time without any received entry after which a fetch is abandoned. A restarted member is back by then."""
 
 
 class EntryFetcher:
-    """Gets committed entries from other members, and answers their requests.
+    """The part of a node that fetches committed entries from other members, and answers such requests.
 
-    A leader whose log begins with a copy that it took as a follower lacks entries that its predecessor had committed
-    and not archived yet. The members that made up the majority have them, and keep them. Only committed entries are
-    given away, so they are the same from any member. Only members that advertise the entries (:meth:`has`) are asked;
-    versions too old to know these messages never advertise any. Loop thread.
+    A leader that installed a snapshot as a follower may lack entries that the previous leader had committed but not
+    archived. The members that formed the majority keep such entries. Only committed entries are sent, so every member
+    sends the same data. Requests go only to members that advertise the entries (:meth:`has`); versions that predate
+    the fetch messages never advertise any. Loop thread.
     """
 
     def __init__(self, address: str, driver: RaftDriver, leader_client: LeaderClient) -> None:
@@ -43,16 +43,19 @@ class EntryFetcher:
 
     @staticmethod
     def has(view: RaftView) -> list[int]:
-        """The first and the last entry of this node's log, for the others. Of the first it may have but the place."""
+        """Return the first and last index that this node can serve. The log's first entry may be a placeholder."""
         return [view.first_index + 1, view.last_index]
 
     def drop(self) -> None:
-        """Nothing is wanted any more."""
+        """Cancel the current fetch, and discard the received entries."""
         self._wanted, self._source, self._found, self._waits_until = None, None, (), 0.0
 
     def get(self, first: int, last: int, view: RaftView) -> Sequence[LogEntry] | None:
-        """Entries from ``first`` up to ``last`` at most. Nothing while they may still come: ask again soon. None when
-        nobody has them, or nobody gave them within PATIENCE."""
+        """Return consecutive entries from ``first`` up to at most ``last``, requesting the entries if necessary.
+
+        An empty result means that entries may still arrive, so call again soon. None means that no member has the
+        entries, or that no member sent any within FETCH_TIMEOUT_SECONDS.
+        """
         now = monotonic()
         if self._wanted is None or self._wanted[0] != first:
             self.drop()
@@ -60,25 +63,25 @@ class EntryFetcher:
         self._wanted = first, last
         if self._found or now < self._waits_until:
             return self._found
-        told = self._leader_client.reports()
-        holders = sorted(peer for peer, said in told.items() if _has(said, first))
-        if now - self._since > FETCH_TIMEOUT_SECONDS or (not holders and self._all_heard(told, view)):
+        reports = self._leader_client.reports()
+        holders = sorted(peer for peer, report in reports.items() if _has(report, first))
+        if now - self._since > FETCH_TIMEOUT_SECONDS or (not holders and self._all_heard(reports, view)):
             return None
         if holders:
-            # After who was asked last, so that one who does not answer is not in the way of another.
+            # Rotate through the members, so that an unresponsive member does not block the fetch.
             peer = next((each for each in holders if each > (self._source or "")), holders[0])
             if self._driver.send(peer, {"type": f"{PREFIX}want", "first": first, "last": last}):
                 self._waits_until = now + ANSWER_TIMEOUT_SECONDS
             self._source = peer
         return ()
 
-    def _all_heard(self, told: Mapping[str, Message], view: RaftView) -> bool:
-        """Return whether all others have reported since the question: an older report may predate the entries."""
+    def _all_heard(self, reports: Mapping[str, Message], view: RaftView) -> bool:
+        """Return whether all peers have reported since the fetch began. An older report may predate the entries."""
         others = view.members.by_address.keys() - {self._address}
-        return all(peer in told and told[peer]["heard"] > self._since for peer in others)
+        return all(peer in reports and reports[peer]["heard"] > self._since for peer in others)
 
     def on_message(self, peer: str, message: Message, view: RaftView) -> None:
-        """A message whose type begins with PREFIX. Raises KeyError, TypeError or ValueError for a malformed one."""
+        """Handle a message whose type begins with PREFIX. Raises KeyError, TypeError or ValueError if malformed."""
         match message["type"].removeprefix(PREFIX):
             case "want":
                 first, last = int(message["first"]), min(int(message["last"]), view.commit_index)
@@ -99,14 +102,14 @@ class EntryFetcher:
             found.append((expected, term, payload))
         if found and found[-1][0] > self._wanted[1]:
             raise ValueError("there are entries that nobody asked for")
-        self._found = found  # nothing, where it has yet to learn that they are committed: it is asked again
+        self._found = found  # empty if the peer does not yet know that the entries are committed; get() retries
 
 
-def _has(said: Message, index: int) -> bool:
-    archive = said.get("archive")
+def _has(report: Message, index: int) -> bool:
+    archive = report.get("archive")
     has = archive.get("has") if isinstance(archive, dict) else None
     if (
-        said.get("failed") is not None
+        report.get("failed") is not None
         or not isinstance(has, list | tuple)
         or [type(each) for each in has] != [int] * 2
     ):

@@ -1,7 +1,7 @@
-"""Whether what an archive holds is what this node's log holds.
+"""The comparison of an archive's entries with this node's log.
 
-Whoever copies the folder of a node copies the name of its archive, too. Where that copy runs, it writes its own
-entries under the same name, perhaps into the same storage, and a restore would mix the two.
+A copy of a node's folder includes the name of the archive. A node that runs from such a copy writes different entries
+under the same name, perhaps into the same storage, and a restore would mix the two histories.
 """
 
 from __future__ import annotations
@@ -20,11 +20,12 @@ def parting(
     committed: int,
     since: int = 0,
 ) -> int | None:
-    """The last index that an archive has in common with this node's log; None where nothing differs.
+    """Return the last index that an archive has in common with this node's log, or None if no entry differs.
 
-    ``names`` are looked at from the newest on: all that reach up to ``since``, and more until one has nothing that
-    differs. ``own`` gives the log's entries between two indexes; what it no longer has is taken for equal. An archive
-    holds only what is committed, so what lies behind ``committed`` is another database's.
+    ``names`` lists the segments, the newest first. All segments that end at or after ``since`` are compared. After a
+    difference, older segments are compared until one matches. ``own`` returns the log's entries between two indexes;
+    entries that the log no longer has count as equal. An archive holds only committed entries, so any entry after
+    ``committed`` belongs to another database.
     """
     parted = None
     for name in names:
@@ -42,5 +43,5 @@ def parting(
 
 
 def _differ(theirs: LogEntry, ours: LogEntry | None) -> bool:
-    """Of its first entry a log may have no more than its place, which looks like one of Raft's own."""
+    """Return whether two entries differ. An empty payload in ``ours`` may be a placeholder, so is not compared."""
     return ours is not None and (theirs[1] != ours[1] or (ours[2] != b"" and theirs[2] != ours[2]))

@@ -1,7 +1,7 @@
-"""Segments of the archive: files that hold committed log entries, each named by what is in it.
+"""Segments of the archive: files of committed log entries, each named after an index range and a hash.
 
-The gzip header's comment (RFC 1952) has the leader's digest after each entry, against which a replay is checked.
-Releases that know no digests skip the comment, whereas they would delete a segment with another body as damaged.
+The gzip header's comment (RFC 1952) holds the leader's digest after each entry, against which a replay is checked.
+Releases without digests skip the comment, but would delete a segment with a changed body format as damaged.
 """
 
 from __future__ import annotations
@@ -20,29 +20,29 @@ FORMAT = 1
 ROOT = "log"
 SUFFIX = ".entries.gz"
 LARGEST = 64 * 1024 * 1024
-"""Bytes of a segment, unpacked: what is larger is none of ours."""
+"""The maximum size in bytes of a decompressed segment. A larger file is rejected."""
 BLOCK_BITS = 16
 """Segments whose first entries have an index in the same block of 65,536 share a folder."""
 DIGEST_BYTES = 4
-"""How much of each digest is kept. A digest covers all earlier entries, so each one repeats the earlier checks."""
+"""The length of each stored digest. A digest covers all earlier entries, so each one repeats the earlier checks."""
 
 _HEADER_BYTES = 10
 _FLAGS = 3  # the position of the flags in the header
 _HAS_COMMENT = 0x10
 _DIGESTS = b"raftsqlite digests 1:"
-"""The beginning of the comment. A hexadecimal field follows for each entry; it is empty for an unknown digest."""
+"""The prefix of the gzip comment. One hexadecimal field per entry follows, which is empty for an unknown digest."""
 _NAME = re.compile(rf"(\d{{20}})-(\d{{20}})-([0-9a-f]{{32}}){re.escape(SUFFIX)}")
 
 LogEntry = tuple[int, int, bytes]
-"""(index, term, payload); an empty payload is an entry of Raft's own."""
+"""A log entry: index, term and payload. An empty payload marks an internal Raft entry."""
 
 
 class BadSegment(ValueError):
-    """A file is not the segment that its name says. The text says why."""
+    """A file's content does not match the segment's name. The message gives the reason."""
 
 
 class SegmentName(NamedTuple):
-    """The name of a segment: it holds the entries from ``first`` to ``last``, and has this hash."""
+    """The name of a segment: the indexes of the ``first`` and ``last`` entries, and a hash of the file."""
 
     first: int
     last: int
@@ -53,21 +53,21 @@ class SegmentName(NamedTuple):
 
     @property
     def folder(self) -> str:
-        """In which folder of its archive it is."""
+        """The name of the segment's folder within the archive."""
         return f"{self.first >> BLOCK_BITS:012x}"
 
     def path(self, archive: bytes) -> str:
-        """Where it is kept."""
+        """Return the segment's path in the storage."""
         return f"{folder_of(archive)}/{self.folder}/{self}"
 
 
 def folder_of(archive: bytes) -> str:
-    """The folder of an archive, which 16 bytes name."""
+    """Return the folder of the archive with the given 16-byte name."""
     return f"{ROOT}/{archive.hex()}"
 
 
 def parse_name(name: str) -> SegmentName | None:
-    """The inverse of ``str(SegmentName)``; None for any other name."""
+    """Parse the result of ``str(SegmentName)``. Return None for any other file name."""
     match = _NAME.fullmatch(name)
     if match is None or int(match[1]) > int(match[2]):
         return None
@@ -77,7 +77,10 @@ def parse_name(name: str) -> SegmentName | None:
 def encode_segment(
     archive: bytes, entries: Sequence[LogEntry], digests: Mapping[int, bytes] | None = None
 ) -> tuple[SegmentName, bytes]:
-    """Encode one or more consecutive entries, and those ``digests`` after them that are known, by log index."""
+    """Return the name and content of a segment of one or more consecutive entries.
+
+    ``digests`` maps a log index to the digest after that entry, where the digest is known.
+    """
     packed: bytes = msgpack.packb([FORMAT, archive, entries], use_bin_type=True)
     data = gzip.compress(packed, 6, mtime=0)
     if digests:
@@ -89,7 +92,7 @@ def encode_segment(
 
 
 def decode_segment(name: SegmentName, archive: bytes, data: bytes) -> list[LogEntry]:
-    """The entries of a segment of that archive. Raises BadSegment."""
+    """Return the entries in a segment of the given archive. Raises BadSegment."""
     if hashlib.sha256(data).hexdigest()[:32] != name.sha256:
         raise BadSegment("it is incomplete or damaged")
     try:

@@ -1,4 +1,4 @@
-"""What each member finds out about the backups on its own machine, and reports to the others."""
+"""The checks of the archive's storage and of restore drills, which each member runs locally and reports."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from ...common.clock import monotonic
 from ..threads import Stopped, Worker
 
 CHECK_INTERVAL_SECONDS = 60.0
-"""Seconds between a member's requests to the storage, while the leader uploads."""
+"""The interval between a member's requests to the storage, while the leader uploads segments."""
 RETRY_SECONDS = 2.0
-"""Seconds until a failed request is repeated. The segment may just have been pruned."""
+"""The time until a failed request is repeated. The segment may just have been pruned."""
 READ_INTERVAL_SECONDS = 5.0
-"""Seconds for which the notes of the drills are not read again."""
+"""The time for which the drills' outcomes are cached before the files are read again."""
 
 
 class StorageCheck:
-    """Checks that this machine's storage has the segment that the leader wrote last.
+    """A check that this machine's storage has the segment that the leader wrote last.
 
-    A directory whose mount is missing takes writes like any other, so only another machine can notice that it is not
-    shared. ``problem`` is the error of the last two attempts, or None. The loop thread owns everything, and ``read``
-    runs on the ``worker``.
+    A directory whose mount is missing accepts writes like any other, so only another machine can notice that the
+    directory is not shared. ``problem`` is the last error after two or more failures in a row, otherwise None. All
+    state belongs to the loop thread; ``read`` runs on the ``worker``.
     """
 
     def __init__(self, worker: Worker, read: Callable[[str], object]) -> None:
@@ -36,7 +36,7 @@ class StorageCheck:
         self.problem: str | None = None
 
     def follow(self, leader: str | None, segment: object) -> None:
-        """Look for the ``segment`` that the ``leader`` has reported, if that is due."""
+        """Check for the ``segment`` that the ``leader`` has reported, if a check is due."""
         if self._busy or not isinstance(segment, str) or segment == self._found:
             return
         if leader != self._leader or monotonic() >= self._due:
@@ -44,7 +44,7 @@ class StorageCheck:
             self._worker.run(lambda: self._read(segment), lambda result: self._checked(segment, result))
 
     def lead(self) -> None:
-        """Forget the results, since the other members now check what this one writes."""
+        """Forget the results, since this node now leads and the other members check this node's segments."""
         self._leader, self._found, self._failures, self.problem = None, None, 0, None
 
     def _checked(self, segment: str, result: object) -> None:
@@ -61,7 +61,7 @@ class StorageCheck:
 
 
 class Drills:
-    """The times of this machine's last drills, by their outcomes. The loop thread owns it."""
+    """The times of this machine's last restore drills, by outcome. Loop thread."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -69,7 +69,7 @@ class Drills:
         self._known: dict[str, float] = {}
 
     def own(self) -> dict[str, float]:
-        """Return what the notes in the node's folder say."""
+        """Return the time of this machine's last drill with each outcome, as recorded in the node's folder."""
         if monotonic() >= self._due:
             self._due, self._known = monotonic() + READ_INTERVAL_SECONDS, read_drills(self._folder)
         return self._known

@@ -1,4 +1,4 @@
-"""When the Raft log is cut, and where."""
+"""The decision when to truncate the Raft log, and up to which index."""
 
 from __future__ import annotations
 
@@ -20,18 +20,21 @@ logger = logging.getLogger("django_raftsqlite.node")
 
 CHECK_INTERVAL_SECONDS = 1.0
 TIGHT_TICK_SECONDS = 0.1
-"""The interval on a disk that cannot afford the configured size."""
+"""The interval between checks when the disk has no space for a log of the configured size."""
 SLACK_FACTOR = 1.25
-"""The log is cut when it has grown this many times beyond its limits, so that it is not cut for every entry;"""
+"""The multiple of the limits at which the log is truncated. The slack avoids a truncation for every entry."""
 TRUNCATE_INTERVAL_SECONDS = 600.0
-"""and after so many seconds even when it is only a little beyond them."""
+"""The time after the last truncation from which SLACK_FACTOR no longer applies, and any excess is truncated."""
 RETRY_AFTER_SECONDS = 10.0
 FAR = 4
-"""Beyond this many times its bytes, the log is cut for members that lag, too: they get a snapshot."""
+"""The multiple of the size limit above which even entries that lagging members need are truncated.
+
+Such members then get a snapshot.
+"""
 
 
 class LogPort(Protocol):
-    """The Raft log, as :class:`~django_raftsqlite.raft.driver.RaftDriver` offers it. Loop thread."""
+    """The log operations that :class:`~django_raftsqlite.raft.driver.RaftDriver` provides. Loop thread."""
 
     @property
     def log_bytes(self) -> int: ...
@@ -42,12 +45,12 @@ class LogPort(Protocol):
 
     @property
     def must_truncate(self) -> bool:
-        """The log is to be cut whatever its size."""
+        """Whether the log must be truncated regardless of size."""
 
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """The entries after ``index`` are needed; keeping them saves sending ``worth`` bytes."""
+    """A claim on the log entries after ``index``. Keeping the entries saves sending ``worth`` bytes."""
 
     index: int
     worth: int = 0
@@ -55,8 +58,10 @@ class Hold:
 
 @dataclass(frozen=True, slots=True)
 class Truncation:
-    """The result of a wish: the file is on the disk up to the log index ``synced``, and the log will begin at
-    ``first_index``, which is lower if others still need what lies between.
+    """The result of a requested truncation.
+
+    The database file is durable up to the log index ``synced``. The log will begin at ``first_index``, which is lower
+    if other members or the archive still need the entries in between.
     """
 
     synced: int
@@ -71,19 +76,20 @@ class Truncation:
 
 
 TruncateRequest = Callable[[Truncation | Exception], object]
-"""Somebody's for the log to be cut now; it is called with what came of it."""
+"""A request to truncate the log now, in the form of a callback that receives the result or the error."""
 
 
 class Compaction:
-    """Keeps the log at about ``entries`` entries and ``size`` bytes, which are there for members that lag a little.
+    """The task that keeps the log at about ``entries`` entries and ``size`` bytes, for members that lag a little.
 
-    The database file is the snapshot that stands for what is cut (Raft paper section 7), so nothing is copied:
-    the applier fsyncs its WAL on the worker's thread and tells up to which index the file is on the disk, whatever
-    happens to the machine. What members that lag need is not cut before the log is far larger than
-    its limit, by as much as that is worth to them.
+    The database file is the snapshot that replaces the truncated entries (Raft paper section 7), so no data is
+    copied. On the worker thread, the applier fsyncs the WAL and returns the index up to which the file would survive
+    a crash of the machine. Entries under a :class:`Hold` are kept until the log exceeds FAR times ``size`` plus the
+    hold's ``worth``.
 
-    ``room`` is the size that the disk affords. It lowers ``size``, and nobody's hold counts beyond FAR times as much.
-    ``synced`` is the newest index that it told, None before it did. Loop thread.
+    ``room`` is the log size for which the disk has space. ``room`` caps ``size``, and no hold counts once the log
+    exceeds FAR times ``room``. ``synced`` is the index that the last sync returned, or None before the first sync.
+    Loop thread.
     """
 
     def __init__(
@@ -104,24 +110,26 @@ class Compaction:
 
     @property
     def synced_ago(self) -> float | None:
-        """Seconds since ``synced`` was told."""
+        """The seconds since ``synced`` was last set, or None before the first sync."""
         return None if self.synced is None else monotonic() - self._truncated_at
 
     def truncate(self, request: TruncateRequest) -> None:
-        """Cut everything that nobody in reach needs, whatever the log's size, at the next :meth:`tick` that finds
-        nothing under way. ``wish`` gets the result, unless the node fails first.
+        """Request a truncation of all entries that no reachable member needs, regardless of the log's size.
+
+        The truncation starts at the next :meth:`tick` during which no sync is running. ``request`` is called with the
+        result, unless the node fails first.
         """
         self._requests.append(request)
 
     def tick(self, view: RaftView) -> None:
-        """Look whether it is time to cut; to be called often."""
+        """Start a truncation if one was requested or is due. Call often."""
         now = monotonic()
         if self._busy or view.role == "failed":
             return
         if self._requests:
-            wishes, self._requests = self._requests, []
+            requests, self._requests = self._requests, []
             self._busy = True
-            self._worker.run(self._applier.sync, lambda result: self._grant(wishes, view.first_index, result))
+            self._worker.run(self._applier.sync, lambda result: self._grant(requests, view.first_index, result))
             return
         if now < self._next:
             return
@@ -146,25 +154,25 @@ class Compaction:
         self._busy = True
         self._worker.run(self._applier.sync, lambda result: self._synced(index, result))
 
-    def _grant(self, wishes: list[TruncateRequest], first_index: int, result: int | Exception) -> None:
-        told: Truncation | Exception
+    def _grant(self, requests: list[TruncateRequest], first_index: int, result: int | Exception) -> None:
+        outcome: Truncation | Exception
         if isinstance(result, Exception):
-            told = result
+            outcome = result
             self._synced(0, result)
         else:
-            # A member that lags is looked for when the file is on the disk: that may have taken long.
+            # Collect the holds only now, since the sync may have taken a long time.
             held = [hold.index for hold in self._upkeep.held() if hold.index >= first_index]
-            told = Truncation(result, max(first_index, min([result, *held])))
-            self._synced(told.first_index, result)
-        for request in wishes:
-            request(told)
+            outcome = Truncation(result, max(first_index, min([result, *held])))
+            self._synced(outcome.first_index, result)
+        for request in requests:
+            request(outcome)
 
     def _synced(self, index: int, result: int | Exception) -> None:
         self._busy = False
         if isinstance(result, Stopped):
             return
         if isinstance(result, Exception):
-            # A disk that has lost something never gives another answer, and the node stops for that.
+            # A disk that has lost data fails every later sync too, and the node then stops.
             self._next = monotonic() + RETRY_AFTER_SECONDS
             if str(result) != self._problem:
                 self._problem = str(result)

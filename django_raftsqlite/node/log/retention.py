@@ -1,4 +1,4 @@
-"""Keeps the Raft log short, and sends copies to members that need entries it no longer has."""
+"""The coordination of log truncation and of snapshots for members that need truncated entries."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ from .snapshot_target import SnapshotTarget
 logger = logging.getLogger("django_raftsqlite.node")
 
 PREFIX = "node.snapshot_"
-"""What the types of its messages begin with."""
+"""The prefix of the snapshot message types."""
 
 
 class Upkeep:
-    """Cuts the node's log, and sends and receives snapshots, with a thread that does their waiting for the disk.
+    """The part of a node that truncates the log, and sends and receives snapshots. A worker thread does the disk I/O.
 
-    While the file is suspect, the log is not cut and no copy is made. Entries that ``archiver`` has yet to archive
-    are kept.
+    While the database file is suspect, the log is not truncated and no copy is made. Entries that ``archiver`` has
+    yet to archive are kept.
 
     Loop thread, except for :meth:`start`, :meth:`stop` and :meth:`close`.
     """
@@ -82,20 +82,20 @@ class Upkeep:
         )
 
     def start(self) -> None:
-        """Start the thread."""
+        """Start the worker thread."""
         self._worker.start()
 
     def stop(self) -> None:
-        """End the thread while the loop still runs, which closes what it has opened. Not on the loop's thread."""
+        """End the worker thread. The loop must still run, to close the worker's files. Not on the loop thread."""
         self._worker.close()
 
     def close(self) -> None:
-        """Close all files, when the loop has ended."""
+        """Close all files, after the loop has ended."""
         self._source.close()
         self._target.close()
 
     def tick(self, view: RaftView) -> None:
-        """Do what is due; to be called often. Never raises: consensus must not depend on it."""
+        """Advance truncation and snapshots. Call often. Never raises: consensus must not depend on this work."""
         if self._broken:
             return
         try:
@@ -113,7 +113,7 @@ class Upkeep:
         self._target.tick(view)
 
     def on_message(self, peer: str, message: Message) -> None:
-        """A message whose type begins with PREFIX. Raises KeyError, TypeError or ValueError for a malformed one."""
+        """Handle a message whose type begins with PREFIX. Raises KeyError, TypeError or ValueError if malformed."""
         match message["type"].removeprefix(PREFIX):
             case "offer":
                 self._target.on_offer(peer, message, self._driver.view)
@@ -127,20 +127,20 @@ class Upkeep:
                 raise ValueError(f"no such message: {kind!r:.40}")
 
     def truncate(self, request: TruncateRequest) -> None:
-        """See :meth:`Compaction.cut`."""
+        """Request a truncation of the log; see :meth:`Compaction.truncate`."""
         self._compaction.truncate(request)
 
     def limit_log(self, size: int) -> None:
-        """Keep the log at ``size`` bytes if that is less than configured, because the disk affords no more."""
+        """Limit the log to ``size`` bytes if that is less than configured, because disk space is short."""
         self._compaction.room = size
 
     @property
     def receiving(self) -> dict[str, Any] | None:
-        """The snapshot that is on its way to this node."""
+        """The status of the snapshot that this node is receiving, or None."""
         return self._target.status()
 
     def status(self, view: RaftView) -> dict[str, Any]:
-        """Return this part of the node's status."""
+        """Return the "log" and "snapshots" parts of the node's status."""
         ago = self._compaction.synced_ago
         return {
             "log": {
@@ -161,20 +161,20 @@ class Upkeep:
         }
 
     def held(self) -> list[Hold]:
-        """Return what others will ask for: entries after their position, or after the copy that they are taking."""
+        """Return the holds on entries that are unarchived, or follow a member's applied index or a copy's index."""
         held = [self._source.needed] if self._source.needed is not None else []
         if self._archiver is not None:
             held.append(self._archiver.hold(self._driver.view))
-        for told in self._leader_client.reports().values():
-            receiving = told.get("receiving")
+        for report in self._leader_client.reports().values():
+            receiving = report.get("receiving")
             if receiving is not None:
                 held.append(Hold(int(receiving["index"]), int(receiving["size"])))
-            elif told.get("failed") is None and told.get("suspect") is None:
-                held.append(Hold(int(told["applied"])))
+            elif report.get("failed") is None and report.get("suspect") is None:
+                held.append(Hold(int(report["applied"])))
         return held
 
     def make_copy(self, path: Path, go_on: Callable[[], object]) -> Copied:
-        """Copy the database for other members; ``go_on`` may raise to end that. The worker's thread."""
+        """Copy the database for other members. ``go_on`` may raise to cancel the copy. Worker thread."""
         resyncs = self._applier.guard.resyncs
         copied = copy_database(self._config.name, path, self._config.mode, go_on)
         self._applier.guard.confirm(go_on, resyncs=resyncs)
@@ -188,7 +188,10 @@ class Upkeep:
     def install(
         self, copy: Path, index: int, term: int, members: bytes, done: Callable[[Exception | None], None]
     ) -> None:
-        """Replace the file's content. ``done`` gets None, or the error (Stopped: the copy is no longer needed)."""
+        """Replace the database file's content by a received copy.
+
+        ``done`` is called with None or with the error. Stopped means that the copy is no longer needed.
+        """
         resync = self._driver.halted
         try:
             found = inspect_copy(copy)

@@ -1,8 +1,8 @@
 """The sending side of a snapshot: a copy of the database, for members that need entries the log no longer has.
 
-Messages: ``node.snapshot_offer`` describes the copy, ``node.snapshot_want`` asks for a piece of it,
-``node.snapshot_part`` is one, and ``node.snapshot_gone`` says that the copy does not exist (any more). The receiver
-asks for as much as it can take, so that little is under way at any time, and a heartbeat never waits behind much.
+Messages: ``node.snapshot_offer`` describes the copy, ``node.snapshot_want`` requests a piece, ``node.snapshot_part``
+carries a piece, and ``node.snapshot_gone`` says that the copy does not exist (any more). The receiver controls the
+flow, so that little data is in flight at any time, and a heartbeat never waits long.
 """
 
 from __future__ import annotations
@@ -32,26 +32,30 @@ if TYPE_CHECKING:
 logger = logging.getLogger("django_raftsqlite.node")
 
 PART = 64 * 1024
-"""The smallest piece but the last, in bytes: on a slow link, a heartbeat has to wait behind one or two."""
+"""The minimum size in bytes of every piece but the last. On a slow link, a heartbeat waits behind one or two."""
 LARGEST_PART = 4 * PART
 OFFER_INTERVAL_SECONDS = 1.0
 OFFER_DELAY_SECONDS = 0.5
-"""Seconds for which a member must lack something: its place is looked for first."""
+"""The time for which a member must lack entries before getting an offer. Raft first probes for a matching entry."""
 KEEP_SECONDS = 120.0
-"""Seconds for which a copy nobody asks for is kept, so that a broken link costs nothing that was sent."""
+"""The time for which an unrequested copy is kept, so that a transfer can resume after a broken connection."""
 KEEP_TAKEN_SECONDS = 3.0
-"""The same, when all have it who asked for it."""
+"""The time for which a copy is kept once all members that requested the copy have received all pieces."""
 RETRY, LONGEST_RETRY = 30.0, 3600.0
-"""Seconds until another copy is made after one could not be made, or nobody took it; twice as many each time."""
+"""The first and the longest delay in seconds before a new copy is made after a failed or unused copy.
+
+The delay doubles each time.
+"""
 NAME = "snapshot-out.sqlite3"
 _BLOCK = 1024 * 1024
 
 
 @dataclass(slots=True)
 class Copy:
-    """A copy that is there to be sent. ``id`` is its SHA-256; ``used`` when somebody last asked for some of it.
+    """A copy of the database that is ready to be sent.
 
-    ``takers`` asked for it, and are not known to have all of it.
+    ``id`` is the copy's SHA-256, and ``used`` the time of the last request for a piece. ``takers`` are the members
+    that requested pieces and are not known to have the whole copy.
     """
 
     id: bytes
@@ -64,7 +68,7 @@ class Copy:
 
 @dataclass(slots=True)
 class SnapshotReceiver:
-    """A member that lacks entries: since when, when it was last told of a copy, and how much of it has been sent."""
+    """The state of a member that lacks entries: since when, the time of the last offer, and the bytes sent so far."""
 
     since: float
     offered: float = float("-inf")
@@ -72,21 +76,20 @@ class SnapshotReceiver:
 
 
 class SnapshotSource:
-    """Makes one copy for all members that need one, and sends it at ``rate`` bytes per second to all of them
-    together.
+    """The sender of snapshots: one copy serves all members, at a total of at most ``rate`` bytes per second.
 
-    Two kinds of members get one:
+    Two kinds of members get a copy:
 
-    - Those that lack what the log no longer has, as soon as this node leads. It may need them to commit the first
-      entry of its term, and everything applied is committed in every later term (Raft paper section 7 asks for no
-      more).
-    - Those that ask for one, from a certain index on. They still have the log, so no commit depends on them. That
-      index may not be known to be committed yet, so they are served only by an established leader.
+    - Members that need truncated entries are served as soon as this node leads. The leader may need such members to
+      commit the first entry of the term, and every applied entry is committed in every later term (Raft paper section
+      7 requires no more).
+    - Members that request a copy from a certain index on still have the log, so no commit depends on the copy. That
+      index may not be known to be committed yet, so only an established leader serves such members.
 
-    A copy carries the log index that is stored in the database file. Raft's own entries do not change that index, so
-    if it is too low, an entry is proposed that does.
+    A copy carries the log index that is stored in the database file. Raft's internal entries do not change that
+    index, so if the index is too low, the leader proposes an ordinary entry.
 
-    Loop thread; ``worker`` does what takes long.
+    Loop thread; ``worker`` does the slow work.
     """
 
     def __init__(
@@ -112,7 +115,7 @@ class SnapshotSource:
         self._making: Hold | None = None
         self._not_before = 0.0
         self._retry = RETRY
-        self._receivers: dict[str, SnapshotReceiver] = {}  # of those that lack something
+        self._receivers: dict[str, SnapshotReceiver] = {}  # the members that need a copy
         self._wanted: deque[tuple[str, int, int]] = deque()
         self._tokens = 0.0
         self._refilled = monotonic()
@@ -122,12 +125,12 @@ class SnapshotSource:
 
     @property
     def needed(self) -> Hold | None:
-        """Return which entries are needed by members that get a copy; None if there are no such members."""
+        """The hold on the entries that follow the current copy, or None if no copy exists or is being made."""
         copy = self._copy
         return self._making if copy is None else Hold(copy.copied.index, copy.copied.size)
 
     def status(self) -> list[dict[str, Any]]:
-        """Return what is being sent, for the node's status."""
+        """Return the outgoing transfers, for the node's status."""
         copy = self._copy
         if copy is None:
             return []
@@ -138,24 +141,24 @@ class SnapshotSource:
         ]
 
     def close(self) -> None:
-        """Drop the copy; after the worker has ended."""
+        """Close and delete the copy. Call after the worker has ended."""
         if self._copy is not None:
             os.close(self._copy.descriptor)
             self._copy = None
         self._path.unlink(missing_ok=True)
 
-    # What happens -----------------------------------------------------------------------------------------
+    # Events -----------------------------------------------------------------------------------------------
 
-    def tick(self, view: RaftView, told: Mapping[str, Message]) -> None:
-        """Time passes: copy, offer, send. ``told`` is what the others said of themselves lately."""
+    def tick(self, view: RaftView, reports: Mapping[str, Message]) -> None:
+        """Make, offer, send and expire the copy as needed. ``reports`` are the other members' recent reports."""
         now = monotonic()
         self._wanted = deque(want for want in self._wanted if want[0] in view.connected)
         self._serve()
-        wanting = told if view.established else ()
-        wanted = {peer: int(told[peer]["wants"]) for peer in wanting if told[peer].get("wants") is not None}
+        wanting = reports if view.established else ()
+        wanted = {peer: int(reports[peer]["wants"]) for peer in wanting if reports[peer].get("wants") is not None}
         lacking = (view.behind | wanted.keys()) & view.connected if view.role == "leader" else frozenset()
         self._receivers = {peer: self._receivers.get(peer) or SnapshotReceiver(now) for peer in lacking}
-        # A member that wants more than there is keeps nobody else waiting.
+        # A member that requests an index which is not applied yet must not delay the other members.
         applied = self._applier.applied.index
         due = [
             peer
@@ -165,7 +168,9 @@ class SnapshotSource:
         copy = self._copy
         least = max([view.first_index, *(wanted[peer] for peer in due if peer in wanted)])
         if copy is not None:
-            copy.takers -= {peer for peer in copy.takers if peer not in lacking and self._has(copy, told.get(peer))}
+            copy.takers -= {
+                peer for peer in copy.takers if peer not in lacking and self._has(copy, reports.get(peer))
+            }
             taken = copy.requested_at and not copy.takers and not lacking
             of_no_use = bool(due) and copy.copied.index < least
         if copy is not None and (of_no_use or now - copy.used > (KEEP_TAKEN_SECONDS if taken else KEEP_SECONDS)):
@@ -176,7 +181,7 @@ class SnapshotSource:
         if copy is None:
             if due and self._making is None and now >= self._not_before and self._applier.applied.index >= least:
                 if self._applier.state.at >= least:
-                    self._begin(least, due, told)
+                    self._begin(least, due, reports)
                 elif now - self._advanced >= OFFER_INTERVAL_SECONDS:
                     self._advanced = now
                     self._leader.expire_parts()  # any entry would do
@@ -188,7 +193,7 @@ class SnapshotSource:
                 self._driver.send(peer, self._offer(copy))
 
     def on_want(self, peer: str, message: Message) -> None:
-        """A member asks for a piece."""
+        """Handle a member's request for a piece of the copy."""
         copy = self._copy
         if copy is None or message["id"] != copy.id:
             self._driver.send(peer, {"type": "node.snapshot_gone", "id": message["id"]})
@@ -202,15 +207,15 @@ class SnapshotSource:
         self._serve()
 
     def drop(self) -> None:
-        """The database is not to be copied, nor what was copied of it sent."""
+        """Discard the current copy, if any, so that no more pieces are sent."""
         if self._copy is not None:
             self._drop(self._copy)
 
-    # Inside -----------------------------------------------------------------------------------------------
+    # Helpers ----------------------------------------------------------------------------------------------
 
-    def _begin(self, least: int, due: Iterable[str], told: Mapping[str, Message]) -> None:
-        """Make a copy, unless all who need one are getting one that is of use from another member."""
-        under_way = (told.get(peer, {}).get("receiving") or {} for peer in due)
+    def _begin(self, least: int, due: Iterable[str], reports: Mapping[str, Message]) -> None:
+        """Make a copy, unless all members in ``due`` are already receiving a usable copy from another member."""
+        under_way = (reports.get(peer, {}).get("receiving") or {} for peer in due)
         if all(receiving.get("index", 0) >= least for receiving in under_way):
             return
         self._making = Hold(self._applier.applied.index)
@@ -248,11 +253,11 @@ class SnapshotSource:
         self._worker.run(make, made)
 
     @staticmethod
-    def _has(copy: Copy, told: Message | None) -> bool:
-        """Whether a member, which asked for the copy, says that it is not receiving it any more."""
-        if told is None:
+    def _has(copy: Copy, report: Message | None) -> bool:
+        """Return whether a member's report shows that the member is no longer receiving ``copy``."""
+        if report is None:
             return False
-        receiving = told.get("receiving")
+        receiving = report.get("receiving")
         return receiving is None or receiving["index"] != copy.copied.index
 
     def _later(self, now: float) -> None:
@@ -268,7 +273,7 @@ class SnapshotSource:
         self._receivers.clear()
         self._wanted.clear()
         self._path.unlink(missing_ok=True)
-        # Behind the reads that are under way.
+        # Close on the worker, after the reads that are already queued.
         self._worker.run(lambda: os.close(copy.descriptor), lambda _: None)
 
     def _offer(self, copy: Copy) -> Message:
@@ -314,7 +319,7 @@ class SnapshotSource:
 
 
 def digest_of(descriptor: int, go_on: Callable[[], object]) -> bytes:
-    """The SHA-256 of a file; ``go_on`` is called again and again, and may raise to end it. Raises OSError."""
+    """Return the SHA-256 of a file. ``go_on`` is called repeatedly, and may raise to cancel. Raises OSError."""
     digest = hashlib.sha256()
     offset = 0
     while block := os.pread(descriptor, _BLOCK, offset):

@@ -1,4 +1,4 @@
-"""The receiving side of a snapshot: asks for the pieces, checks the whole, and has the node's file replaced."""
+"""The receiving side of a snapshot, which requests the pieces, verifies the copy, and starts the installation."""
 
 from __future__ import annotations
 
@@ -26,23 +26,24 @@ if TYPE_CHECKING:
 logger = logging.getLogger("django_raftsqlite.node")
 
 MOST_UNDER_WAY = 2 * 1024 * 1024
-"""Bytes that are asked for and not written yet, at most; and when a session begins:"""
+"""The maximum window: the bytes that are requested and not yet written. A session starts at FIRST_UNDER_WAY."""
 FIRST_UNDER_WAY = 4 * PART
 QUEUEING_SECONDS = 0.1
-"""Seconds that a piece may take longer than the fastest one: more, and less is asked for at a time."""
+"""The extra delay of a piece, compared with the fastest piece, above which the window is halved."""
 STALL_SECONDS = 2.0
 SOURCE_TIMEOUT_SECONDS = 10.0
-"""Seconds without a piece after which another copy is taken, if there is one; what is here is kept."""
+"""The time without a piece after which a transfer ends, so that another copy can be taken. The partial file stays."""
 SYNC_BYTES = 4 * 1024 * 1024
-"""Written between two fsyncs, so that the log's own never wait for much."""
+"""The amount written between two fsyncs, small enough that an fsync of the Raft log never waits long."""
 FILES = "snapshot-*.part"
 
 
 @dataclass(slots=True)
 class Transfer:
-    """One copy on its way. ``written`` is up to where it is in the file, ``asked`` up to where it was asked for.
+    """The state of one incoming copy.
 
-    ``phase``: "opening", "receiving", "checking" or "installing".
+    ``written`` is the offset up to which the copy is in the file, and ``asked`` the offset up to which pieces were
+    requested. ``phase`` is "opening", "receiving", "checking" or "installing".
     """
 
     id: bytes
@@ -66,16 +67,16 @@ class Transfer:
 
 
 class SnapshotTarget:
-    """Takes one copy at a time from the member that offered it, across sessions and restarts.
+    """The receiver of snapshots, which takes one offered copy at a time, and resumes after reconnects and restarts.
 
-    What has arrived stays in a file named by the copy's log index and SHA-256, until the node is past that index, and
-    the transfer continues from there. The amount requested and not written yet is limited by a window, which follows
-    how long pieces queue on their way, so that other messages do not (as LEDBAT does, RFC 6817).
+    Received data stays in a file named after the copy's log index and SHA-256 until the node is past that index, and
+    a transfer resumes from that file. A window limits the bytes that are requested and not yet written. The window
+    adapts to the pieces' queueing delay, so that other messages are not delayed (as in LEDBAT, RFC 6817).
 
-    A copy must have the ``layout`` of the state machine's file, unless that is to be replaced as a whole. If it has
-    another one, the node becomes suspect, so that the file will be.
+    A copy must have the ``layout`` of the state machine's file, unless that file is to be replaced as a whole. A copy
+    with another layout makes the node suspect, which leads to such a replacement.
 
-    Loop thread; ``worker`` does what takes long.
+    Loop thread; ``worker`` does the slow work.
     """
 
     def __init__(
@@ -102,7 +103,7 @@ class SnapshotTarget:
         self.received_bytes = 0
 
     def status(self) -> dict[str, Any] | None:
-        """Return what is being received, for the node's status and for the other members."""
+        """Return the progress of the incoming transfer, or None, for the node's status and report."""
         transfer = self._transfer
         if transfer is None:
             return None
@@ -115,20 +116,20 @@ class SnapshotTarget:
         }
 
     def close(self) -> None:
-        """Close the file, which stays; after the worker has ended."""
+        """Close the partial file without deleting the data. Call after the worker has ended."""
         if self._transfer is not None and self._transfer.descriptor >= 0:
             os.close(self._transfer.descriptor)
             self._transfer.descriptor = -1
 
-    # What happens -----------------------------------------------------------------------------------------
+    # Events -----------------------------------------------------------------------------------------------
 
     def on_offer(self, peer: str, message: Message, view: RaftView) -> None:
-        """The leader has a copy, and finds that this member needs one."""
+        """Handle the leader's offer of a copy, and start a transfer if this node can use the copy."""
         index, transfer = int(message["index"]), self._transfer
         members = bytes(message["members"])
         if peer != view.leader or index < self._upkeep.useful_from or not members:
             return
-        members += bytes(message.get("terms", b""))  # which the first release does not send
+        members += bytes(message.get("terms", b""))  # the first release does not send the terms
         if transfer is not None:
             if transfer.id == message["id"]:
                 transfer.source = peer
@@ -150,13 +151,13 @@ class SnapshotTarget:
         self._open(transfer)
 
     def on_part(self, peer: str, message: Message) -> None:
-        """A piece arrives."""
+        """Handle a received piece of the copy."""
         transfer = self._transfer
         if transfer is None or transfer.phase != "receiving" or message["id"] != transfer.id:
             return
         offset, data = message["offset"], bytes(message["data"])
         if peer != transfer.source or offset != transfer.received or not data:
-            return  # asked for in an earlier session, or twice
+            return  # a duplicate, or requested in an earlier session
         if offset + len(data) > transfer.size:
             raise ValueError("a piece beyond the end")
         transfer.heard = monotonic()
@@ -166,7 +167,7 @@ class SnapshotTarget:
         self._write(transfer, offset, data)
 
     def on_gone(self, peer: str, message: Message) -> None:
-        """The source does not have the copy any more."""
+        """End the transfer, because the source no longer has the copy."""
         transfer = self._transfer
         if transfer is None or transfer.phase != "receiving":
             return
@@ -174,7 +175,7 @@ class SnapshotTarget:
             self._end(transfer, keep=False)
 
     def tick(self, view: RaftView) -> None:
-        """Time passes: what was asked for may be lost with its session."""
+        """Request missing pieces again after a reconnect or stall, and drop outdated files and transfers."""
         self._remove_outdated()
         transfer = self._transfer
         if transfer is None or transfer.phase != "receiving":
@@ -186,11 +187,11 @@ class SnapshotTarget:
             transfer.linked = True
             self._request_again(transfer)
         if transfer.index < self._upkeep.useful_from:
-            self._end(transfer, keep=False)  # it got on by the log
+            self._end(transfer, keep=False)  # this node has caught up through the log
         elif now - transfer.heard > SOURCE_TIMEOUT_SECONDS:
             self._end(transfer, keep=True)
 
-    # Inside -----------------------------------------------------------------------------------------------
+    # Helpers ----------------------------------------------------------------------------------------------
 
     def _remove_outdated(self) -> None:
         for path, index in list(self._kept.items()):
@@ -243,7 +244,7 @@ class SnapshotTarget:
         if transfer.written >= transfer.size:
             self._check(transfer)
             return
-        # Large pieces cost less, and small ones keep others waiting for less.
+        # Large pieces have less overhead, and small pieces delay other messages less.
         piece = min(max(transfer.window // 8 // PART, 1) * PART, LARGEST_PART)
         while transfer.asked < transfer.size and transfer.asked - transfer.written + piece <= transfer.window:
             length = min(piece, transfer.size - transfer.asked)
@@ -332,7 +333,7 @@ class SnapshotTarget:
             self.problem = None
         elif not isinstance(error, Stopped):
             self._report_problem(f"the copy of the database could not be installed: {error}")
-        # A member that does not have enough space for it now may have later; all else is begun again.
+        # Disk space may become free later, so keep the copy in that case. Any other failure starts over.
         self._end(transfer, keep=isinstance(error, NoSpace))
 
     def _check_cancelled(self) -> None:
@@ -366,6 +367,6 @@ class SnapshotTarget:
 
 
 def _index_of(path: Path) -> int:
-    """Return the log index in a file's name. The first release wrote none, so its files count as outdated."""
+    """Return the log index in a partial file's name, or -1 (outdated) for the first release's names without one."""
     found = re.match(r"snapshot-(\d+)-", path.name)
     return int(found[1]) if found else -1
