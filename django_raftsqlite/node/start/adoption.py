@@ -1,7 +1,7 @@
-"""How a group of one continues after its database file was edited, replaced, or brought without its log.
+"""The adoption of a database file that was edited, replaced, or moved without the log, in a single-node cluster.
 
-Nobody has another content, so what is there is right. But the log did not produce it: no entry of the log may be
-applied to another file, and a member that joins later needs a copy.
+No other node has different content, so the file is taken to be right. But the log did not produce the file: no
+existing entry may be applied to a different file, and a member that joins later needs a copy.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ ADOPTED = "No other node has different content, so this node continues with this
 
 
 def is_alone(config: NodeConfig) -> bool:
-    """Whether the node is the only member of its group, learners included, as its log says."""
+    """Return whether the node is the cluster's only member, counting learners, according to the node's log."""
     if not _path(config).exists():
         return members_file.is_alone(config)
     with _log(config) as log:
@@ -40,9 +40,10 @@ def is_alone(config: NodeConfig) -> bool:
 
 
 def begins_from_log(config: NodeConfig) -> bool:
-    """Whether a database file that is gone is made again from the log.
+    """Return whether the database file is missing and will be rebuilt from the log.
 
-    Raises OperationalError where it cannot be, and no other member has a copy: it may have been an accident.
+    Raises OperationalError if the log is insufficient and no other member has a copy, since the file may have been
+    deleted by accident.
     """
     if (config.name.exists() and config.name.stat().st_size) or not _path(config).exists():
         return False
@@ -65,19 +66,20 @@ def begins_from_log(config: NodeConfig) -> bool:
 
 
 def prepare(config: NodeConfig, note: FileNote) -> None:
-    """Take away what belongs to the former file, before the present one is opened."""
+    """Remove the -wal and -shm files of a replaced database file, before the new file is opened."""
     if note.left == REPLACED:
         for suffix in ("-wal", "-shm"):
             config.name.with_name(config.name.name + suffix).unlink(missing_ok=True)
-        # Readers of the former file now open this one, which must not meet the former -wal.
+        # Readers of the former file now open the new file, which must not be paired with the former -wal.
         SuspectMarker(config.folder).set(None)
 
 
 def adopt(config: NodeConfig, note: FileNote, machine: StateMachine) -> None:
-    """Continue with the content of the file. Idempotent until ``note`` records that the node runs.
+    """Accept the file's content as the node's state. Idempotent until ``note`` records that the node is running.
 
-    An edited file is behind the log's entries that were not applied yet, another file behind all of them. If the file
-    is empty, the log is applied to it, provided that it is complete. Raises OperationalError.
+    After an edit, the log entries that were not applied yet are still applied. A different file counts as the state
+    after the whole log. An empty file is rebuilt from the log, provided that the log is complete. Raises
+    OperationalError.
     """
     if not machine.holds_tables() or not _path(config).exists():
         logger.warning("node %s: %s", config.address, note.changed)
@@ -94,16 +96,16 @@ def adopt(config: NodeConfig, note: FileNote, machine: StateMachine) -> None:
 
 
 def adopt_copy(config: NodeConfig, machine: StateMachine) -> bool:
-    """Begin a new log after the content of a node's file that came without its log; return whether there was one.
+    """Start a new log for a node's file that was copied without the log, and return whether that was the case.
 
-    The node that the file came from may still run, and this one forks its history. So the copy gets a new lineage,
-    and no claim on that node's backups. A node with a port adopts nothing, since others may have joined it, and the
-    log that said so is gone. Raises OperationalError.
+    The original node may still be running, and this node forks the history. So the copy gets a new lineage, and no
+    claim on the original's backups. A node that listens on a port adopts no file, since other members may have
+    joined, and the log that recorded the members is gone. Raises OperationalError.
     """
     if machine.applied_index == 0 or not config.closed:
         return False
     if _path(config).exists():
-        with _log(config) as log:  # a start that failed leaves an empty one
+        with _log(config) as log:  # a failed start leaves an empty log
             if log.last_index:
                 return False
     if not is_alone(config):
@@ -114,7 +116,10 @@ def adopt_copy(config: NodeConfig, machine: StateMachine) -> bool:
 
 
 def accept(config: NodeConfig, note: FileNote, machine: StateMachine) -> None:
-    """Another program may have edited the file, and there is nobody to compare with. Raises OperationalError."""
+    """Accept a file that another program may have edited, as no member exists to compare with.
+
+    Raises OperationalError.
+    """
     if _path(config).exists():
         with _log(config) as log:
             note_unlogged(log, machine.applied_index)
@@ -122,7 +127,7 @@ def accept(config: NodeConfig, note: FileNote, machine: StateMachine) -> None:
 
 
 def how_to_load(config: NodeConfig) -> str:
-    """What to type to continue with a file that came without its log."""
+    """Return the instructions for loading a database file that came without a log."""
     folder, name = config.name.parent, config.name.name
     return (
         f"To continue with this file's content, run `mkdir aside && mv {shlex.quote(name)}* aside` in {folder}, "

@@ -1,4 +1,4 @@
-"""Whether two members may work together, by what each of them says in the handshake that it runs on."""
+"""The decision whether two members may work together, based on the facts that both send in the handshake."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ _OF_BUILDS = {
 }
 _CLUSTER_NAME = "group"
 _SHOWN = 3
-"""How many options or functions are named: an answer to the other side has room for 300 characters."""
+"""The maximum number of options or functions that a message names. A handshake reply holds only 300 characters."""
 
 
 class Agreement:
-    """What this node's group uses of the C library, and which members compute it differently.
+    """The record of which C library functions the cluster uses, and of the members that compute different results.
 
-    A use counts permanently, since there will be others like it. It is noted in a file, so that a restart in the
-    middle of an upgrade does not forget it. Loop thread, except :meth:`uses` and :meth:`unlike`.
+    A use counts permanently, since similar writes will follow. Uses are stored in a file, to survive a restart in the
+    middle of an upgrade. Loop thread, except for :meth:`uses` and :meth:`unlike`.
     """
 
     def __init__(self, config: NodeConfig, machine: StateMachine) -> None:
@@ -46,11 +46,11 @@ class Agreement:
         self._unlike: dict[str, frozenset[str]] = {}
 
     def uses(self) -> frozenset[str]:
-        """Any thread."""
+        """Return the C library functions that the schema or any write has used. Any thread."""
         return self._noted | self._machine.c_functions | self._machine.c_functions_of_writes
 
     def tick(self) -> None:
-        """Note what is new."""
+        """Store the C library functions that writes have newly used."""
         writes = self._machine.c_functions_of_writes
         if writes <= self._noted:
             return
@@ -61,13 +61,13 @@ class Agreement:
             logger.warning("%s could not be written: %s", self._path, error)
 
     def compare(self, here: Hello, there: Hello) -> Iterable[Difference]:
-        """See :func:`differences`."""
+        """Record which functions the peer computes differently, and return all :func:`differences`."""
         ours, theirs = _computes(here), _computes(there)
         self._unlike[there.source] = frozenset(name for name in ours.keys() & theirs if ours[name] != theirs[name])
         return differences(here, there)
 
     def unlike(self, connected: Iterable[str]) -> dict[str, str]:
-        """Return what connected members compute differently than this node, each with an address. Any thread."""
+        """Map each function that a connected member computes differently to that member's address. Any thread."""
         return {name: address for address in sorted(connected) for name in sorted(self._unlike.get(address, ()))}
 
 
@@ -80,25 +80,26 @@ def _read(path: Path) -> frozenset[str]:
 
 
 def _computes(side: Hello) -> dict[str, str]:
-    """A digest for each thing that a member has its C library compute."""
+    """Return a digest of a member's results for each C library function, including the local time."""
     found = dict(_pairs(side.facts.get("mathematics", "")))
     return found | ({LOCAL_TIME: side.facts["local time"]} if "local time" in side.facts else {})
 
 
 def differences(here: Hello, there: Hello) -> Iterator[Difference]:
-    """Return all differences between two members, the fatal ones first. Each text says what to do, then why.
+    """Yield all differences between two members, the fatal ones first. Each text gives the remedy, then the reason.
 
-    Another SQLite may plan or compute differently, or refuse what the others accept, in any statement: that is fatal.
-    What SQLite leaves to the C library (sines, the local time) is fatal only if the schema or a write has used it:
-    another write will, and produce different rows. Few applications ever do. To refuse in any case would turn each
-    new base image, with another last digit of `sin()`, into an outage. So such a difference is a warning, and while
-    such members are connected, the first write that uses the function fails at its author (:meth:`Agreement.unlike`):
-    no statement can split a group. Both sides reach the same verdict, since each sends what it has seen used.
+    A different SQLite may plan or compute any statement differently, or refuse a statement that other members accept,
+    so that difference is fatal. A difference in the C library functions (sines, the local time) is fatal only if the
+    schema or a write has used the function: another write will do so too, and produce different rows. Few
+    applications use such functions, and refusing in every case would turn each new base image with another last digit
+    of `sin()` into an outage. So a difference in an unused function is a warning. While such members are connected,
+    the first write that uses the function fails at the author (:meth:`Agreement.unlike`), so no statement can split a
+    cluster. Both sides reach the same verdict, since each side sends the uses that it has seen.
 
-    Only facts that both sides send are compared, since older and newer versions send others. Extensions are the
-    exception: a member that names none has none.
+    Only facts that both sides send are compared, since older and newer versions send other facts. Extensions are the
+    exception: a member that names no extensions has none.
     """
-    found = [
+    all_differences = [
         *_of_cluster_names(here, there),
         *_of_builds(here, there),
         *_of_extensions(here, there),
@@ -107,7 +108,7 @@ def differences(here: Hello, there: Hello) -> Iterator[Difference]:
         *_of_others(here, there),
     ]
     # Another version of SQLite explains why its build differs, too.
-    yield from sorted(found, key=lambda each: (not each.fatal, not each.text.startswith("sqlite differs")))
+    yield from sorted(all_differences, key=lambda each: (not each.fatal, not each.text.startswith("sqlite differs")))
 
 
 def _of_others(here: Hello, there: Hello) -> Iterator[Difference]:
@@ -122,7 +123,7 @@ def _of_others(here: Hello, there: Hello) -> Iterator[Difference]:
         READ_EXTENSIONS,
     }
     if "local time" in here.facts and "local time" in there.facts:
-        spoken_for.add("tz")  # two names may be of one time zone
+        spoken_for.add("tz")  # two names may denote the same time zone
     for name in sorted((here.facts.keys() & there.facts.keys()) - spoken_for):
         if here.facts[name] != there.facts[name]:
             fatal = name in _REFUSED
@@ -133,14 +134,14 @@ def _of_others(here: Hello, there: Hello) -> Iterator[Difference]:
 
 
 def cluster_name_fact(name: str) -> dict[str, str]:
-    """Return the fact that tells a group's name; none for a group without one."""
+    """Return the handshake fact with the cluster's name, or an empty dictionary for a cluster without a name."""
     return {_CLUSTER_NAME: name} if name else {}
 
 
 def _of_cluster_names(here: Hello, there: Hello) -> Iterator[Difference]:
-    """Names that people gave, to keep a copy of the settings out of the group that they were copied from.
+    """Compare the configured cluster names, which keep a node with copied settings out of the original cluster.
 
-    A member may lack the name, since it is added to the settings node by node. A node that is new may not.
+    An existing member may lack the name, since the name is added to the settings node by node. A new node may not.
     """
     ours, theirs = here.facts.get(_CLUSTER_NAME), there.facts.get(_CLUSTER_NAME)
     nameless = there if ours else here
@@ -160,7 +161,7 @@ def _of_builds(here: Hello, there: Hello) -> Iterator[Difference]:
 
 
 def _of_extensions(here: Hello, there: Hello) -> Iterator[Difference]:
-    """Compare the extensions. Their order counts, since a later one may replace the function of an earlier one."""
+    """Compare the extensions. The order counts, since a later extension may replace a function of an earlier one."""
     for name in (EXTENSIONS, READ_EXTENSIONS):
         ours, theirs = here.facts.get(name, "").split(), there.facts.get(name, "").split()
         if ours != theirs:
@@ -176,7 +177,7 @@ def _of_extensions(here: Hello, there: Hello) -> Iterator[Difference]:
 
 
 def _only(words: list[str], others: list[str]) -> str:
-    """Those words that the others lack; of `NAME=value` those that have another value there."""
+    """List the words that ``others`` lacks. A `NAME=value` counts only if ``others`` has NAME with another value."""
     names = {word.partition("=")[0] for word in others}
     found = [word for word in words if word not in others and ("=" not in word or word.partition("=")[0] in names)]
     more = [f"and {len(found) - _SHOWN} more"] if len(found) > _SHOWN else []
@@ -223,5 +224,5 @@ def _pairs(text: str) -> Iterator[tuple[str, str]]:
 
 
 def _on(side: Hello, value: str) -> str:
-    """A value and whose it is, fit for one line of a log."""
+    """Format a value and the address of the member that has the value, short enough for one log line."""
     return f"{value or 'none of that'!r:.100} on {side.source:.80}"

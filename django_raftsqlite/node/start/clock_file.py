@@ -1,4 +1,4 @@
-"""The log time in a node's folder, so that no restart sets it back, although nothing may enter the log for hours."""
+"""A file that stores the log time, so that a restart never sets the clock back, even after hours without entries."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ logger = logging.getLogger("django_raftsqlite.node")
 
 NAME = "clock.json"
 AHEAD_MS = 10_000
-"""Milliseconds by which the ceiling is ahead when it is written. It is renewed when half of them are left."""
+"""The distance from the log time to a new ceiling. The ceiling is renewed when half the distance is left."""
 LEAP_MS = 100
-"""Milliseconds. A larger leap of the clock is written down at once, for attached processes."""
+"""The clock leap above which the file is rewritten at once, so that attached processes can follow."""
 
 
 class Reading(NamedTuple):
@@ -38,7 +38,7 @@ class Reading(NamedTuple):
 
 
 def read(folder: Path) -> Reading | None:
-    """Return what a host wrote last, or None if there is nothing usable."""
+    """Return the reading that a host wrote last, or None if the file is missing or invalid."""
     try:
         reading = Reading(**json.loads((folder / NAME).read_text()))
     except (OSError, ValueError, TypeError):
@@ -47,15 +47,15 @@ def read(folder: Path) -> Reading | None:
 
 
 def host_time(folder: Path) -> int:
-    """Return a log time that the host has certainly reached. Attached processes follow its leaps in this way."""
+    """Return a log time that the host has certainly reached. Attached processes use this to follow clock leaps."""
     reading = read(folder)
     return 0 if reading is None else reading.continued() or reading.time
 
 
 class ClockFile:
-    """Starts a host's clock where the previous host's may have been, and keeps the file up to date.
+    """The writer of the clock file. A new host's clock starts at the latest time that the last host may have reached.
 
-    :meth:`tick` belongs to the loop thread. A worker thread waits for the disk.
+    :meth:`tick` keeps the file up to date, and belongs to the loop thread. A worker thread does the writing.
     """
 
     def __init__(self, config: NodeConfig, clock: LogTime, driver: RaftDriver) -> None:
@@ -69,7 +69,7 @@ class ClockFile:
             clock.advance(before.continued() or before.ceiling)
 
     def start(self) -> None:
-        """Start the thread."""
+        """Start the worker thread."""
         self._worker.start()
 
     def tick(self) -> None:

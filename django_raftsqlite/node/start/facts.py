@@ -1,4 +1,4 @@
-"""What replay may depend on besides the log, as the handshake reports it; :mod:`.agreement` compares it."""
+"""The handshake's facts about the software and hardware on which replay may depend; see :mod:`.agreement`."""
 
 from __future__ import annotations
 
@@ -20,19 +20,22 @@ from ...sqlite.determinism import capabilities
 from ...sqlite.determinism.functions import Registrar
 
 _OUR_REGISTRAR = "django_raftsqlite.configuration.sql.register_django_functions"
-"""The name by which members know this package's registrar. It is part of the protocol, and not an import path."""
+"""The name under which members identify this package's registrar: part of the protocol, and not an import path."""
 
 EXTENSIONS, READ_EXTENSIONS = "extensions", "extensions for reads"
-"""The facts about the extensions that writes may use, and about the others. A node without any omits the fact."""
+"""The names of the facts about extensions that writes may use, and about extensions for reads only.
+
+A node without such extensions omits the fact.
+"""
 
 
 def handshake_facts(registrars: Sequence[Registrar]) -> dict[str, str]:
-    """``{"sqlite": "3.50", "python": "3.11", "architecture": ..., ...}``.
+    """Return this node's facts, such as ``{"sqlite": "3.50", "python": "3.11", "architecture": ...}``.
 
-    Another SQLite or architecture may plan, compute or print differently; SQLite's patch releases repair faults
-    only, but each can be built and limited otherwise. Another C library or processor has other last digits. Another
-    Python, Django (whose functions SQL may call), time zone or time zone data can change what user functions and
-    ``'localtime'`` give.
+    A different SQLite or architecture may plan, compute or print differently. SQLite's patch releases only fix bugs,
+    but each can be built with other options and limits. A different C library or processor may compute other last
+    digits. A different Python, Django (whose functions SQL may call), time zone or time zone data can change the
+    results of user functions and of ``'localtime'``.
     """
     return {
         "sqlite": ".".join(apsw.sqlite_lib_version().split(".")[:2]),
@@ -69,15 +72,15 @@ def _functions(registrars: Sequence[Registrar]) -> str:
 
 
 def _fitting(words: str) -> str:
-    """As many of the words as a hello can carry, and a digest of those that it cannot."""
+    """Return as many of the words as fit into a hello message, followed by a digest of any remaining words."""
     if len(words) <= LONGEST_FACT:
         return words
-    told = words[: LONGEST_FACT - 32].rpartition(" ")[0]
-    return f"{told} OTHERS={hashlib.sha256(words[len(told) :].encode()).hexdigest()[:16]}"
+    kept = words[: LONGEST_FACT - 32].rpartition(" ")[0]
+    return f"{kept} OTHERS={hashlib.sha256(words[len(kept) :].encode()).hexdigest()[:16]}"
 
 
 def _package(name: str) -> str | None:
-    """The version of an installed package."""
+    """Return the version of a package, or None if the package is not installed."""
     try:
         return version(name)
     except PackageNotFoundError:
@@ -85,7 +88,7 @@ def _package(name: str) -> str | None:
 
 
 def _time_zone_data() -> str:
-    """Which release of the time zone data :mod:`zoneinfo` reads, as far as that says so: ``"2025b"``."""
+    """Return the release of the time zone data that :mod:`zoneinfo` reads, such as ``"2025b"``, or "unknown"."""
     for folder in map(Path, zoneinfo.TZPATH):
         with suppress(OSError), (folder / "tzdata.zi").open(encoding="ascii", errors="replace") as file:
             words = file.readline(100).split()

@@ -1,4 +1,4 @@
-"""gevent and eventlet: they replace threads by greenlets, which share one thread, and so cannot host a node."""
+"""The detection of gevent and eventlet, whose greenlets share one thread and therefore cannot host a node."""
 
 from __future__ import annotations
 
@@ -6,6 +6,6 @@ import _thread
 
 
 def who_replaced_threads() -> str | None:
-    """The library that did so in this process; None where threads are threads."""
+    """Return the name of the library that replaced this process's threads by greenlets, or None."""
     library = _thread.start_new_thread.__module__.partition(".")[0]
     return None if library == _thread.__name__ else library

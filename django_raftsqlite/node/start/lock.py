@@ -1,4 +1,4 @@
-"""Which process hosts a node: the one that holds the lock on its folder."""
+"""The lock on a node's folder. The process that holds the lock hosts the node."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ _held: set[str] = set()
 
 
 class FolderLock:
-    """A POSIX record lock on a file in the node's folder, with a note of who holds it.
+    """A POSIX record lock on a file in the node's folder. The file also names the holder.
 
-    Record locks are not inherited by a forked child and end with their process, however it ends. They also
-    end when the process closes *any* descriptor of the file, so nothing but this class opens it, and it not while
-    this process has the lock: within a process, its objects keep each other out.
+    A record lock is not inherited by a forked child, and is released however the process ends. The lock is also
+    released when the process closes *any* descriptor of the file. So only this class opens the file, and never while
+    this process holds the lock: within a process, the instances exclude each other through ``_held``.
 
-    ``holder`` is the process that had it at the last :meth:`acquire` that failed, if that is known.
+    ``holder`` is the id of the process that held the lock at the last failed :meth:`acquire`, if known.
     """
 
     def __init__(self, folder: Path, mode: int) -> None:
@@ -30,7 +30,7 @@ class FolderLock:
         self._key = os.path.realpath(self.path)
 
     def acquire(self) -> bool:
-        """Take the lock if it is free; never waits."""
+        """Take the lock without waiting, and return whether that succeeded."""
         if self._key in _held:
             self.holder = os.getpid()
             return False
@@ -50,7 +50,7 @@ class FolderLock:
     def _take(self) -> int | None:
         descriptor = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, self._mode)
         try:
-            with contextlib.suppress(PermissionError):  # another user of the group has made it
+            with contextlib.suppress(PermissionError):  # another user in the same Unix group created the file
                 os.fchmod(descriptor, self._mode)
             fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -64,14 +64,14 @@ class FolderLock:
         return descriptor
 
     def note(self, holder: dict[str, Any]) -> None:
-        """Write down who holds the lock, for people and for error messages, if the disk has room for that."""
+        """Write the holder into the lock file, for people and error messages. Disk errors are ignored."""
         assert self._descriptor is not None
         with contextlib.suppress(OSError):
             os.ftruncate(self._descriptor, 0)
             os.pwrite(self._descriptor, json.dumps(holder).encode(), 0)
 
     def release(self) -> None:
-        """Give the lock up; idempotent."""
+        """Release the lock; idempotent."""
         if self._descriptor is not None:
             os.close(self._descriptor)
             self._descriptor = None

@@ -1,4 +1,4 @@
-"""The members, in a file beside the log, for readers that may not open the log: checks, and the next start."""
+"""A file beside the log that lists the members, for code that may not open the log: checks, and the next start."""
 
 from __future__ import annotations
 
@@ -19,37 +19,37 @@ NAME = "members.json"
 
 @dataclass(frozen=True, slots=True)
 class Roster:
-    """The members' roles by their addresses, as the node knew them when it last ran."""
+    """The role of each member by address, as of the node's last run."""
 
     roles: dict[str, str]
 
     @property
     def voters(self) -> frozenset[str]:
-        """The addresses of those who vote."""
+        """The addresses of the voters."""
         return frozenset(address for address, role in self.roles.items() if role == "voter")
 
 
 def write(folder: Path, members: Members, mode: int) -> None:
-    """Put down the members. Only a hint, so it is not synced, and a failure is only logged."""
+    """Store the members. The file is only a hint, so the write is not synced, and a failure is only logged."""
     path = folder / NAME
-    told = {"index": members.index, "members": {member.address: member.role.value for member in members}}
+    content = {"index": members.index, "members": {member.address: member.role.value for member in members}}
     try:
-        files.put(path, json.dumps(told, indent=1) + "\n", durable=False, mode=mode)
+        files.put(path, json.dumps(content, indent=1) + "\n", durable=False, mode=mode)
     except OSError as error:
         logger.warning("%s could not be written: %s", path, error)
 
 
 def read(folder: Path) -> Roster | None:
-    """Return what was stored; None if there is nothing usable."""
+    """Return the stored members, or None if the file is missing or invalid."""
     try:
-        told: Any = json.loads((folder / NAME).read_text())
-        return Roster({str(address): str(role) for address, role in told["members"].items()})
+        content: Any = json.loads((folder / NAME).read_text())
+        return Roster({str(address): str(role) for address, role in content["members"].items()})
     except (OSError, ValueError, KeyError, AttributeError, TypeError):
         return None
 
 
 def is_alone(config: NodeConfig) -> bool:
-    """Whether the node was the only member of its group when it last ran, or is to be that."""
+    """Return whether the node was the cluster's only member at the last run or, if unknown, is configured so."""
     known = read(config.folder)
     if known is None or not known.roles:
         return config.peers == (config.address,) and not config.join and config.discovery is None

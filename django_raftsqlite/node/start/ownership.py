@@ -1,4 +1,4 @@
-"""Who owns a node's files, and whether this process may use them."""
+"""The diagnosis of permission errors: who owns a node's files, and whether this process may use the files."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ import apsw
 from ...exceptions import OperationalError
 
 DENIED = (PermissionError, apsw.PermissionsError, apsw.CantOpenError, apsw.ReadOnlyError)
-"""What the system and SQLite say where a file may not be opened, or nothing may be made beside it."""
+"""The errors that the system and SQLite raise if a file may not be opened, or no file may be created beside it."""
 USE = os.R_OK | os.W_OK
 ENTER = os.X_OK
 
 
 def denied(error: BaseException | None) -> bool:
-    """Whether it, or what caused it, may come from a file that this process may not use."""
+    """Return whether ``error``, or any exception in the chain of causes, may be due to file permissions."""
     while error is not None:
         if isinstance(error, DENIED):
             return True
@@ -28,12 +28,12 @@ def denied(error: BaseException | None) -> bool:
 
 
 def refusal(closed: tuple[str, str]) -> OperationalError:
-    """Return what :func:`find_closed` found, as an error."""
+    """Return an OperationalError for the problem and advice that :func:`find_closed` returned."""
     return OperationalError(f"Permission denied: {' '.join(closed)}")
 
 
 def find_inaccessible_folder(name: Path) -> tuple[str, str] | None:
-    """The first folder on the way to a file that this process may not enter, and whose it is; and what to do."""
+    """Return the problem and advice for the first folder above ``name`` that this process may not enter, or None."""
     for above in reversed(name.parents):
         if not os.access(above, os.F_OK):
             return None
@@ -47,7 +47,10 @@ def find_inaccessible_folder(name: Path) -> tuple[str, str] | None:
 
 
 def find_closed(name: Path) -> tuple[str, str] | None:
-    """The first of the files of ``name``'s node that this process may not use, and whose it is; and what to do."""
+    """Return the problem and advice for the first of a node's files that this process may not use, or None.
+
+    ``name`` is the path of the node's database file.
+    """
     way = find_inaccessible_folder(name)
     if way is not None:
         return way
@@ -57,9 +60,9 @@ def find_closed(name: Path) -> tuple[str, str] | None:
     files = list(beside)
     if os.access(folder, USE | ENTER):
         files += sorted(folder.iterdir())
-    # SQLite makes files beside the database.
+    # The parent folder counts too, because SQLite creates files beside the database.
     closed = [path for path in (parent, *files) if not os.access(path, USE | (ENTER if path.is_dir() else 0))]
-    closed = [path for path in closed if path.exists()]  # the others were taken away meanwhile
+    closed = [path for path in closed if path.exists()]  # ignore files that were deleted meanwhile
     if not closed:
         return None
     if os.statvfs(closed[0]).f_flag & os.ST_RDONLY:
@@ -76,9 +79,9 @@ def find_closed(name: Path) -> tuple[str, str] | None:
 
 
 def _describe(path: Path, what: str) -> str:
-    found = path.stat()
+    stat = path.stat()
     return (
-        f"{path} belongs to {_name(found.st_uid)} (mode {S_IMODE(found.st_mode):04o}), and {_name(os.geteuid())}, "
+        f"{path} belongs to {_name(stat.st_uid)} (mode {S_IMODE(stat.st_mode):04o}), and {_name(os.geteuid())}, "
         f"who runs this process, may not {what} it."
     )
 

@@ -1,6 +1,6 @@
-"""Turns what is left of a group that cannot continue into a new group.
+"""The recovery of a cluster that cannot continue, by starting a new cluster from one stopped node.
 
-Without the members that are lost for good, or without a request that no member can apply.
+The new cluster leaves out the members that are permanently lost, or fails a request that no member can apply.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from .lock import FolderLock
 from .startup import open_machine, raft_config
 
 READ_BYTES, READ_ENTRIES = 1024 * 1024, 1024
-"""How much of the log is read at a time."""
+"""The maximum bytes and entries that are read from the log at a time."""
 FAILS = """\
 This request will count as FAILED: it has no effect, and its caller gets that error if it is still waiting. Another
 member may have executed it, and reported success to the caller."""
@@ -47,12 +47,12 @@ fix the cause on this machine, such as a lack of disk space or memory, and recov
 
 
 class HasQuorum(OperationalError):
-    """The group needs no recovery, since more than half of its voters run."""
+    """The cluster needs no recovery, because a majority of the voters is running."""
 
 
 @dataclass(frozen=True)
 class StuckRequest:
-    """The request that a node was applying when it was stopped, or could not: at ``position`` in its log entry."""
+    """The request that a stopped node was applying or could not apply, at ``position`` in the log entry ``index``."""
 
     index: int
     term: int
@@ -63,7 +63,7 @@ class StuckRequest:
 
 @dataclass(frozen=True)
 class Plan:
-    """A planned recovery: ``text`` describes it, :meth:`carry_out` does it.
+    """A planned recovery, which ``text`` describes and :meth:`carry_out` performs.
 
     ``fails`` is the request that will be recorded as failed, if there is one.
     """
@@ -74,7 +74,10 @@ class Plan:
     fails: StuckRequest | None = None
 
     def carry_out(self) -> None:
-        """Raises OperationalError; then the node is as it was, or is refused until this is done again."""
+        """Make this node the only voter of a new cluster.
+
+        Raises OperationalError. The node is then unchanged, or cannot start until the recovery is repeated.
+        """
         config = self.config
         lock = _lock(config)
         try:
@@ -103,10 +106,10 @@ class Plan:
 def plan_recovery(
     config: NodeConfig, members: Sequence[str], *, fail_request: bool = False, lose_later_writes: bool = False
 ) -> Plan:
-    """Look at a stopped node. Raises OperationalError where it cannot begin a new group.
+    """Inspect a stopped node, and return a recovery plan. Raises OperationalError if the node cannot be recovered.
 
-    ``fail_request``: the request at which it stands is to fail. If later writes were based on that request, this
-    also takes ``lose_later_writes``.
+    With ``fail_request``, the request at which the node is stuck will fail. If later writes were based on that
+    request, ``lose_later_writes`` is required too.
     """
     if config.address not in members:
         raise OperationalError(
@@ -177,7 +180,7 @@ with OPTIONS["join"] = ["{config.address}"]. Those that are named here become vo
 
 
 def _failing(config: NodeConfig, request: StuckRequest, later: LaterWrites, *, agreed: bool) -> str:
-    """Describe what failing a request does. Raises OperationalError if it loses more than the operator agreed to."""
+    """Describe the effects of failing a request. Raises OperationalError for a loss that was not ``agreed`` to."""
     if later.dependent and not agreed:
         raise OperationalError(
             f"this node is stopped at a request in log entry {request.index}:\n\n    {request.text}\n\n"
@@ -187,7 +190,7 @@ def _failing(config: NodeConfig, request: StuckRequest, later: LaterWrites, *, a
 
 
 def refusal(config: NodeConfig, effects: str, cure: str) -> str:
-    """Return why a command does not fail a request that later writes were based on, and what to do instead."""
+    """Return the message that refuses to fail a request on which later writes were based, with the alternatives."""
     files = f"{shlex.quote(str(config.name))}*"
     return f"""\
 Nothing was done, because later writes were based on that request. If a member has applied it, they may have been
@@ -206,7 +209,7 @@ Then repeat this command with --lose-later-writes."""
 
 
 def readdress(config: NodeConfig, addresses: Mapping[str, str]) -> str:
-    """Know the members of this stopped node's group by new addresses; says by which. Raises OperationalError."""
+    """Change the members' addresses in a stopped node's log, and return a summary. Raises OperationalError."""
     lock = _lock(config)
     try:
         running = who_answers(raft_config(config, config.protocols[0], unlogged=0), addresses.keys())
@@ -239,7 +242,7 @@ def _about(running: Mapping[str, int | None]) -> str:
 
 
 def _standing(folder: Path, log: RaftLog, applied: int) -> StuckRequest | None:
-    """The request that was tried last, if it is in the first entry that is not applied."""
+    """Return the request that was attempted last if it is in the first unapplied entry, otherwise None."""
     attempt = last_attempt(folder)
     for index in range(max(applied + 1, log.first_index), log.last_index + 1):
         command, _, term = log.entry(index)
@@ -254,7 +257,7 @@ def _standing(folder: Path, log: RaftLog, applied: int) -> StuckRequest | None:
 
 
 def _later_writes(log: RaftLog, request: StuckRequest, state: State) -> LaterWrites:
-    """Count the writes behind a request. A recovery treats the whole log as committed."""
+    """Count the writes that follow a request in the log. A recovery treats the whole log as committed."""
     later = LaterWrites(request.index, request.position, state)
     while later.index < log.last_index:
         for command, index, term in log.batch(later.index + 1, READ_BYTES, READ_ENTRIES):
@@ -263,7 +266,7 @@ def _later_writes(log: RaftLog, request: StuckRequest, state: State) -> LaterWri
 
 
 def _decide(config: NodeConfig, log: RaftLog, fails: StuckRequest) -> None:
-    """Apply the entry without the request. Raises OperationalError; then the file is as it was."""
+    """Apply the entry with the request marked as failed. Raises OperationalError, leaving the file unchanged."""
     note = FileNote(config)
     try:
         machine, suspect = open_machine(config, note, None, has_log=True)
@@ -275,12 +278,12 @@ def _decide(config: NodeConfig, log: RaftLog, fails: StuckRequest) -> None:
             aborts = aborts_in((each.index, each.payload) for each in (verdict.carried if verdict else ()))
             machine.apply(fails.index, fails.term, fails.payload, failed=fails.position, aborts=aborts)
             machine.sync()
-            whole = machine.file.merge_wal()
+            identity = machine.file.merge_wal()
         finally:
             machine.close()
     except (NodeFault, apsw.Error, OSError) as error:
         raise OperationalError(f"log entry {fails.index} cannot be applied without it either: {error}") from error
-    note.keep(whole)
+    note.keep(identity)
 
 
 def _lock(config: NodeConfig) -> FolderLock:

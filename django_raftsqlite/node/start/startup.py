@@ -1,4 +1,4 @@
-"""What a node finds when it starts: its database file, and whether that is still as it was left."""
+"""The opening of a node's database file, including the check for changes since the last run."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ logger = logging.getLogger("django_raftsqlite.node")
 def open_machine(
     config: NodeConfig, note: FileNote, suspect: str | None, *, has_log: bool = False
 ) -> tuple[StateMachine, str | None]:
-    """The file's state machine, and why the file is not to be relied on, if so.
+    """Open the database file, and return the state machine and the reason why the file is suspect, or None.
 
-    ``suspect`` is what is known of that already; else the ``note`` of the last process tells. Raises OperationalError
-    for tables that the group does not know of, and for a group that uses a newer protocol than this program speaks.
-    ``has_log`` says that the caller has the file's log open.
+    ``suspect`` is a reason that is already known; otherwise the previous process's ``note`` decides. ``has_log``
+    means that the caller has the file's log open. Raises OperationalError for tables that did not come through the
+    cluster's log, and for a cluster that uses a newer protocol than this version supports.
     """
     changed = suspect is None and not adoption.begins_from_log(config) and note.changed is not None
     adopts = changed and adoption.is_alone(config)
@@ -69,7 +69,7 @@ def open_machine(
 
 
 def _warn_of_room(config: NodeConfig) -> None:
-    with suppress(OSError):  # what matters of that will be told by the first entry
+    with suppress(OSError):  # the first entry will report any error that matters
         problem = free_space.temporary_space_warning(config.name)
         if problem is not None:
             logger.warning(
@@ -101,9 +101,9 @@ def _open(config: NodeConfig, suspect: str | None) -> tuple[StateMachine, str | 
 
 
 def _set_aside(database: Path) -> Path:
-    """Move a file that SQLite cannot use, and its -wal, out of the way, but not away; the name it has now.
+    """Rename a database file that SQLite cannot use, along with the -wal file, and return the new path.
 
-    When no connection of this process is on it.
+    This process must have no open connection to the file.
     """
     aside = database.with_name(f"{database.name}-damaged")
     database.with_name(f"{database.name}-shm").unlink(missing_ok=True)
@@ -114,9 +114,9 @@ def _set_aside(database: Path) -> Path:
 
 
 def raft_config(config: NodeConfig, protocol: int, *, unlogged: int) -> RaftConfig:
-    """Return the configuration of the layer below; ``protocol`` is what its group uses.
+    """Return the configuration of the Raft layer. ``protocol`` is the version that the cluster uses.
 
-    ``unlogged``: the index up to which the file contains changes that are not in the log.
+    ``unlogged`` is the index up to which the database file contains changes that are not in the log.
     """
     tls = config.tls
     log = config.folder / "log.sqlite3"
@@ -141,7 +141,7 @@ def raft_config(config: NodeConfig, protocol: int, *, unlogged: int) -> RaftConf
         linger=0.0 if config.holds_cache else LINGER_SECONDS,
         seeks=config.discovery is not None,
         second_secret=config.second_secret,
-        # Nobody can dial a closed node, and a database that is being taken over is not a lost disk.
+        # No peer can connect to a closed node, and an adopted database does not indicate a lost disk.
         founding_delay=0.0 if config.closed or unlogged else config.founding_delay,
         protocols=(max(config.protocols[0], protocol), config.protocols[1]),
     )
