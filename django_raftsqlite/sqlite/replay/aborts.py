@@ -1,4 +1,4 @@
-"""Requests that the group has aborted because no member could apply them (docs/adr/0013)."""
+"""Requests that the cluster has aborted because no member could apply them (docs/adr/0013)."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from .transactions import verbs
 
 
 class Cause(StrEnum):
-    """Why a request cannot be applied, as its author is told."""
+    """The reason why a request cannot be applied, as reported to the request's author."""
 
     NO_ROOM = "no room"
     NO_MEMORY = "no memory"
@@ -45,11 +45,11 @@ _CODES = {
     Cause.TOO_SLOW: apsw.SQLITE_INTERRUPT,
 }
 _NO_ROOM = frozenset({apsw.SQLITE_FULL, apsw.SQLITE_IOERR_WRITE, apsw.SQLITE_IOERR_SHMSIZE})
-"""SQLite reports an exceeded quota or file size limit as a failed write."""
+"""The error codes that mean a lack of disk space. SQLite reports a quota or file size limit as a failed write."""
 
 
 class Work(NamedTuple):
-    """The request at ``position`` in the entry that is being applied. ``budgeted``: it has a time budget."""
+    """The request at ``position`` in the entry being applied. ``budgeted`` means that a time budget applies."""
 
     position: int
     request: RequestId | None
@@ -57,7 +57,7 @@ class Work(NamedTuple):
 
 
 class RequestFault(NodeFault):
-    """This node cannot apply an entry because of one request in it."""
+    """This node cannot apply an entry because of one of the entry's requests."""
 
     def __init__(self, message: str, work: Work, cause: Cause) -> None:
         super().__init__(message)
@@ -66,9 +66,10 @@ class RequestFault(NodeFault):
 
 
 class Abort(NamedTuple):
-    """The request at ``position`` in the log entry ``entry`` is not executed.
+    """The decision not to execute the request at ``position`` in the log entry ``entry``.
 
-    ``reason`` is what one member said of it. ``operator`` names who ordered it, and is empty if the group decided.
+    ``reason`` is one member's description of the failure. ``operator`` names the person who ordered the abort, and is
+    empty if the cluster decided.
     """
 
     entry: int
@@ -83,17 +84,17 @@ class Abort(NamedTuple):
 
     @property
     def outcome(self) -> Outcome:
-        """Return the outcome of the request, which is the same on all nodes."""
+        """The outcome of the aborted request, which is the same on all nodes."""
         return Outcome(Status.ABORTED, code=_CODES.get(self.cause, apsw.SQLITE_ABORT), message=str(self))
 
 
 def encode_abort(abort: Abort) -> bytes:
-    """Return the abort as an entry. Applying that entry changes nothing but the digest."""
+    """Encode the abort as an entry. Applying that entry changes nothing but the digest."""
     return encode_entry(Entry(0, (Item(ItemKind.ABORT, pack(abort)),)))
 
 
 def decode_abort(payload: bytes) -> Abort | None:
-    """Return the abort in an entry, or None if it is another kind of entry. Raises MalformedEntry."""
+    """Return the abort in an entry, or None for any other kind of entry. Raises MalformedEntry."""
     items = decode_entry(payload).items
     if not items or items[0].kind is not ItemKind.ABORT:
         return None
@@ -105,12 +106,12 @@ def decode_abort(payload: bytes) -> Abort | None:
 
 
 def aborts_in(entries: Iterable[tuple[int, bytes]]) -> dict[int, Abort]:
-    """Return the aborts among entries (index and payload), by their indexes. Raises MalformedEntry."""
+    """Return the aborts among the given (index, payload) pairs, keyed by log index. Raises MalformedEntry."""
     return {index: abort for index, payload in entries if payload and (abort := decode_abort(payload)) is not None}
 
 
 def cause_of(fault: NodeFault) -> Cause | None:
-    """Return the cause of a fault that came up within a request, or None if no request may be blamed for it."""
+    """Return the cause of a fault that occurred during a request, or None if no request is to blame."""
     error = fault.__cause__
     code = getattr(error, "extendedresult", None)
     if fault.retry or isinstance(fault, Distrust | LostWrite | MalformedEntry) or code in OF_FSYNC:
@@ -123,6 +124,6 @@ def cause_of(fault: NodeFault) -> Cause | None:
 
 
 def verbs_in(item: Item) -> frozenset[str]:
-    """Return what the statements of a whole transaction do; nothing for other items. Raises MalformedEntry."""
+    """Return the SQL verbs of a transaction item, or an empty set for any other item. Raises MalformedEntry."""
     item, _ = without_seen(item)
     return verbs(decode_transaction(item.payload).statements) if item.kind is ItemKind.TRANSACTION else frozenset()

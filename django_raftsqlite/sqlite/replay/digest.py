@@ -1,4 +1,4 @@
-"""The changes of a transaction as bytes, for the running digest."""
+"""The recording of a transaction's changes as bytes, for the running digest."""
 
 from __future__ import annotations
 
@@ -15,35 +15,40 @@ from ..text import quoted
 from .rowids import LARGEST_BYTES, watching
 
 _STREAM_ABOVE = 64 * 1024
-"""Bytes of a changeset above which it is hashed piece by piece."""
+"""The size in bytes from which a changeset is hashed as a stream."""
 
 MAX_MEMORY_BYTES = 8 * 1024 * 1024
-"""Bytes that the record of a transaction may take: it has the former content of each row that was changed."""
+"""The memory limit for recording a transaction. A recording holds the former content of every changed row."""
 
 _MOST_FORMER = 2 * MAX_MEMORY_BYTES
-"""Bytes of text and blobs that the changed rows may have held. A record within MOST_MEMORY never has more, even if
-the file stores text in UTF-16."""
+"""The most bytes of former text and blobs that a transaction's changed rows may have and still be recorded.
 
-_MOST_BY_ROW = 1024 * 1024  # bytes of a changeset
+A recording within MAX_MEMORY_BYTES never exceeds this limit, even if the file stores text in UTF-16.
+"""
+
+_MOST_BY_ROW = 1024 * 1024  # the changeset size in bytes from which an author computes no digest by row
 
 _FIRST_CHECK_STEPS = 128  # steps of SQLite's virtual machine: about ten rows
 
-_SIZE = "CASE WHEN typeof({0}) IN ('text', 'blob') THEN octet_length({0}) ELSE 0 END"  # neither loads the value
+# Neither typeof() nor octet_length() loads the value.
+_SIZE = "CASE WHEN typeof({0}) IN ('text', 'blob') THEN octet_length({0}) ELSE 0 END"
 
 
 class Recorder:
-    """Records one transaction at a time on one connection, through SQLite's session extension.
+    """A recorder of the changes of one transaction at a time on one connection, using SQLite's session extension.
 
-    Old and new values of every row are recorded, of tables without a primary key too
-    (SQLITE_SESSION_OBJCONFIG_ROWID). Not recorded: the shadow tables of virtual ones, whose contents may depend on
-    when they were flushed. Our own tables must not be written meanwhile. A session per transaction, since one for the
-    entry would merge the changes of its transactions, and the digest must not depend on how they were batched.
+    The old and new values of every row are recorded, even in tables without a primary key
+    (SQLITE_SESSION_OBJCONFIG_ROWID). The shadow tables of virtual tables are not recorded, since their content may
+    depend on the time of flushing. The package's own tables must not be written during a recording.
+
+    Each transaction gets a new session. One session per entry would merge the changes of several transactions, and
+    the digest must not depend on batching.
     """
 
     def __init__(self, connection: apsw.Connection) -> None:
         self._connection = connection
-        # A DELETE without WHERE that is prepared while there is no session reports no rows, for as long as it stays
-        # in the statement cache (https://sqlite.org/lang_delete.html#truncateopt). So there always is one.
+        # A DELETE without WHERE that is prepared while no session exists reports no rows for as long as the statement
+        # stays cached (https://sqlite.org/lang_delete.html#truncateopt). So an idle session always exists.
         self._idle = apsw.Session(connection, "main")
         self._idle.enabled = False
         self._session: apsw.Session | None = None
@@ -52,7 +57,7 @@ class Recorder:
         self._steps = 0
 
     def start(self, limit: int | None = None) -> None:
-        """Record from here, until the record takes more than ``limit`` bytes of memory."""
+        """Start recording. The recording is abandoned once it takes more than ``limit`` bytes of memory."""
         shadow = self.shadow
         session = apsw.Session(self._connection, "main")
         self._session = session
@@ -66,7 +71,7 @@ class Recorder:
             self._check_after(_FIRST_CHECK_STEPS)
 
     def stop(self) -> None:
-        """Stop recording, and forget. Harmless when nothing is recorded."""
+        """Stop recording and discard the recorded changes. Do nothing if no recording was started."""
         session, self._session = self._session, None
         if session is not None:
             session.close()
@@ -74,19 +79,19 @@ class Recorder:
 
     @property
     def recording(self) -> bool:
-        """Whether :meth:`start` was called."""
+        """Whether a recording was started and not yet stopped."""
         return self._session is not None
 
     @property
     def complete(self) -> bool:
-        """Whether all changes since then are recorded."""
+        """Whether all changes since :meth:`start` are recorded."""
         return self._session is not None and self._session.enabled
 
     def feed(self, digest: hashlib.blake2b) -> bool:
-        """Give the changes so far, net of what was undone, to ``digest``.
+        """Feed the net changes so far to ``digest``, and return whether the changes may include the largest rowid.
 
-        Returns whether the largest rowid may be among them. Raises apsw.SQLError where SQLite cannot tell them, which
-        follows from the schema: of a table with all the columns that it may have, or with hundreds in its key.
+        Raises apsw.SQLError if SQLite cannot produce the changeset. That depends only on the schema, and happens for
+        a table with the maximum number of columns, or with hundreds of columns in the primary key.
         """
         session = self._session
         assert session is not None
@@ -98,17 +103,17 @@ class Recorder:
             return LARGEST_BYTES in changes
 
         def update(piece: memoryview[int]) -> None:
-            # Python code, so that other threads have their turn: APSW does not let go of the interpreter meanwhile,
-            # nor does the digest for small pieces.
+            # This wrapper is Python code so that other threads can run. APSW holds the GIL while streaming, and so
+            # does the hash function for small pieces.
             digest.update(piece)
 
         session.changeset_stream(update)
         return True
 
     def seen(self, *, disturbed: bool) -> SeenChanges | None:
-        """Return what the author of a transaction reports about its changes so far; None if they cannot be compared.
+        """Return the changes so far as the transaction's author reports them, or None if apply cannot compare.
 
-        ``disturbed``: something was undone that apply will never do.
+        ``disturbed`` means that the author undid a change that apply will never make.
         """
         session = self._session
         if session is None:
@@ -129,9 +134,9 @@ class Recorder:
         return None if by_row is None else SeenChanges(ChangeFormat.BY_ROW, by_row)
 
     def by_row(self) -> bytes | None:
-        """Return a digest of the changes so far that does not depend on their order, which undone changes affect.
+        """Return a digest of the changes so far that ignores row order, since undone changes affect that order.
 
-        None if a text among them is not valid text.
+        Return None if a changed text value is not valid Unicode.
         """
         assert self._session is not None
         try:
@@ -142,9 +147,9 @@ class Recorder:
         return hashlib.blake2b(b"".join(rows), digest_size=SEEN_BYTES).digest()
 
     def is_too_large(self, run: Callable[[], object], undo: Callable[[], object]) -> bool:
-        """Run and undo a transaction without a record, and return whether the rows that it changes are too large.
+        """Run and undo a transaction without recording, and return whether the changed rows are too large to record.
 
-        Unlike the memory of a record, this size is the same on all nodes. Only rows with a rowid are measured.
+        Unlike the memory of a recording, this size is the same on all nodes. Only rows with a rowid are measured.
         """
         changed: dict[str, set[int]] = {}
         with watching(self._connection, lambda table, rowid: changed.setdefault(table, set()).add(rowid)):
@@ -160,12 +165,12 @@ class Recorder:
         return sum(map(sum, rows))
 
     def schema_changed(self) -> None:
-        """Look again which tables are shadow tables."""
+        """Discard the cached names of the shadow tables."""
         self._shadow = None
 
     @property
     def shadow(self) -> frozenset[str]:
-        """The tables in which virtual tables keep their content."""
+        """The names of the shadow tables, in which virtual tables store content."""
         if self._shadow is None:
             rows: Any = self._connection.execute(
                 "SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'shadow'"
@@ -173,11 +178,11 @@ class Recorder:
             self._shadow = frozenset(name for (name,) in rows)
         return self._shadow
 
-    # A statement that changes all rows of a large table is one call of SQLite's. It asks us now and then, and seldom,
-    # since each time the thread has to wait for the interpreter.
+    # A statement that changes every row of a large table is a single call into SQLite, so a progress handler checks
+    # the size meanwhile. The handler runs rarely, because each call has to wait for the GIL.
 
     def check_size(self) -> None:
-        """End the record if it has grown too large: to be called between statements."""
+        """Abandon the recording if the memory limit is exceeded. Call this method between statements."""
         if self._session is not None and self._limit is not None and self._session.memory_used > self._limit:
             self._session.enabled = False
             self._stop_watching()
@@ -200,17 +205,17 @@ class Recorder:
 
 
 def new_digest(previous: bytes) -> hashlib.blake2b:
-    """digest(n), to be fed; it begins with digest(n-1)."""
+    """Return the hash object for the next running digest, initialised with the ``previous`` digest."""
     return hashlib.blake2b(previous, digest_size=32)
 
 
 def feed_outcome(digest: hashlib.blake2b, request: RequestId, outcome: Outcome, rowcounts: Sequence[int]) -> None:
-    """The decision on a request: codes and row counts, never texts, which differ between versions."""
+    """Feed a request's status, code and row counts to the digest, but no messages, which vary by version."""
     digest.update(request.to_bytes() + pack((outcome.status, outcome.code, rowcounts)))
 
 
 def feed_schema(digest: hashlib.blake2b, connection: apsw.Connection) -> None:
-    """The whole schema, where a transaction changed it: a changeset knows of rows only."""
+    """Feed the whole schema to the digest. This is needed after DDL, because a changeset covers only rows."""
     rows = connection.execute(
         "SELECT type, name, tbl_name, sql FROM sqlite_schema WHERE substr(tbl_name, 1, ?) <> ? ORDER BY type, name",
         (len(PREFIX), PREFIX),
@@ -224,4 +229,4 @@ def _packed(value: object) -> bytes:
     return packed
 
 
-_UNCHANGED = msgpack.ExtType(0, b"")  # a column that an UPDATE left alone
+_UNCHANGED = msgpack.ExtType(0, b"")  # stands for a column that an UPDATE did not change

@@ -1,4 +1,4 @@
-"""Our own state while entries are applied, and the items that change it without any SQL of the application."""
+"""The package's own state while entries are applied, and the items that change this state without running SQL."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from .transactions import Decision
 
 @dataclass(slots=True)
 class Draft:
-    """The state that an entry leads to, until it is committed."""
+    """The uncommitted state that results from applying an entry."""
 
     state: State
     ledger: Ledger
@@ -43,62 +43,66 @@ class Draft:
     redefined: bool = False
 
     def defined(self) -> None:
-        """The schema is another one."""
+        """Record that the schema has changed."""
         self.redefined = True
         if self.state.protocol >= DEFINITIONS_SINCE:
             self.state.definitions += 1
 
     def record(self, decision: Decision, request: RequestId) -> None:
-        """Go on from digest(n-1) to digest(n)."""
+        """Advance the running digest by the decision on a request."""
         digest = new_digest(self.state.digest)
         decision.feed(digest, request)
         self.state.digest = digest.digest()
 
-    # Parts leave no trace in the digest: what they are for does, and how it was cut must not matter.
+    # Parts are left out of the digest. Only the assembled transaction counts, however it was split.
 
     def keep_part(self, part: Part) -> Outcome:
-        """Store a part of a large transaction until all of it is there."""
+        """Store a part of a large transaction until all parts have arrived."""
         ledger, state = self.ledger, self.state
         whole = RequestId(part.request.origin, part.sequence)
         origin = ledger.origin(whole.origin)
         assert origin is not None
         if whole.sequence < origin.low_water:
             return Outcome(Status.REFUSED, message="it is part of a transaction that was given up")
-        if ledger.outcome(whole) is None:  # else it would stay forever
+        if ledger.outcome(whole) is None:  # a part of a decided transaction would never be removed
             self.parts.store(part, state.time)
         ledger.heard_of(part.request, part.low_water, state.version, state.time)
         return Outcome(Status.DONE)
 
-    def abort(self, asked: Transaction | Parted | Part | Restore, outcome: Outcome) -> Outcome:
-        """Give a request this outcome without executing it. A part takes its whole transaction with it."""
+    def abort(self, operation: Transaction | Parted | Part | Restore, outcome: Outcome) -> Outcome:
+        """Give a request this outcome without execution. Aborting a part aborts the whole transaction."""
         ledger, state = self.ledger, self.state
-        whole = RequestId(asked.request.origin, asked.sequence) if isinstance(asked, Part) else asked.request
-        ledger.heard_of(asked.request, asked.low_water, state.version, state.time)
+        whole = (
+            RequestId(operation.request.origin, operation.sequence)
+            if isinstance(operation, Part)
+            else operation.request
+        )
+        ledger.heard_of(operation.request, operation.low_water, state.version, state.time)
         self.record(Decision(outcome), whole)
         self.parts.drop(whole)
-        for request in (whole, asked.request):
+        for request in (whole, operation.request):
             if ledger.outcome(request) is None:
                 ledger.keep(request, encode_outcome(outcome), state.version)
         return outcome
 
     def drop_parts(self) -> None:
-        """Remove the parts of transactions that were given up."""
+        """Remove the parts of abandoned transactions."""
         for request in list(self.parts.held):
             origin = self.ledger.origin(request.origin)
             if origin is None or request.sequence < origin.low_water:
                 self.parts.drop(request)
 
-    def request_lock(self, asked: LoggedLockRequest) -> Outcome:
-        """Decide what a process asks of a lock."""
+    def request_lock(self, logged: LoggedLockRequest) -> Outcome:
+        """Decide a lock request, and record the outcome in the digest and the ledger."""
         ledger, state, locks = self.ledger, self.state, self.locks
-        ledger.heard_of(asked.request, asked.low_water, state.version, state.time)
-        outcome = locks.decide(asked.lock_request)
-        self.record(Decision(outcome, changes=locks.digest_bytes(asked.lock_request.name)), asked.request)
-        ledger.keep(asked.request, encode_outcome(outcome), state.version)
+        ledger.heard_of(logged.request, logged.low_water, state.version, state.time)
+        outcome = locks.decide(logged.lock_request)
+        self.record(Decision(outcome, changes=locks.digest_bytes(logged.lock_request.name)), logged.request)
+        ledger.keep(logged.request, encode_outcome(outcome), state.version)
         return outcome
 
     def apply_upkeep(self, item: Item) -> None:
-        """Apply an item that is nobody's request."""
+        """Apply a maintenance item, which belongs to no origin."""
         state, ledger = self.state, self.ledger
         digest = new_digest(state.digest)
         digest.update(bytes([item.kind]) + item.payload)
@@ -117,13 +121,13 @@ class Draft:
             if state.protocol >= LOCKS_SINCE:
                 self.locks.begin_lineage()
             if self.archive is not None:
-                # The former one may hold entries that were lost here, at indexes that are given again.
+                # The former archive may hold entries that this cluster has lost, at indexes that are now reused.
                 self.archive = Archive(item.payload, state.applied_index)
         elif item.kind is ItemKind.PROTOCOL:
             state.protocol = max(state.protocol, numbers_in(item)[0])
         elif item.kind is ItemKind.EXPIRE_PARTS:
             self.parts.expire(state.time - numbers_in(item)[0])
-        elif item.kind is not ItemKind.ABORT:  # an abort takes effect in the entry that it is about
+        elif item.kind is not ItemKind.ABORT:  # an abort takes effect when the aborted request's entry is applied
             versions, milliseconds = numbers_in(item)
             for origin in ledger.expire(state.version - versions, state.time - milliseconds):
                 digest.update(origin)
@@ -135,13 +139,13 @@ class Draft:
             self.archive = present or Archive(item.payload, index)
             return
         former, name, last = item.payload[:16], item.payload[16:32], int.from_bytes(item.payload[32:], "big")
-        if present is not None and present.name == former:  # else it was asked for twice
+        if present is not None and present.name == former:  # otherwise the item is a duplicate
             self.left[former] = last, name
             self.archive = Archive(name, last + 1, former)
 
 
 def numbers_in(item: Item) -> list[int]:
-    """The payload of an item that is a list of numbers. Raises MalformedEntry."""
+    """Decode an item whose payload is a list of numbers. Raises MalformedEntry."""
     try:
         numbers: list[int] = msgpack.unpackb(item.payload)
         if not numbers or not all(type(number) is int for number in numbers):

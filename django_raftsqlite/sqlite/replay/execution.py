@@ -1,4 +1,4 @@
-"""How a statement is run: the same way on scratch and on the apply connection, so that results can be compared."""
+"""The execution of one statement, which is the same on scratch and on the apply connection so that results match."""
 
 from __future__ import annotations
 
@@ -16,20 +16,20 @@ from ..text import LONGEST_KEPT, QUERIES, traits
 
 Description = tuple[tuple[str, str], ...]
 
-# https://sqlite.org/rescode.html. Errors that follow from the statement and the data alone, on every machine.
+# Errors that depend only on the statement and the data, on every machine (https://sqlite.org/rescode.html).
 _RESULTS = frozenset(
     {apsw.SQLITE_ERROR, apsw.SQLITE_CONSTRAINT, apsw.SQLITE_MISMATCH, apsw.SQLITE_RANGE, apsw.SQLITE_TOOBIG}
 )
-# A virtual table's refusals of a statement: FTS5's 'integrity-check' and 'delete', R-Tree's change while it is read.
+# A virtual table rejects a statement: FTS5's 'integrity-check' and 'delete', or a write to an R-Tree during a read.
 _EXTENDED_RESULTS = frozenset({apsw.SQLITE_CORRUPT_VTAB, apsw.SQLITE_LOCKED_VTAB})
-# What a user function raises because of the machine or the depth of its caller's stack, not of its arguments.
+# Exceptions that a user function raises because of the machine or the stack depth, not because of the arguments.
 _MACHINE = (MemoryError, RecursionError, OSError, ImportError, SystemError)
 
 
 def run(connection: Connection, statement: Statement) -> Result:
-    """Run one statement to its end under its own clock and seed, and keep all its rows.
+    """Run one statement to completion with the statement's clock and seed, and return the result with all rows.
 
-    Raises what APSW, or a user function, raises.
+    Exceptions from APSW and from user functions propagate.
     """
     sql, parameters, moment, seed = statement[:4]
     kind = traits(sql)
@@ -39,8 +39,9 @@ def run(connection: Connection, statement: Statement) -> Result:
     if statement.counts is not None:
         connection.counters.continue_from(statement.counts)
     try:
-        # A cached statement learns of a new schema at its first step, so a query is described after that. Other
-        # statements cannot be prepared a second time, which an empty result needs.
+        # A cached statement notices a new schema only at the first step, so a query is described after that step. An
+        # empty result requires preparing the query again. Other statements do not allow that, and are described
+        # first.
         query = kind.may_return and kind.verb in QUERIES
         if kind.may_return and not query:
             cursor.exec_trace = partial(_note_columns, described, True)
@@ -50,10 +51,10 @@ def run(connection: Connection, statement: Statement) -> Result:
                 described.append(cursor.get_description())
             except apsw.ExecutionCompleteError:
                 described.append(describe(connection, sql, parameters))
-        # To the end: SQLite runs a statement only as far as its rows are asked for.
+        # Fetch all rows, because SQLite runs a statement only as far as the rows are fetched.
         rows = cursor.fetchall()
     except BaseException:
-        cursor.close(True)  # else the statement continues for as long as anybody keeps the traceback
+        cursor.close(True)  # otherwise the statement stays active for as long as the traceback is referenced
         raise
     finally:
         clock.leave()
@@ -70,7 +71,7 @@ def run(connection: Connection, statement: Statement) -> Result:
 
 
 def describe(connection: Connection, sql: str, parameters: Parameters) -> Description:
-    """Names and declared types of the columns of a query that has just run. It is not run again."""
+    """Return the column names and declared types of a query that has just run, without running the query again."""
     described: list[Description] = []
     cursor = connection.cursor()
     cursor.exec_trace = partial(_note_columns, described, False)
@@ -96,12 +97,13 @@ _kept_columns = lru_cache(maxsize=256)(_columns)
 
 
 def result_of(exc: BaseException, *, tried: bool = True) -> StatementError | None:
-    """The error as a result that every node gets alike; None where it is this machine's own trouble.
+    """Return the error as a result that every node gets alike, or None if the error is a fault of this node.
 
-    An allow-list: what is not known to follow from the log is a fault of the node. A parameter that does not
-    bind follows from it (the author was to refuse it), and so does what a registered function raises. A name that is
-    missing here was there on the author's node, so it is this node's settings that lack it; but a collation in a
-    trigger, which nobody looked for before statements were ``tried``, may be missing everywhere.
+    The function is an allow-list: any error not known to follow from the log is a fault of the node. A parameter that
+    fails to bind follows from the log (the author should have rejected the parameter), and so does an exception from
+    a registered function. A name that is missing here existed on the author's node, so this node's settings are at
+    fault. The exception is a collation in an entry from before statements were ``tried``: no author checked the
+    collations of triggers then, so the collation may be missing on every node.
     """
     if isinstance(exc, _MACHINE) or not isinstance(exc, Exception):
         return None

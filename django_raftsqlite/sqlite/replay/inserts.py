@@ -1,4 +1,4 @@
-"""The change set of an INSERT of one row, made without a session: that costs more than the INSERT itself."""
+"""The changeset of a single-row INSERT, built without a session, since a session costs more than the INSERT."""
 
 from __future__ import annotations
 
@@ -12,24 +12,27 @@ from ..entry import SQLiteValue
 from ..text import LONGEST_KEPT, quoted
 
 _ONE_ROW = re.compile(r'INSERT INTO "(\w+)" \([\w", ]+\) VALUES \([?, ]+\)(?: RETURNING [\w"., ]+)?')
-"""What ``Model.objects.create()`` sends."""
+"""The form of the statement that ``Model.objects.create()`` sends."""
 
 _MOST_KEPT = 1024
 _INTEGER, _FLOAT = struct.Struct(">Bq"), struct.Struct(">Bd")
 
 
 class Target(NamedTuple):
-    """A table in which such an INSERT changes nothing but its own row: the ``query`` that reads the row by its id,
-    and the ``header`` of the change set."""
+    """A table in which a single-row INSERT changes nothing but the new row.
+
+    ``query`` reads that row by rowid, and ``header`` is the header of the changeset.
+    """
 
     query: str
     header: bytes
 
 
 class Inserts:
-    """Gives the same bytes as :class:`~.digest.Recorder`, whose format is described in SQLite's sqlite3session.c.
+    """A builder of changesets for single-row INSERTs, which yields the same bytes as :class:`~.digest.Recorder`.
 
-    Which statements it takes follows from their text and the schema alone.
+    SQLite's sqlite3session.c describes the format. Whether a statement qualifies depends only on the SQL and the
+    schema.
     """
 
     def __init__(self, connection: apsw.Connection) -> None:
@@ -37,11 +40,11 @@ class Inserts:
         self._targets: dict[str, Target | None] = {}
 
     def forget(self) -> None:
-        """The schema has changed."""
+        """Clear the cached targets, as is necessary after a schema change."""
         self._targets.clear()
 
     def target(self, sql: str) -> Target | None:
-        """The table of a statement that adds one row and does nothing else; None for any other statement."""
+        """Return the table of a statement that inserts one row and does nothing else, and otherwise None."""
         if sql in self._targets:
             return self._targets[sql]
         match = _ONE_ROW.fullmatch(sql) if len(sql) <= LONGEST_KEPT else None
@@ -49,11 +52,11 @@ class Inserts:
             return None
         if len(self._targets) >= _MOST_KEPT:
             self.forget()
-        found = self._targets[sql] = self._look_up(match[1])
-        return found
+        target = self._targets[sql] = self._look_up(match[1])
+        return target
 
     def changeset(self, target: Target, rowid: int | None) -> bytes | None:
-        """The change set of the row that was just inserted; None if Python cannot read it."""
+        """Return the changeset of the row that was just inserted, or None if Python cannot read the row."""
         try:
             rows: Any = self._connection.execute(target.query, (rowid,)).fetchall()
         except UnicodeDecodeError:
@@ -61,7 +64,7 @@ class Inserts:
         return b"".join([target.header, *map(_encoded, rows[0])]) if rows else None
 
     def _look_up(self, table: str) -> Target | None:
-        # No trigger, no ON CONFLICT REPLACE, and the rowid is the primary key.
+        # The table must have no trigger and no ON CONFLICT clause, and the primary key must be the rowid.
         columns: Any = self._connection.execute(
             "SELECT c.name, c.pk, c.hidden FROM sqlite_schema AS t, pragma_table_xinfo(t.name) AS c"
             " WHERE t.name = ?1 AND t.sql GLOB 'CREATE TABLE *' AND NOT instr(upper(t.sql), 'CONFLICT')"

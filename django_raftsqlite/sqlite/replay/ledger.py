@@ -1,4 +1,4 @@
-"""Which processes may send requests, and how those ended: the state that makes each request apply once."""
+"""The record of open origins and of request outcomes, which ensures that each request is applied once."""
 
 from __future__ import annotations
 
@@ -9,12 +9,13 @@ from ..tables import Origin, load_outcome
 
 
 class Ledger:
-    """Origins and outcomes while one entry is applied: what is committed, and above it what the entry changes.
+    """The origins and outcomes while one entry is applied: the committed state, overlaid with the entry's changes.
 
-    ``connection`` is where they are: the database, unless the entry puts another file in its place.
+    ``connection`` leads to the ledger's tables. That is normally the apply connection, but a restore substitutes a
+    connection to the new file.
 
-    Nothing is written before :meth:`save`, which the machine calls in the entry's SQLite transaction; a ledger whose
-    entry is rolled back is thrown away.
+    Nothing is written before :meth:`save`, which the state machine calls in the entry's SQLite transaction. If the
+    entry is rolled back, the ledger is discarded.
     """
 
     def __init__(self, connection: apsw.Connection, committed: dict[bytes, Origin]) -> None:
@@ -25,13 +26,13 @@ class Ledger:
         self._outcomes: dict[RequestId, bytes] = {}
 
     def origin(self, origin: bytes) -> Origin | None:
-        """The origin, if it is open. Not to be changed by the caller."""
+        """Return the origin if open, and otherwise None. The caller must not change the returned object."""
         if origin in self._changed:
             return self._changed[origin]
         return self._committed.get(origin)
 
     def outcome(self, request: RequestId) -> Outcome | None:
-        """The kept outcome of a request of an open origin."""
+        """Return the stored outcome of an open origin's request, or None if no outcome is stored."""
         kept = self._outcomes.get(request)
         if kept is not None:
             return decode_outcome(kept)
@@ -41,20 +42,20 @@ class Ledger:
         return load_outcome(self.connection, request)
 
     def open(self, origin: bytes, version: int, time: int) -> None:
-        """Open an origin; one that is open stays as it is."""
+        """Open an origin. An origin that is already open is left unchanged."""
         if self.origin(origin) is None:
             self._changed[origin] = Origin(0, version, time)
             self._opened_anew.add(origin)
 
     def close(self, origin: bytes) -> None:
-        """Close an origin and forget its outcomes."""
+        """Close an origin and discard the outcomes of that origin's requests."""
         if self.origin(origin) is not None:
             self._changed[origin] = None
             for request in [request for request in self._outcomes if request.origin == origin]:
                 del self._outcomes[request]
 
     def expire(self, version: int, time: int) -> list[bytes]:
-        """Close the origins not heard of since both ``version`` and ``time``; their ids, sorted."""
+        """Close the origins that have been idle since both ``version`` and ``time``, and return the sorted ids."""
         known = self._committed.keys() | self._changed.keys()
         idle = sorted(
             name
@@ -66,20 +67,20 @@ class Ledger:
         return idle
 
     def heard_of(self, request: RequestId, low_water: int, version: int, time: int) -> None:
-        """An open origin sent a request: its low-water mark never goes back, nor above the request itself."""
+        """Record an open origin's request. The low-water mark never decreases, nor advances past the request."""
         origin = self._mutable(request.origin)
         origin.low_water = max(origin.low_water, min(low_water, request.sequence))
         origin.version, origin.time = version, time
 
     def keep(self, request: RequestId, outcome: bytes, version: int) -> None:
-        """Keep the encoded outcome of a request that was decided at ``version``."""
+        """Store the encoded outcome of a request that was decided at ``version``."""
         origin = self._mutable(request.origin)
         origin.highest = max(origin.highest, request.sequence)
         origin.version = version
         self._outcomes[request] = outcome
 
     def save(self) -> None:
-        """Write all of it."""
+        """Write the changed origins and the new outcomes, and delete the outcomes that are no longer needed."""
         execute, executemany = self.connection.execute, self.connection.executemany
         for name, origin in self._changed.items():
             before = self._committed.get(name)
@@ -103,7 +104,7 @@ class Ledger:
             executemany("INSERT OR REPLACE INTO _raftsqlite_outcome VALUES (?, ?, ?)", wanted)
 
     def merged(self) -> dict[bytes, Origin]:
-        """The committed origins after :meth:`save` was committed. Ends this ledger."""
+        """Return the committed origins after :meth:`save` and COMMIT. The ledger must not be used afterwards."""
         for name, origin in self._changed.items():
             if origin is None:
                 self._committed.pop(name, None)

@@ -1,9 +1,9 @@
-"""Locks of the group: who has which, and who waits for it, as the log has decided it.
+"""The cluster's locks: the holder and the waiters of each lock, as decided by the log.
 
-They are items of the log, not rows of anybody's tables: they leave the base of transactions alone. Their time is
-that of the log, but counts at most :data:`MAX_STEP_MS` between two entries. So it stands still while nothing can
-enter the log, and a lock ends only after the log has lived for a whole lease without a renewal, whoever leads
-meanwhile.
+Lock requests are items of the log, not writes to the application's tables, so locks do not change the base of
+transactions. The lock clock follows the log time, but advances by at most :data:`MAX_STEP_MS` between two entries.
+The lock clock therefore stops while no entry can be committed. A lock expires only after the log has been active for
+a whole lease without a renewal, regardless of leader changes.
 """
 
 from __future__ import annotations
@@ -19,28 +19,28 @@ from ..errors import MalformedEntry
 from ..tables import PREFIX
 
 MAX_STEP_MS = 1000
-"""Milliseconds that pass for locks between two entries, however far apart they are."""
+"""The most that the lock clock advances between two entries, however far apart the entries are."""
 
 NEW_LINEAGE = 2**32
-"""How many numbers a new lineage leaves out: more than can have been given in entries that it does not have."""
+"""The number of tokens that a new lineage skips, which is more than lost entries can have issued."""
 
 CLOCK_TOKENS_SINCE = 4
-"""Since which version of the protocol the numbers of a new lineage begin at the wall clock."""
+"""The protocol version from which the tokens of a new lineage start at the wall clock."""
 
 EARLIEST_CLOCK, LATEST_CLOCK = 2**40, 2**43
-"""Milliseconds since the Unix epoch, in 2004 and 2248: a clock outside of them is wrong."""
+"""The range of plausible wall clocks, in milliseconds since the Unix epoch: the years 2004 to 2248."""
 
 OVERDUE_SHARE = 0.5
-"""Part of a lease after which a renewal counts as late."""
+"""The fraction of a lease after which a renewal counts as late."""
 
 MAX_CLAIMS = 10_000
-"""Claims, held and waiting, of the whole group."""
+"""The most claims, held or waiting, that the whole cluster may have."""
 
 LONGEST_NAME = 200
-"""Characters of a name, and of what a claim says of its owner."""
+"""The most characters in a lock's name, and in the description of a claim's owner."""
 
 MAX_LEASE_MS = 86_400_000
-"""Milliseconds."""
+"""The longest lease that a claim may have."""
 
 _TABLE = f"{PREFIX}lock"
 _SCHEMA = f"""
@@ -58,18 +58,19 @@ CREATE TABLE IF NOT EXISTS {_TABLE}(
 
 
 class LockAction(enum.IntEnum):
-    """What is asked for."""
+    """The action that a lock request performs."""
 
-    TAKE = 1  # the lock, or else a place in the line; asked again, it renews what there is
-    TRY = 2  # the lock, but no place
-    RENEW = 3  # what is held, and nothing else
-    RELEASE = 4  # the lock, or the place
+    TAKE = 1  # take the lock, or else join the queue; a repeated request renews the claim
+    TRY = 2  # take the lock if free, but never join the queue
+    RENEW = 3  # extend an existing claim, but never take the lock
+    RELEASE = 4  # release the lock, or leave the queue
 
 
 class LockRequest(NamedTuple):
-    """What a process asks of a lock. ``owner`` are 16 random bytes that name this claim, ``who`` is for people.
+    """A process's request concerning a lock.
 
-    ``lease`` (milliseconds) is for how long the claim lasts without another word.
+    ``owner`` is 16 random bytes that identify the claim, and ``who`` describes the owner for people. ``lease`` is the
+    number of milliseconds that the claim lasts without a renewal.
     """
 
     act: LockAction
@@ -80,9 +81,10 @@ class LockRequest(NamedTuple):
 
 
 class Claim(NamedTuple):
-    """A lock that is held, or a place in its line: ``number`` is the token of the one, and the order of the other.
+    """A held lock, or a place in a lock's queue.
 
-    ``until`` is in the time of locks.
+    ``number`` is the token of a held lock, and otherwise determines the order in the queue. ``until`` is the expiry
+    time on the lock clock.
     """
 
     name: str
@@ -95,11 +97,11 @@ class Claim(NamedTuple):
 
 
 Line = tuple[Claim, ...]
-"""The claims to one lock: who holds it, and then who waits, in order of arrival."""
+"""The claims to one lock: first the holder, then the waiters in order of arrival."""
 
 
 class LoggedLockRequest(NamedTuple):
-    """A wish as a request in the log."""
+    """A lock request as stored in the log, with the request id and the origin's low-water mark."""
 
     request: RequestId
     low_water: int
@@ -108,18 +110,18 @@ class LoggedLockRequest(NamedTuple):
 
 @dataclass(slots=True)
 class SentLockRequest:
-    """A wish as its author sends it; what :class:`~.parts.Encoded` is to a transaction."""
+    """A lock request ready for sending, the counterpart of a transaction's :class:`~.parts.Encoded`."""
 
     lock_request: LockRequest
     pieces: list[bytes] = field(default_factory=list)
 
     def named(self, request: RequestId, low_water: int) -> tuple[ItemKind, bytes]:
-        """The item for the log."""
+        """Return the kind and payload of the log item for this request."""
         return ItemKind.LOCK, pack((*request, low_water, *self.lock_request))
 
 
 def decode_lock_request(data: bytes) -> LoggedLockRequest:
-    """The inverse of :meth:`SentLockRequest.named`; raises MalformedEntry."""
+    """Decode a payload made by :meth:`SentLockRequest.named`. Raises MalformedEntry."""
     try:
         origin, sequence, low_water, act, name, owner, lease, who = unpack(data)
         if [type(each) for each in (origin, owner, name, who)] != [bytes, bytes, str, str]:
@@ -144,8 +146,11 @@ def is_renewal(kind: ItemKind, payload: bytes) -> bool:
 
 @dataclass(slots=True)
 class LockState:
-    """What is committed. ``last`` is the newest number that was given, ``stood`` for how long (ms) the time of locks
-    has stood still while that of the log went on."""
+    """The committed state of all locks.
+
+    ``last`` is the newest number issued to a claim. ``stood`` is the number of milliseconds by which the lock clock
+    has fallen behind the log time.
+    """
 
     lines: dict[str, Line] = field(default_factory=dict)
     last: int = 0
@@ -153,10 +158,10 @@ class LockState:
 
 
 class Locks:
-    """The locks while one entry is applied; nothing is written before :meth:`save`. ``now`` is the time of locks."""
+    """The locks while one entry is applied. Nothing is written before :meth:`save`. ``now`` is the lock clock."""
 
     def __init__(self, known: LockState, before: int, time: int) -> None:
-        """``before`` is the log time of the previous entry, ``time`` that of this one."""
+        """Start from ``known``. ``before`` is the previous entry's log time, and ``time`` is this entry's."""
         self._known = known
         self._changed: dict[str, Line] = {}
         self._last = known.last
@@ -164,22 +169,25 @@ class Locks:
         self.step(before, time)
 
     def step(self, before: int, time: int) -> None:
-        """Let the time pass from one entry to the next, before any claim is changed."""
-        if self._known.lines:  # else nobody can tell
+        """Advance the lock clock to the next entry, by at most :data:`MAX_STEP_MS`, before any claim is changed."""
+        if self._known.lines:  # without claims, a jump of the clock has no effect
             self._stood += max(time - before - MAX_STEP_MS, 0)
         self.now = time - self._stood
 
     def line(self, name: str) -> Line:
-        """The claims to a lock that are not over."""
+        """Return the unexpired claims to a lock."""
         claims = self._changed[name] if name in self._changed else self._known.lines.get(name, ())
         return tuple(claim for claim in claims if claim.until > self.now)
 
     def claims(self) -> list[Claim]:
-        """The committed claims to all locks that are not over."""
+        """Return the committed, unexpired claims to all locks."""
         return [claim for name in self._known.lines for claim in self.line(name)]
 
     def decide(self, request: LockRequest) -> Outcome:
-        """Do what is asked. The result is one row: the token (0 unless it is held), and whose turn it is."""
+        """Perform a lock request, and return an outcome with one row.
+
+        The row holds the requester's token (0 unless the requester holds the lock) and the first claim's ``who``.
+        """
         line = self.line(request.name)
         mine = next((claim for claim in line if claim.owner == request.owner), None)
         others = tuple(claim for claim in line if claim is not mine)
@@ -195,7 +203,7 @@ class Locks:
             )
         first = not any(claim.held or claim.number < mine.number for claim in others) if mine is not None else False
         if mine is not None and not mine.held and first and request.act is not LockAction.RENEW:
-            mine = mine._replace(number=self._next(), held=True)  # now, and not before: who asks is there
+            mine = mine._replace(number=self._next(), held=True)  # granted only on request, so the owner is alive
         if mine is not None:
             others = tuple(sorted((*others, mine), key=lambda claim: (not claim.held, claim.number)))
         self._changed[request.name] = others
@@ -203,7 +211,7 @@ class Locks:
         return Outcome(Status.DONE, Result(None, [(token, others[0].who if others else "")]))
 
     def to_builtins(self) -> list[dict[str, Any]]:
-        """All locks that are held or waited for, as plain types. ``seconds`` are those left of the lease."""
+        """Return all locks with a holder or waiter as built-in types. ``seconds`` is the remaining lease."""
         return [
             {
                 "name": name,
@@ -218,11 +226,11 @@ class Locks:
         ]
 
     def digest_bytes(self, name: str) -> bytes:
-        """The claims to a lock as bytes, for the digest."""
+        """Return the changed claims to a lock as bytes, for the digest."""
         return pack(self._changed.get(name, ()))
 
     def broken(self, fence: Fence) -> str | None:
-        """Why a transaction with this fence must not be applied; None if its lock is held."""
+        """Return why a transaction with this fence must not be applied, or None if the fence's lock is still held."""
         line = self.line(fence.name)
         if any(claim.held and claim.number == fence.token for claim in line):
             return None
@@ -230,12 +238,14 @@ class Locks:
         return f"the lock {fence.name!r} was lost (token {fence.token}): {now}"
 
     def begin_lineage(self, other: int = 0, clock: int = 0) -> None:
-        """The content is another: all locks are free, and all numbers above those given before, here or, up to
-        ``other``, there.
+        """Release all locks for a new lineage, and ensure that new tokens exceed all earlier tokens.
 
-        Another lineage may have begun from the same content, and neither knows the other's numbers. So the numbers
-        continue from ``clock`` (ms since the Unix epoch) in microseconds, which no group outruns, and which JSON
-        holds exactly. If there is no clock, or it is behind, they skip :data:`NEW_LINEAGE` instead.
+        ``other`` is the newest token that the other database involved has issued.
+
+        A second lineage may have begun from the same content, and neither lineage has the other's tokens. So the
+        tokens continue from ``clock`` (milliseconds since the Unix epoch), converted to microseconds. No cluster
+        issues tokens that fast, and JSON represents such numbers exactly. If the clock is missing, implausible or
+        behind, the tokens skip :data:`NEW_LINEAGE` numbers instead.
         """
         self._changed = dict.fromkeys(self._known.lines.keys() | self._changed.keys(), ())
         last = max(self._last, other)
@@ -243,14 +253,14 @@ class Locks:
         self._last = clock * 1000 if usable else last + NEW_LINEAGE
 
     def save(self, connection: apsw.Connection) -> LockState:
-        """Write it, within the entry's transaction, and return what is known once that is committed."""
+        """Write the changes within the entry's transaction, and return the state that holds after the commit."""
         known = self._known
         if self._last != known.last:
             save_number(connection, "tokens", self._last)
         if self._stood != known.stood:
             save_number(connection, "stood", self._stood)
         if self._changed:
-            # Older versions do not know the table, and compare the schema: it is made when it is needed.
+            # The table is created on first use, because older versions lack the table and compare the schema.
             connection.execute(_SCHEMA)
             for name, line in self._changed.items():
                 connection.execute(f"DELETE FROM {_TABLE} WHERE name = ?", (name,))
@@ -265,7 +275,7 @@ class Locks:
         return self._last
 
     def _free_slots(self) -> int:
-        """For how many more claims there is room, now that those that are over are forgotten."""
+        """Drop the locks whose claims have all expired, and return how many more claims are allowed."""
         names = self._known.lines.keys() | self._changed.keys()
         lines = {name: self.line(name) for name in sorted(names)}
         self._changed |= {name: () for name, line in lines.items() if not line}
@@ -273,7 +283,7 @@ class Locks:
 
 
 def load_known(connection: apsw.Connection) -> LockState:
-    """All of it, as it is committed."""
+    """Load the committed state of all locks."""
     lines: dict[str, Line] = {}
     for claim in read_claims(connection):
         lines[claim.name] = (*lines.get(claim.name, ()), claim)
@@ -281,9 +291,9 @@ def load_known(connection: apsw.Connection) -> LockState:
 
 
 def read_claims(connection: apsw.Connection, name: str | None = None) -> list[Claim]:
-    """The claims to a lock, or to all, in the order of their lines; also those that are over."""
+    """Return the claims to one lock, or to all locks, in queue order. Expired claims are included."""
     if not connection.execute("SELECT 1 FROM sqlite_schema WHERE name = ?", (_TABLE,)).fetchall():
-        return []  # there was no lock yet
+        return []  # the table is created with the first lock
     rows: Any = connection.execute(
         f"SELECT * FROM {_TABLE} WHERE ? IS NULL OR name = ? ORDER BY name, held DESC, number", (name, name)
     )
@@ -291,9 +301,10 @@ def read_claims(connection: apsw.Connection, name: str | None = None) -> list[Cl
 
 
 def read_left(connection: apsw.Connection, fence: Fence) -> int | None:
-    """For how many milliseconds from the transaction's state on nobody else can have a lock; None if it is not held.
+    """Return for how many milliseconds no other owner can get the lock, or None if the fence's lock is not held.
 
-    One entry may be on its way to being committed, and the next may follow it at once: each may count a whole step.
+    The time counts from the state that the connection's transaction sees. Two steps of the lock clock are subtracted,
+    because one entry may be about to commit and the next may follow immediately, each with a full step.
     """
     claims = [claim for claim in read_claims(connection, fence.name) if claim.held and claim.number == fence.token]
     ((time,),) = connection.execute("SELECT time FROM _raftsqlite_state").fetchall()
@@ -302,11 +313,11 @@ def read_left(connection: apsw.Connection, fence: Fence) -> int | None:
 
 
 def load_number(connection: apsw.Connection, key: str) -> int:
-    """A number that the group keeps; 0 before there is one."""
+    """Load a number from the cluster's metadata table, or return 0 if the key is missing."""
     rows: Any = connection.execute("SELECT value FROM _raftsqlite_meta WHERE key = ?", (key,)).fetchall()
     return int.from_bytes(rows[0][0], "big") if rows else 0
 
 
 def save_number(connection: apsw.Connection, key: str, number: int) -> None:
-    """Write it, within the caller's transaction."""
+    """Write a number to the cluster's metadata table, within the caller's transaction."""
     connection.execute("INSERT OR REPLACE INTO _raftsqlite_meta VALUES (?, ?)", (key, number.to_bytes(8, "big")))

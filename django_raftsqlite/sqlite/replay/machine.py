@@ -1,4 +1,4 @@
-"""The replicated state machine: log entries in, the same file on every node out."""
+"""The replicated state machine, which applies log entries so that every node has the same database."""
 
 from __future__ import annotations
 
@@ -67,31 +67,31 @@ from .restoring import Restore, decode_restore
 from .transactions import Decision, TransactionLost, TransactionRunner, fault, verbs
 
 LARGEST_KEPT = 64 * 1024
-"""Bytes of an encoded outcome that are kept with its rows; a larger one is kept without them."""
+"""The largest encoded outcome, in bytes, that is stored with the result rows. Larger outcomes lose the rows."""
 
 
 NOT_ALONE = "a restore must be alone in its entry"
 
 BRIEF_SECONDS = 0.025
-"""After which a brief group is given up: half a heartbeat."""
+"""The time limit of a brief batch, which is half a heartbeat."""
 
 
 class StateMachine:
-    """Applies log entries on the apply connection, the only one that ever commits to the file.
+    """The state machine, which applies log entries on the apply connection. No other connection commits to the file.
 
-    Invariants: the effects of an entry, its outcomes and ``applied_index`` are committed together or not at all, so
-    an entry is applied exactly once whatever happens in between. File, digest and outcomes after an entry follow from
-    the entries alone: not from how they were batched, nor from restarts, nor from anything else this process did.
+    Two invariants hold. First, an entry's effects, the outcomes and ``applied_index`` are committed atomically, so
+    each entry is applied exactly once despite any failure. Second, the file, the digest and the outcomes depend on
+    the entries alone, and not on batching, restarts or any other activity of this process.
 
-    Two parts do the rest: ``file`` tends the WAL, and ``replacer`` replaces the content as a whole. ``file.watch`` is
-    asked before each entry whether another program wrote to the file. ``verifications`` are those that the last entry
-    ordered, of the state after it. ``begins`` is called with the position of each request that is about to be
-    executed, unless an attempt starts with that request at position 0.
-    Any thread may read ``work``, the request that is being executed, and ``vacuumed``, the entry whose VACUUM ran
-    last. ``last_abort`` is the index of the newest decision to abort a request that the file follows.
+    ``file`` maintains the WAL, and ``replacer`` replaces the content as a whole. Before each entry, ``file.watch``
+    checks whether another program wrote to the file. ``verifications`` lists the verifications that the last entry
+    ordered, which concern the state after that entry. ``begins`` is called with the position of each request that is
+    about to be executed, except for position 0 in the first attempt at an entry. ``last_abort`` is the log index of
+    the newest abort that has taken effect in the file.
 
-    The machine and both parts belong to one thread at a time. Readers and scratch have connections of their own.
-    Scratch must be rolled back before :meth:`apply`.
+    Any thread may read ``work``, the request being executed, and ``vacuumed``, the index of the entry that last ran
+    VACUUM. Otherwise the machine, ``file`` and ``replacer`` belong to one thread at a time. Readers and scratch have
+    separate connections. The scratch connection must be rolled back before :meth:`apply`.
     """
 
     def __init__(
@@ -104,11 +104,12 @@ class StateMachine:
         page_size: int = PAGE_SIZE,
         supported: int | None = None,
     ) -> None:
-        """Open ``path``, or create it with ``mode`` and ``page_size``. An existing database is taken over as it is.
+        """Open the database at ``path``, or create one with ``mode`` and ``page_size``. Existing content is kept.
 
-        ``speaks`` is the newest version of the protocol whose entries it applies; None: all that it can.
+        ``supported`` is the newest protocol version whose entries the machine applies. None means the newest version
+        that this release implements.
 
-        Raises apsw.Error when the file cannot be used.
+        Raises apsw.Error if the file cannot be used.
         """
         self.file = DatabaseFile(path, registrars, mode=mode, durable=durable, page_size=page_size)
         self.replacer = Replacer(self)
@@ -125,7 +126,7 @@ class StateMachine:
         self.open()
 
     def open(self) -> None:
-        """Open the file and load its state. Call it again only after :meth:`close`."""
+        """Open the file and load the state. Call this method again only after :meth:`close`."""
         self.file.open()
         self._connection = self.file.connection
         try:
@@ -147,7 +148,7 @@ class StateMachine:
         self._c_functions = c_functions_of_schema(self._connection)
 
     def reset(self) -> None:
-        """Read the state from a file whose content was replaced, and forget all that was cached about the old one."""
+        """Reload the state and clear all caches, after the content of the file was replaced."""
         self.load()
         self._runner.reset_caches()
         self.file.accept()
@@ -158,22 +159,22 @@ class StateMachine:
 
     @property
     def path(self) -> Path:
-        """The database file."""
+        """The path of the database file."""
         return self.file.path
 
     @property
     def applied_index(self) -> int:
-        """Index of the last log entry in the file; 0 in a fresh one."""
+        """The index of the last log entry in the file, or 0 for a new file."""
         return self._state.applied_index
 
     @property
     def applied_term(self) -> int:
-        """Term of that entry."""
+        """The term of the last log entry in the file."""
         return self._state.applied_term
 
     @property
     def time(self) -> int:
-        """Log time (milliseconds) of the newest entry in the file; any thread."""
+        """The log time of the newest entry in the file, in milliseconds. Any thread may read this property."""
         return self._state.time
 
     @property
@@ -183,12 +184,12 @@ class StateMachine:
 
     @property
     def lineage(self) -> bytes:
-        """16 bytes; zeros until a restore or a recovery gives another."""
+        """The id of the lineage (16 bytes), which is all zeros until a restore or recovery begins a new lineage."""
         return self._state.lineage
 
     @property
     def digest(self) -> bytes:
-        """32 bytes over all that was decided so far; equal on all nodes at equal ``applied_index``."""
+        """The running digest (32 bytes) of all decisions so far. Nodes with equal ``applied_index`` agree on it."""
         return self._state.digest
 
     @property
@@ -203,12 +204,12 @@ class StateMachine:
 
     @property
     def archive(self) -> Archive | None:
-        """The archive of the group's log, if it was begun; any thread."""
+        """The archive of the cluster's log, or None if none was begun. Any thread may read this property."""
         return self._archive
 
     @property
     def locks(self) -> Locks:
-        """The locks as of ``applied_index``, which are not to be changed; any thread."""
+        """The locks as of ``applied_index``. Any thread may read the locks, but must not change them."""
         time = self._state.time
         return Locks(self._locks, time, time)
 
@@ -219,7 +220,7 @@ class StateMachine:
 
     @property
     def protocol(self) -> int:
-        """The version of the protocol that the group uses, as of ``applied_index``."""
+        """The protocol version that the cluster uses, as of ``applied_index``."""
         return self._state.protocol
 
     @property
@@ -229,17 +230,17 @@ class StateMachine:
 
     @property
     def c_functions_of_writes(self) -> frozenset[str]:
-        """Return what writes have left to the C library since the file was opened; any thread."""
+        """The C library functions that writes have used since the file was opened. Any thread may read this."""
         return self._runner.c_functions
 
     @property
     def parted(self) -> int:
-        """The number of transactions whose parts are kept."""
+        """The number of large transactions whose parts are stored."""
         return len(self._parted)
 
     @property
     def statement(self) -> str:
-        """The text of the statement that is being applied, or was last; any thread."""
+        """The SQL of the statement that is running, or that ran last. Any thread may read this property."""
         return self._runner.statement
 
     @statement.setter
@@ -247,21 +248,21 @@ class StateMachine:
         self._runner.statement = text
 
     def counts(self) -> dict[str, int]:
-        """Count the open origins, the outcomes that are kept for them, and the transactions whose parts are kept."""
+        """Count the open origins, the stored outcomes, and the large transactions whose parts are stored."""
         outcomes: Any = self._connection.execute("SELECT count(*) FROM _raftsqlite_outcome").fetchall()[0][0]
         return {"origins": len(self._origins), "outcomes": outcomes, "parted": self.parted}
 
     def holds_tables(self) -> bool:
-        """Whether the file holds anything but our own tables."""
+        """Return whether the file holds any tables besides the package's own."""
         return holds_tables(self._connection)
 
     def is_open(self, origin: bytes) -> bool:
-        """Whether requests of this origin are accepted."""
+        """Return whether the requests of this origin are accepted."""
         return origin in self._origins
 
     @property
     def database(self) -> bytes | None:
-        """The id of this database in its backups; None before the first one."""
+        """The id by which backups name this database, or None before the first backup."""
         return load_database(self._connection)
 
     def has_backup(self, name: bytes) -> bool:
@@ -269,32 +270,34 @@ class StateMachine:
         return has_backup(self._connection, name)
 
     def outcome(self, request: RequestId) -> Outcome | None:
-        """The kept outcome of a request.
+        """Return the stored outcome of a request, or None if no outcome is stored.
 
-        DONE with ``result`` None: it is committed, and its rows were too many to keep, or its author had seen them.
+        DONE with a ``result`` of None means that the request is committed, but the rows were not stored, because
+        there were too many or the author had already seen the rows.
         """
         return load_outcome(self._connection, request)
 
     @property
     def unlogged(self) -> int:
-        """The index up to which replaying the log would not give this content, or 0 if it would."""
+        """The index up to which the log cannot reproduce this content, or 0 if replaying the log would do so."""
         return load_unlogged(self._connection) or int(self.applied_index == 0 and self.holds_tables())
 
     def interrupt(self) -> None:
-        """End the statement that is being applied, if there is one: :meth:`apply` raises NodeFault. Any thread."""
+        """Interrupt any running statement, so that :meth:`apply` raises NodeFault. Any thread may call this."""
         self.file.connection.interrupt()
 
     def sync(self) -> int:
-        """Sync the file, and return the index up to which it is now safe on the disk. Any thread.
+        """Sync the file, and return the index of the last entry that is now durable.
 
-        It blocks no other thread. Raises OSError, after which it is unknown what the disk holds.
+        Any thread may call this method, which blocks no other thread. Raises OSError, after which the content of the
+        disk is unknown.
         """
         index = self._state.applied_index
         self.file.wal.sync()
         return index
 
     def close(self) -> None:
-        """Close the file; -wal stays beside it. Idempotent."""
+        """Close the database, leaving the -wal file in place. Idempotent."""
         self._runner.close()
         self.file.close()
 
@@ -332,14 +335,15 @@ class StateMachine:
         failed: int | None = None,
         aborts: Mapping[int, Abort] | None = None,
     ) -> list[tuple[RequestId, Outcome]]:
-        """Apply the log entry ``index`` of ``term``, whose encoding is ``data``; the outcomes in its order.
+        """Apply the encoded log entry ``data`` with ``index`` and ``term``, and return the outcomes in entry order.
 
-        The request at the position ``failed`` is not executed: it ends with an error, by people's decision. Nor
-        are those of ``aborts``, the group's decisions about this entry by their own log indexes.
+        The request at position ``failed`` is not executed, and ends with an error by an operator's decision. The
+        requests named in ``aborts`` are not executed either. ``aborts`` holds the cluster's decisions about this
+        entry, keyed by the log index of each decision.
 
-        An entry that is in the file already gives nothing. Outside of :meth:`batch`, raises NodeFault and nothing
-        else: then the file is as it was after the entry before, and the call may be made again (at once, where
-        ``retry`` is true). It is a RequestFault if one request is to blame.
+        An entry that is already in the file returns an empty list. Outside of :meth:`batch`, the method raises only
+        NodeFault, or the subclass RequestFault if one request is to blame. The file is then in the state after the
+        previous entry, and the call may be repeated (immediately, if the fault's ``retry`` is true).
         """
         if index <= self._state.applied_index:
             return []
@@ -359,13 +363,13 @@ class StateMachine:
         except Exception as error:
             work, committing, self.work = self.work, self._committing, None
             self._recover(error)
-            trouble = self._fault(error)
-            cause = cause_of(trouble) if index > self.applied_index else None
+            node_fault = self._fault(error)
+            cause = cause_of(node_fault) if index > self.applied_index else None
             if cause is not None and committing:
                 work = self._find_by_trials(index, term, decode_entry(data), forced)
             if cause is not None and work is not None:
-                raise RequestFault(str(trouble), work, cause) from (trouble.__cause__ or trouble)
-            raise trouble from trouble.__cause__
+                raise RequestFault(str(node_fault), work, cause) from (node_fault.__cause__ or node_fault)
+            raise node_fault from node_fault.__cause__
         except BaseException as error:
             self._recover(error)
             raise
@@ -377,24 +381,24 @@ class StateMachine:
     def _fault(self, error: Exception) -> NodeFault:
         if isinstance(error, NodeFault):
             return error
-        trouble = fault(error)
-        trouble.retry = trouble.retry or (
+        node_fault = fault(error)
+        node_fault.retry = node_fault.retry or (
             free_space.of_disks(error) and free_space.use_best_temporary_folder(self.file.path)
         )
-        trouble.__cause__ = error
-        return trouble
+        node_fault.__cause__ = error
+        return node_fault
 
     def _find_by_trials(self, index: int, term: int, entry: Entry, forced: dict[int, Decision | None]) -> Work | None:
-        """Return the first request with which the entry cannot be committed, by trials that keep nothing."""
+        """Return the first request that prevents the entry's commit, found by trial runs that are rolled back."""
         items = self._decode(entry)
         suspects = [
-            Work(position, asked.request)
-            for position, (_, _, asked) in enumerate(items)
-            if isinstance(asked, _Abortable) and position not in self._failed
+            Work(position, operation.request)
+            for position, (_, _, operation) in enumerate(items)
+            if isinstance(operation, _Abortable) and position not in self._failed
         ]
         if len(suspects) < 2:
             return next(iter(suspects), None)
-        troubles: list[NodeFault] = []
+        faults: list[NodeFault] = []
 
         def fails(last: Work) -> bool:
             self._connection.set_commit_hook(lambda: True)  # turns a COMMIT that passed its checks into a rollback
@@ -407,7 +411,7 @@ class StateMachine:
                 self._runner.commit()
             except Exception as error:
                 if getattr(error, "extendedresult", None) != apsw.SQLITE_CONSTRAINT_COMMITHOOK:
-                    troubles.append(self._fault(error))
+                    faults.append(self._fault(error))
                     return True
             finally:
                 self._recover()
@@ -415,17 +419,17 @@ class StateMachine:
             return False
 
         first = bisect_left(suspects, True, key=fails)
-        if first == len(suspects) or not all(map(cause_of, troubles)):
+        if first == len(suspects) or not all(map(cause_of, faults)):
             return None
         return suspects[first]
 
     def _recover(self, error: BaseException | None = None) -> None:
-        """Return to the last commit, in the file and in memory."""
+        """Roll back to the last commit, both in the file and in memory."""
         with suppress(apsw.Error):
             self._runner.abandon()
         if not isinstance(error, Distrust):
             self.file.after_failed_write()
-        # The file decides what was committed: a COMMIT that failed may yet have been written.
+        # Reload the state from the file, because a COMMIT that failed may still have been written.
         with suppress(apsw.Error):
             self.load()
 
@@ -436,8 +440,9 @@ class StateMachine:
             try:
                 return self._attempt(index, term, entry, forced)
             except TransactionLost as lost:
-                # A statement ended the whole SQLite transaction (OR ROLLBACK, RAISE(ROLLBACK)): the others of the
-                # batch must not suffer. Again from the first, with this one decided. No position comes up thrice.
+                # A statement ended the whole SQLite transaction (OR ROLLBACK, RAISE(ROLLBACK)), which must not affect
+                # the entry's other requests. Start the entry again, with this request's decision fixed. No position
+                # causes more than two restarts.
                 forced[lost.position] = lost.decision
                 self._runner.abandon()
                 self.file.after_failed_write()
@@ -465,12 +470,12 @@ class StateMachine:
         return answers
 
     def _join(self, index: int, term: int, entry: Entry) -> list[tuple[RequestId, Outcome]]:
-        """Apply an entry within the SQLite transaction of its group."""
+        """Apply an entry within the SQLite transaction of the current batch."""
         items, draft = self._decode(entry), self._batch
-        for _, _, asked in items:
-            if not isinstance(asked, Transaction) or not self._runner.may_share(asked):
+        for _, _, operation in items:
+            if not isinstance(operation, Transaction) or not self._runner.may_share(operation):
                 raise NotBatchable
-            if self._brief and not self._runner.is_brief(asked):
+            if self._brief and not self._runner.is_brief(operation):
                 raise NotBatchable
         if entry.solo or (self._brief and self.file.wal.needs_disk):
             raise NotBatchable
@@ -491,30 +496,32 @@ class StateMachine:
     ) -> list[tuple[RequestId, Outcome]]:
         self._connection.log_time = draft.state.time
         answers: list[tuple[RequestId, Outcome]] = []
-        for position, (item, seen, asked) in enumerate(items):
-            if asked is None:
+        for position, (item, seen, operation) in enumerate(items):
+            if operation is None:
                 draft.apply_upkeep(item)
                 continue
-            outcome = self._settled(draft, asked.request)
+            outcome = self._settled(draft, operation.request)
             if outcome is None:
-                if isinstance(asked, LoggedLockRequest):
-                    outcome = draft.request_lock(asked)
+                if isinstance(operation, LoggedLockRequest):
+                    outcome = draft.request_lock(operation)
                 elif position in self._failed:
-                    outcome = draft.abort(asked, self._failed[position])
-                elif isinstance(asked, Part):
-                    self._begin(Work(position, asked.request), again=bool(forced))
-                    outcome = draft.keep_part(asked)
+                    outcome = draft.abort(operation, self._failed[position])
+                elif isinstance(operation, Part):
+                    self._begin(Work(position, operation.request), again=bool(forced))
+                    outcome = draft.keep_part(operation)
                 else:
-                    untried = isinstance(asked, Transaction) and asked.base is None
-                    self._begin(Work(position, asked.request, untried), again=bool(forced))
+                    untried = isinstance(operation, Transaction) and operation.base is None
+                    self._begin(Work(position, operation.request, untried), again=bool(forced))
                     suspected = position in forced and forced[position] is None
-                    outcome = self._decide(draft, asked, seen, forced.get(position), position, suspected=suspected)
+                    outcome = self._decide(
+                        draft, operation, seen, forced.get(position), position, suspected=suspected
+                    )
                 self.work = None
-            answers.append((asked.request, outcome))
+            answers.append((operation.request, outcome))
         return answers
 
     def _begin(self, work: Work, *, again: bool) -> None:
-        """Note the request that is executed next. ``again`` means that the entry was restarted."""
+        """Record the request that is executed next. ``again`` means that the entry was restarted."""
         if work.position or again:
             self.begins(work.position)
         self.work = work
@@ -531,23 +538,24 @@ class StateMachine:
         self._c_functions = c_functions_of_schema(self._connection) if draft.redefined else self._c_functions
 
     def _solo(
-        self, index: int, term: int, entry: Entry, asked: _Request | None, forced: dict[int, Decision | None]
+        self, index: int, term: int, entry: Entry, operation: _Request | None, forced: dict[int, Decision | None]
     ) -> Transaction | Outcome | None:
-        """Do what cannot be done in a SQLite transaction, and have its decision ``forced``.
+        """Run a restore or VACUUM, which cannot run in a SQLite transaction, and put the decision in ``forced``.
 
-        Return the transaction, which says how the one around it begins; or the outcome of a restore that is done.
+        Return the outcome instead if a restore succeeded. Otherwise return the entry's transaction, if any, whose
+        pragmas determine how the enclosing SQLite transaction begins.
         """
         draft = self._draft(index, term, entry)
-        self.work = Work(0, asked.request) if isinstance(asked, _Abortable) else None
-        if isinstance(asked, Restore) and not forced and self._settled(draft, asked.request) is None:
-            refused = self.replacer.restore(draft, asked, entry.clock)
+        self.work = Work(0, operation.request) if isinstance(operation, _Abortable) else None
+        if isinstance(operation, Restore) and not forced and self._settled(draft, operation.request) is None:
+            refused = self.replacer.restore(draft, operation, entry.clock)
             if refused is None:
                 self.verifications = []
                 return Outcome(Status.DONE)
             forced[0] = refused
-        alone = self._alone(draft, asked)
+        alone = self._alone(draft, operation)
         vacuums = alone is not None and not forced and "VACUUM" in verbs(alone.statements)
-        # It may run twice, when this process dies before the entry is committed, which changes nothing.
+        # VACUUM runs a second time if this process dies before the entry is committed, which is harmless.
         if alone is not None and vacuums and self._settled(draft, alone.request) is None:
             self.file.watch.check_before()
             try:
@@ -576,7 +584,7 @@ class StateMachine:
         return draft.locks.save(self._connection)
 
     def _decode(self, entry: Entry) -> list[_Decoded]:
-        """Decode the items; stop before what a newer version of this program has put into the log."""
+        """Decode an entry's items. Raises NodeFault if the entry needs a newer protocol than this node supports."""
         since = max(1, CLOCK_SINCE if entry.clock else 1, *map(_since, entry.items))
         if since > self._supported:
             raise NodeFault(
@@ -590,20 +598,20 @@ class StateMachine:
         locks = Locks(self._locks, self._state.time, state.time)
         return Draft(state, ledger, PartTable(self._connection, self._parted), entry.solo, self._archive, locks)
 
-    def _alone(self, draft: Draft, asked: _Request | None) -> Transaction | None:
-        """The transaction of a solo entry, which says how the SQLite transaction around it begins."""
-        if isinstance(asked, Parted):
+    def _alone(self, draft: Draft, operation: _Request | None) -> Transaction | None:
+        """Return a solo entry's transaction, whose pragmas determine how the enclosing SQLite transaction begins."""
+        if isinstance(operation, Parted):
             try:
-                return draft.parts.transaction(asked)
+                return draft.parts.transaction(operation)
             except Incomplete:
-                return None  # decided as such in its turn
-        return asked if isinstance(asked, Transaction) else None
+                return None  # _decide() gives this request the outcome INCOMPLETE
+        return operation if isinstance(operation, Transaction) else None
 
     def _settled(self, draft: Draft, request: RequestId) -> Outcome | None:
-        """The outcome of a request that is not to be executed (again)."""
+        """Return the outcome of a request that is refused or already decided, or None if the request must run."""
         origin = draft.ledger.origin(request.origin)
         if origin is None or request.sequence < origin.low_water:
-            # Never treated as new: what it did may be forgotten already.
+            # Never treat such a request as new, because an earlier execution may already be forgotten.
             outcome = Outcome(Status.REFUSED, message="its origin is not open, or its outcome was forgotten")
             draft.record(Decision(outcome), request)
             return outcome
@@ -612,19 +620,19 @@ class StateMachine:
     def _decide(
         self,
         draft: Draft,
-        asked: Transaction | Parted | Restore,
+        operation: Transaction | Parted | Restore,
         seen: SeenChanges | None,
         forced: Decision | None,
         position: int,
         *,
         suspected: bool,
     ) -> Outcome:
-        request, state = asked.request, draft.state
-        draft.ledger.heard_of(request, asked.low_water, state.version, state.time)
-        parted = not isinstance(asked, Transaction)
+        request, state = operation.request, draft.state
+        draft.ledger.heard_of(request, operation.low_water, state.version, state.time)
+        parted = not isinstance(operation, Transaction)
         try:
-            transaction = draft.parts.transaction(asked) if isinstance(asked, Parted) else asked
-            if isinstance(asked, Parted) and isinstance(transaction, Transaction) and transaction.base is None:
+            transaction = draft.parts.transaction(operation) if isinstance(operation, Parted) else operation
+            if isinstance(operation, Parted) and isinstance(transaction, Transaction) and transaction.base is None:
                 self.work = Work(position, request, budgeted=True)
             fences = () if isinstance(transaction, Restore) else transaction.fences
             lost = next(filter(None, map(draft.locks.broken, fences)), None) if fences else None
@@ -650,8 +658,9 @@ class StateMachine:
         draft.record(decision, request)
         if parted:
             draft.parts.drop(request)
-        # A conflict is kept, too: the base may come to be later, when it names a transaction that was still on its
-        # way, and a copy of this request must not win then, since its author has run the transaction again.
+        # A conflict is stored too. The base may name a transaction that was still in flight, and so become current
+        # later. A duplicate of this request must not succeed then, because the author has already rerun the
+        # transaction.
         kept = encode_outcome(decision.outcome)
         if len(kept) > LARGEST_KEPT:
             kept = encode_outcome(replace(decision.outcome, result=None, groups=None))
@@ -671,7 +680,7 @@ _Decoded = tuple[Item, SeenChanges | None, _Request | None]
 
 
 def _wanted(item: Item) -> _Request | None:
-    """Return the request in an item, or None if the item is upkeep that no origin asked for."""
+    """Return the request in an item, or None for a maintenance item, which belongs to no origin."""
     if item.kind is ItemKind.TRANSACTION:
         return decode_transaction(item.payload)
     if item.kind is ItemKind.PARTED_TRANSACTION:
@@ -686,5 +695,5 @@ def _wanted(item: Item) -> _Request | None:
 
 
 def _since(item: Item) -> int:
-    """The version of the protocol that an item needs."""
+    """Return the protocol version that an item requires."""
     return numbers_in(item)[0] if item.kind is ItemKind.PROTOCOL else SINCE.get(item.kind, 1)

@@ -1,11 +1,11 @@
-"""Transactions larger than a log entry: cut into parts by their author, put together again by apply.
+"""Transactions that are too large for one log entry, which the author splits into parts and apply reassembles.
 
-The parts go through the log like everything else, and apply keeps them in `_raftsqlite_part` until the item that
-names them all comes. An author sends that item when its parts are applied on its own node: so they are before it in
-the log, and every node has them.
+The parts go through the log like any other request. Apply stores the parts in `_raftsqlite_part` until the final
+item, which refers to all parts, arrives. The author sends that item only after the author's own node has applied the
+parts. So the parts precede the final item in the log, and every node has all of the parts.
 
-Memory. The author holds its statements, one encoded copy of them, and the largest statement once more. Apply reads
-part by part and decodes statement by statement: it holds one part and the largest statement, never the whole.
+The author keeps in memory the statements, one encoded copy of the statements, and a further copy of the largest
+statement. Apply reads and decodes incrementally, and so holds only one part and the largest statement.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ from ..errors import MalformedEntry, NodeFault
 from ..text import traits
 
 PART_BYTES = 512 * 1024
-"""Bytes of an encoded transaction above which it is sent in parts, and of all its parts but the last."""
+"""The size of every part but the last. An encoded transaction above this size is sent in parts."""
 
 
 class TransactionTooLarge(Exception):
-    """A transaction of ``size`` bytes is beyond the limit."""
+    """A transaction of ``size`` bytes exceeds the size limit."""
 
     def __init__(self, size: int) -> None:
         super().__init__(size)
@@ -45,10 +45,11 @@ class TransactionTooLarge(Exception):
 
 
 class Part(NamedTuple):
-    """Bytes of a transaction: those of its ``number`` (from 0).
+    """One part of an encoded transaction. ``number`` is the part's position, counting from 0.
 
-    ``request`` names the part, since it is a request of its own; ``sequence`` is that of the transaction, which has
-    the same origin. The low-water mark does not pass ``sequence`` before the transaction was decided, or given up.
+    Each part is a separate request, identified by ``request``. ``sequence`` is the sequence number of the whole
+    transaction, which has the same origin. The low-water mark does not pass ``sequence`` until the transaction is
+    decided or abandoned.
     """
 
     request: RequestId
@@ -59,9 +60,9 @@ class Part(NamedTuple):
 
 
 class Parted(NamedTuple):
-    """A transaction whose parts are in the log: what takes its place in an entry.
+    """The item that stands for a large transaction whose parts are already in the log.
 
-    ``size`` (bytes) and ``sha256`` are those of the whole encoding, ``pieces`` is the number of its parts.
+    ``size`` (in bytes) and ``sha256`` describe the whole encoding, and ``pieces`` is the number of parts.
     """
 
     request: RequestId
@@ -73,27 +74,27 @@ class Parted(NamedTuple):
 
 @dataclass(slots=True)
 class Encoded:
-    """A transaction as its author sends it: whole when there is one piece, otherwise in parts."""
+    """An encoded transaction ready for sending. A single piece is sent whole, and several are sent as parts."""
 
     pieces: list[bytes]
     size: int
     sha256: bytes
 
     def named(self, request: RequestId, low_water: int) -> tuple[ItemKind, bytes]:
-        """The item to be sent, behind the pieces if there are several."""
+        """Return the kind and payload of the log item. If there are several pieces, the item follows the pieces."""
         if len(self.pieces) == 1:
             return ItemKind.TRANSACTION, self.pieces[0]
         return ItemKind.PARTED_TRANSACTION, encode_parted(self.parted(request, low_water))
 
     def parted(self, request: RequestId, low_water: int) -> Parted:
-        """The item that names all parts."""
+        """Return the item that refers to all parts."""
         return Parted(request, low_water, self.size, len(self.pieces), self.sha256)
 
 
 def encode_pieces(transaction: Transaction, *, limit: int, part_bytes: int = PART_BYTES) -> Encoded:
-    """Encode a transaction, cut into pieces of ``part_bytes``; the last may be smaller.
+    """Encode a transaction in pieces of ``part_bytes``, of which the last may be smaller.
 
-    Raises TransactionTooLarge beyond ``limit`` bytes, and what :func:`~..entry.pack` raises.
+    Raises TransactionTooLarge above ``limit`` bytes, and any exception of :func:`~..entry.pack`.
     """
     packer = new_packer()
     digest = hashlib.sha256()
@@ -103,7 +104,7 @@ def encode_pieces(transaction: Transaction, *, limit: int, part_bytes: int = PAR
     for chunk in _chunks(transaction, packer):
         size += len(chunk)
         if size > limit:
-            # Counted to the end, since the limit may have to be raised to it, but kept no longer.
+            # Drop the data but keep counting, so that the error reports how high the limit would have to be.
             pieces.clear()
             rest.clear()
             continue
@@ -112,11 +113,11 @@ def encode_pieces(transaction: Transaction, *, limit: int, part_bytes: int = PAR
             continue
         view = memoryview(chunk)
         while len(rest) + len(view) > part_bytes:
-            room = part_bytes - len(rest)
-            pieces.append(bytes(rest) + view[:room] if rest else bytes(view[:room]))
+            space = part_bytes - len(rest)
+            pieces.append(bytes(rest) + view[:space] if rest else bytes(view[:space]))
             digest.update(pieces[-1])
             rest.clear()
-            view = view[room:]
+            view = view[space:]
         rest += view
     if size > limit:
         raise TransactionTooLarge(size)
@@ -127,20 +128,20 @@ def encode_pieces(transaction: Transaction, *, limit: int, part_bytes: int = PAR
 
 def _chunks(transaction: Transaction, packer: msgpack.Packer) -> Iterator[bytes]:
     head = transaction_head(transaction)
-    # An empty array is one byte; the header of the statements takes its place.
+    # An empty array encodes as one byte, which is replaced by the header of the array of statements.
     yield packer.pack((*head, ()))[:-1] + packer.pack_array_header(len(transaction.statements))
     for statement in transaction.statements:
         yield packer.pack(statement_to_builtins(statement))
 
 
 def encode_part(part: Part) -> bytes:
-    """Encode for the log."""
+    """Encode a part as the payload of a log item."""
     packed: bytes = msgpack.packb((*part.request, *part[1:]), use_bin_type=True)
     return packed
 
 
 def decode_part(data: bytes) -> Part:
-    """The inverse of :func:`encode_part`; raises MalformedEntry."""
+    """Decode a payload made by :func:`encode_part`. Raises MalformedEntry."""
     try:
         origin, own, low_water, sequence, number, content = msgpack.unpackb(data)
         return Part(RequestId(origin, own), low_water, sequence, number, content)
@@ -149,13 +150,13 @@ def decode_part(data: bytes) -> Part:
 
 
 def encode_parted(parted: Parted) -> bytes:
-    """Encode for the log."""
+    """Encode the final item of a large transaction as a payload for the log."""
     packed: bytes = msgpack.packb((*parted.request, *parted[1:]), use_bin_type=True)
     return packed
 
 
 def decode_parted(data: bytes) -> Parted:
-    """The inverse of :func:`encode_parted`; raises MalformedEntry."""
+    """Decode a payload made by :func:`encode_parted`. Raises MalformedEntry."""
     try:
         origin, sequence, low_water, size, pieces, sha256 = msgpack.unpackb(data)
         return Parted(RequestId(origin, sequence), low_water, size, pieces, sha256)
@@ -164,14 +165,14 @@ def decode_parted(data: bytes) -> Parted:
 
 
 class Incomplete(Exception):
-    """The parts are not, or not all, those of the transaction. The same on every node."""
+    """The stored parts are incomplete, or belong to another transaction. Every node reaches the same verdict."""
 
 
 class StoredStatements:
-    """Statements that are decoded from the parts each time they are gone through.
+    """The statements of a large transaction, which are decoded from the stored parts on each iteration.
 
-    What they do (``verbs``, see :class:`~..text.Traits`), how many they are and what stands before them (``head``) is
-    known after :meth:`validate`.
+    The length, the ``verbs`` (see :class:`~..text.Traits`) and the ``head`` (the transaction's fields that precede
+    the statements) are available after :meth:`validate`.
     """
 
     def __init__(self, read: Callable[[], Iterator[bytes]], size: int) -> None:
@@ -182,7 +183,7 @@ class StoredStatements:
         self.verbs: frozenset[str] = frozenset()
 
     def validate(self, pieces: Iterator[bytes]) -> None:
-        """Decode all of it once."""
+        """Decode all statements once, to check the encoding and to collect the verbs."""
         self.verbs = frozenset({traits(statement.sql).verb for statement in self._decode(pieces)})
 
     def __len__(self) -> int:
@@ -194,7 +195,7 @@ class StoredStatements:
     def _decode(self, pieces: Iterator[bytes]) -> Iterator[Statement]:
         stream = _Stream(pieces)
         try:
-            # The default is 100 MiB, which one BLOB may exceed.
+            # The default for max_buffer_size is 100 MiB, which a single BLOB may exceed.
             unpacker = msgpack.Unpacker(
                 stream,
                 read_size=PART_BYTES,
@@ -213,7 +214,7 @@ class StoredStatements:
 
 
 class _Stream:
-    """The pieces, one after the other, as a file that msgpack can read."""
+    """A file-like object from which msgpack reads the concatenated pieces."""
 
     def __init__(self, pieces: Iterator[bytes]) -> None:
         self._pieces = pieces
@@ -227,10 +228,11 @@ class _Stream:
 
 
 class PartTable:
-    """`_raftsqlite_part` while one entry is applied.
+    """The table `_raftsqlite_part` while one entry is applied.
 
-    Rows are written at once, in the entry's SQLite transaction. ``held`` (the transactions of which there are
-    parts, and the log time of the newest) is a copy of the committed one, which is thrown away with the entry.
+    Rows are written immediately, in the entry's SQLite transaction. ``held`` maps each transaction with stored parts
+    to the log time of the newest part. ``held`` is a copy of the committed mapping, and is discarded if the entry is
+    rolled back.
     """
 
     def __init__(self, connection: apsw.Connection, committed: dict[RequestId, int]) -> None:
@@ -238,7 +240,7 @@ class PartTable:
         self.held = dict(committed)
 
     def store(self, part: Part, time: int) -> None:
-        """Keep a part; one that is there already stays as it is."""
+        """Store a part. A part that is already stored is left unchanged."""
         request = RequestId(part.request.origin, part.sequence)
         self._connection.execute(
             "INSERT OR IGNORE INTO _raftsqlite_part VALUES (?, ?, ?, ?, ?, ?)",
@@ -247,7 +249,7 @@ class PartTable:
         self.held[request] = time
 
     def transaction(self, parted: Parted) -> Transaction:
-        """Put a transaction together. Raises Incomplete."""
+        """Reassemble a transaction from the stored parts. Raises Incomplete."""
         statements = StoredStatements(lambda: self._pieces_again(parted), parted.size)
         verified = self._verified(parted)
         transaction: Transaction | MalformedEntry
@@ -258,7 +260,7 @@ class PartTable:
             transaction = error
         except (TypeError, ValueError) as error:
             transaction = MalformedEntry(f"a transaction in parts cannot be decoded: {error}")
-        for _ in verified:  # what was not read yet
+        for _ in verified:  # verify the parts that decoding did not read
             pass
         if isinstance(transaction, MalformedEntry):
             raise transaction
@@ -267,15 +269,15 @@ class PartTable:
         return transaction
 
     def content(self, parted: Parted) -> Iterator[bytes]:
-        """The parts, one after the other. Raises Incomplete, also behind the last one."""
+        """Yield the data of the parts in order. Raises Incomplete, possibly after the last part."""
         return self._verified(parted)
 
     def _verified(self, parted: Parted) -> Iterator[bytes]:
-        """The parts, which this node must have kept as they were; raises Incomplete behind the last one."""
+        """Yield the parts while verifying the checksums. Raises Incomplete at the end if the total hash differs."""
         digest, size = hashlib.sha256(), 0
         for number, (checksum, data) in enumerate(self._rows(parted)):
             if checksum != _checksum(data):
-                # Unlike a missing part, this is not a property of the log: other nodes find what was stored.
+                # Unlike a missing part, this damage does not follow from the log: other nodes have an intact part.
                 raise NodeFault(f"part {number} of a transaction is not what this node stored: its file is damaged")
             digest.update(data)
             size += len(data)
@@ -287,7 +289,7 @@ class PartTable:
 
     def _rows(self, parted: Parted) -> Iterator[tuple[bytes, bytes]]:
         for number in range(parted.pieces):
-            # One row at a time: no statement stays open while those of the transaction run.
+            # Fetch one row at a time, so that no query stays open while the transaction's statements run.
             rows: Any = self._connection.execute(
                 "SELECT checksum, data FROM _raftsqlite_part WHERE origin = ? AND sequence = ? AND number = ?",
                 (*parted.request, number),
@@ -301,16 +303,16 @@ class PartTable:
             for _, data in self._rows(parted):
                 yield data
         except Incomplete as incomplete:
-            # They were there a moment ago, in this very SQLite transaction.
+            # The parts were verified earlier in this same SQLite transaction.
             raise NodeFault(f"a transaction lost its parts while it was applied: {incomplete}") from incomplete
 
     def drop(self, request: RequestId) -> None:
-        """Forget the parts of a transaction; harmless when there are none."""
+        """Delete the stored parts of a transaction, if there are any."""
         if self.held.pop(request, None) is not None:
             self._connection.execute("DELETE FROM _raftsqlite_part WHERE origin = ? AND sequence = ?", request)
 
     def expire(self, time: int) -> None:
-        """Forget the transactions whose newest part came at ``time`` or before: their author has gone."""
+        """Delete the transactions whose newest part arrived at or before ``time``, since the author is gone."""
         for request in [request for request, newest in self.held.items() if newest <= time]:
             self.drop(request)
 

@@ -38,33 +38,33 @@ if TYPE_CHECKING:
 
 
 class Replacer:
-    """Gives a state machine's file another content, and then has the machine load its state from that.
+    """The operations that replace the content of a state machine's file, and then reload the machine's state.
 
     - :meth:`install` copies another node's pages into the file, for a member that lags.
-    - :meth:`replace` exchanges the file itself, for a member whose file cannot be trusted.
-    - :meth:`adopt` accepts what another program made of the file.
+    - :meth:`replace` exchanges the whole file, for a member whose file cannot be trusted.
+    - :meth:`adopt` accepts another program's changes to the file.
     - :meth:`restore` copies a backup into the file, when the machine applies a restore.
 
-    It has no state of its own, and belongs to the thread that uses the state machine.
+    The replacer keeps no state, and belongs to the thread that uses the state machine.
     """
 
     def __init__(self, machine: StateMachine) -> None:
         self._machine = machine
         self._file = machine.file
 
-    def install(self, copy: Path, go_on: Callable[[], object]) -> None:
-        """Replace the content by another node's copy, in one SQLite transaction, and sync it.
+    def install(self, copy: Path, check_cancelled: Callable[[], object]) -> None:
+        """Replace the content with another node's copy in one SQLite transaction, and sync the file.
 
-        Open readers see the old state until their transaction ends, and the new one then. ``go_on`` is called again
-        and again, and may raise to end it. After an exception ``applied_index`` tells whether the file is the old or
-        the new one; after OSError it may be the old one again if the machine loses power. Raises ForeignWrite,
-        LostWrite, NoSpace, apsw.Error, and NodeFault for a copy that is not newer, or has another layout.
+        Each open reader sees the old state until the reader's transaction ends. ``check_cancelled`` is called
+        repeatedly, and may raise to cancel. After an exception, ``applied_index`` shows whether the file has the old
+        or the new content. After OSError, a power failure may bring the old content back. Raises ForeignWrite,
+        LostWrite, NoSpace and apsw.Error, and NodeFault for a copy that is not newer or has a different layout.
         """
         self._file.watch.check()
         self._file.wal.repair()
         self._machine.statement = "a copy of another node's database"
         try:
-            self._copy_pages(copy, go_on)
+            self._copy_pages(copy, check_cancelled)
         except Exception:
             self._file.after_failed_write()
             raise
@@ -74,28 +74,28 @@ class Replacer:
         self._machine.sync()
 
     def adopt(self, index: int, term: int, *, foreign: bool = False) -> None:
-        """Accept what another program made of the file as the state after the log entry ``index`` of ``term``.
+        """Accept the file, as another program left it, as the state after the log entry ``index`` of ``term``.
 
-        This is for a group of one, where nobody has another content. A new lineage begins, since no transaction has
-        seen this state. It is on the disk when this returns. ``foreign`` means that the file may be another
-        database's, so the backups that it lists are not claimed. With ``index`` 0, a new log begins. Scratch must be
-        rolled back. Raises OSError and apsw.Error.
+        This is for a cluster of one node, where no other member has different content. A new lineage begins, since no
+        transaction has seen this state. The state is durable when the method returns. ``foreign`` means that the file
+        may come from another database, so the backups listed in the file are not claimed. With ``index`` 0, a new log
+        begins. The scratch connection must be rolled back first. Raises OSError and apsw.Error.
         """
         connection = self._file.connection
-        create(connection)  # in another site's file they are missing
+        create(connection)  # a file from another site may lack the package's tables
         connection.execute("BEGIN IMMEDIATE")
         try:
-            found, former = load_state(connection), self._machine.state
+            stored, former = load_state(connection), self._machine.state
             state = replace(
-                found,
+                stored,
                 applied_index=index,
                 applied_term=term,
                 lineage=os.urandom(len(NO_LINEAGE)),
-                version=max(found.version, former.version) + 1,
+                version=max(stored.version, former.version) + 1,
                 last=NO_REQUEST,
-                time=max(found.time, former.time),
-                protocol=max(found.protocol, former.protocol),
-                definitions=max(found.definitions, former.definitions),
+                time=max(stored.time, former.time),
+                protocol=max(stored.protocol, former.protocol),
+                definitions=max(stored.definitions, former.definitions),
             )
             save_state(connection, state)
             save_protocol(connection, state.protocol)
@@ -119,16 +119,16 @@ class Replacer:
         self._machine.reset()
         self._machine.sync()
 
-    def replace(self, copy: Path, go_on: Callable[[], object]) -> None:
-        """Put another node's copy in the place of the file, even if that is damaged or gone, and sync it.
+    def replace(self, copy: Path, check_cancelled: Callable[[], object]) -> None:
+        """Replace the file, which may be damaged or missing, with another node's copy, and sync the new file.
 
-        Programs that have the old file open still see that one, so readers must be notified. Scratch must be closed.
-        ``go_on`` is as for :meth:`install`. Raises NoSpace, OSError and apsw.Error, and NodeFault if ``copy`` is not
-        a node's database.
+        Connections that have the old file open keep seeing the old file, so readers must be notified. The scratch
+        connection must be closed first. ``check_cancelled`` works as in :meth:`install`. Raises NoSpace, OSError and
+        apsw.Error, and NodeFault if ``copy`` is not a node's database.
         """
         self._machine.statement = "a copy of another node's database"
         inspect_copy(copy)
-        put = put_in_place(copy, self._file.path, self._file.mode, go_on)
+        put = put_in_place(copy, self._file.path, self._file.mode, check_cancelled)
         self._file.leave_wal()
         self._machine.close()
         try:
@@ -138,10 +138,10 @@ class Replacer:
         self._machine.sync()
 
     def restore(self, draft: Draft, restore: Restore, clock: int) -> Decision | None:
-        """Replace the content by the file that was sent in parts, in one SQLite transaction.
+        """Replace the content with the file that was sent in parts, in one SQLite transaction.
 
-        ``clock`` is the wall clock in the entry. Return None when that is done. Otherwise return the refusal, which
-        is the same on all nodes.
+        ``clock`` is the wall clock in the entry. Return None on success. Otherwise return the refusal, which is the
+        same on all nodes.
         """
         self._machine.statement = "a restore"
         staged = self._file.path.with_name(f"{self._file.path.name}-restore")
@@ -165,7 +165,7 @@ class Replacer:
                 ledger.keep(request, encode_outcome(decision.outcome), state.version)
                 ledger.save()
                 save_state(connection, state)
-                if state.definitions:  # older versions, which do not count, take a row more for another content
+                if state.definitions:  # older versions lack this counter, and would see an extra row as divergence
                     save_definitions(connection, state.definitions)
                 locks.save(connection)
 
@@ -179,19 +179,19 @@ class Replacer:
         self._machine.reset()
         return None
 
-    def _copy_pages(self, copy: Path, go_on: Callable[[], object]) -> None:
-        found, applied = inspect_copy(copy), self._machine.applied_index
-        if found.index <= applied or found.layout != self._file.layout:
-            raise NodeFault(f"a copy at {found.index} with {found.layout} cannot replace {applied}")
-        # All of it goes through the WAL, and then into the file.
-        need_space(self._file.path.parent, 2 * found.size - self._file.path.stat().st_size)
+    def _copy_pages(self, copy: Path, check_cancelled: Callable[[], object]) -> None:
+        copied, applied = inspect_copy(copy), self._machine.applied_index
+        if copied.index <= applied or copied.layout != self._file.layout:
+            raise NodeFault(f"a copy at {copied.index} with {copied.layout} cannot replace {applied}")
+        # Every page is written twice: to the WAL, and then to the main file.
+        need_space(self._file.path.parent, 2 * copied.size - self._file.path.stat().st_size)
         source = open_copy(copy)
         try:
             with self._file.connection.backup("main", source, "main") as backup:
                 done = 0
                 while not backup.done:
-                    go_on()
-                    backup.step(BYTES_AT_ONCE // found.layout.page_size)
+                    check_cancelled()
+                    backup.step(BYTES_AT_ONCE // copied.layout.page_size)
                     done += BYTES_AT_ONCE
                     if done >= SYNC_BYTES:
                         done = 0

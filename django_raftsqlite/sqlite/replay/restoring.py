@@ -1,11 +1,12 @@
-"""Replaces the database's content by that of a file: sent in parts through the log, and installed by one entry.
+"""The restore, which replaces the database's content with a file that is sent through the log in parts.
 
-The parts are kept like those of a large transaction, so that the file is on the disks of a majority before the item
-that names them all is sent. Each node that applies that item puts the file together, adds the package's own state
-after the entry, and installs everything in one SQLite transaction. So a restore is applied once and as a whole or not
-at all, wherever a node dies. It begins a new lineage, so that no transaction that was based on a former state applies
-to it. Registered processes and the outcomes of their requests are kept, so that a write that is sent again is not
-executed again on the restored content.
+The parts are stored like the parts of a large transaction, so the file is on the disks of a majority before the final
+item is sent. Each node that applies the final item reassembles the file, adds the package's own state as of that
+entry, and installs everything in one SQLite transaction. So a restore is applied exactly once and atomically, at
+whichever point a node dies.
+
+A restore begins a new lineage, so that no transaction based on an earlier state applies to the restored content. The
+origins and the outcomes of requests are kept, so that a resent write is not executed again after the restore.
 """
 
 from __future__ import annotations
@@ -34,43 +35,45 @@ from .locks import load_number
 from .parts import PART_BYTES, Parted
 
 _KEPT = ("_raftsqlite_origin", "_raftsqlite_outcome", "_raftsqlite_meta", "_raftsqlite_protocol")
-"""Those of our tables that stay what they were before the restore."""
+"""The package's tables whose rows survive a restore."""
 
 _TOKENS = f"{PREFIX}tokens"
-"""What a file to be restored says of its own database: up to which number that has given tokens for locks."""
+"""The table in which a prepared file records the newest lock token that the source database issued."""
 
 
 class UnfitFile(Exception):
-    """A file cannot take the place of the database. The text says why."""
+    """A file cannot replace the database. The message gives the reason."""
 
 
 class Restore(NamedTuple):
-    """The item that names all parts of a file, as :class:`~.parts.Parted` does, and the ``lineage`` (16 bytes) that
-    begins with it."""
+    """The final item of a restore, which refers to all parts of the file as :class:`~.parts.Parted` does.
+
+    ``lineage`` (16 bytes) identifies the lineage that begins with the restore.
+    """
 
     parted: Parted
     lineage: bytes
 
     @property
     def request(self) -> RequestId:
-        """The request's id."""
+        """The id of the restore request."""
         return self.parted.request
 
     @property
     def low_water(self) -> int:
-        """See :class:`~..entry.Transaction`."""
+        """The origin's low-water mark, as in :class:`~..entry.Transaction`."""
         return self.parted.low_water
 
 
 def encode_restore(restore: Restore) -> bytes:
-    """Encode for the log."""
+    """Encode a restore as the payload of a log item."""
     request, *rest = restore.parted
     packed: bytes = msgpack.packb((*request, *rest, restore.lineage), use_bin_type=True)
     return packed
 
 
 def decode_restore(data: bytes) -> Restore:
-    """The inverse of :func:`encode_restore`; raises MalformedEntry."""
+    """Decode a payload made by :func:`encode_restore`. Raises MalformedEntry."""
     try:
         origin, sequence, low_water, size, pieces, sha256, lineage = msgpack.unpackb(data)
         if [type(each) for each in (origin, sha256, lineage)] != [bytes] * 3 or (len(origin), len(lineage)) != (
@@ -86,15 +89,16 @@ def decode_restore(data: bytes) -> Restore:
 
 
 class FilePieces:
-    """A file in parts, as their author sends them: read when they are asked for. ``told`` hears how many bytes were.
+    """The parts of a file for sending, each of which is read from disk on demand.
 
-    Raises OSError; ValueError where the file is not the one that was hashed.
+    ``on_progress`` is called with the number of bytes that precede the part being read. Reading a part raises
+    OSError, or ValueError if the file's size has changed since hashing.
     """
 
-    def __init__(self, path: Path, size: int, told: Callable[[int], object]) -> None:
+    def __init__(self, path: Path, size: int, on_progress: Callable[[int], object]) -> None:
         self._path = path
         self._size = size
-        self._on_progress = told
+        self._on_progress = on_progress
 
     def __len__(self) -> int:
         return max(-(-self._size // PART_BYTES), 1)
@@ -109,12 +113,12 @@ class FilePieces:
         return data
 
     def __setitem__(self, number: int, data: bytes) -> None:
-        """A part that was sent need not be forgotten: it is not in memory."""
+        """Ignore the sender's attempt to free a sent part, since no part is kept in memory."""
 
 
 @dataclass(slots=True)
 class SentFile:
-    """A file as its author sends it; what :class:`~.parts.Encoded` is to a transaction."""
+    """A file ready for sending, the counterpart of a transaction's :class:`~.parts.Encoded`."""
 
     pieces: FilePieces
     size: int
@@ -122,31 +126,31 @@ class SentFile:
     lineage: bytes
 
     def named(self, request: RequestId, low_water: int) -> tuple[ItemKind, bytes]:
-        """The item that names all parts."""
+        """Return the kind and payload of the final item, which refers to all parts."""
         parted = Parted(request, low_water, self.size, len(self.pieces), self.sha256)
         return ItemKind.RESTORE, encode_restore(Restore(parted, self.lineage))
 
 
-def send_file(path: Path, lineage: bytes, told: Callable[[int], object] = lambda _: None) -> SentFile:
-    """Make a file, which must not change meanwhile, ready to be sent. Raises OSError."""
+def send_file(path: Path, lineage: bytes, on_progress: Callable[[int], object] = lambda _: None) -> SentFile:
+    """Hash a file and prepare the parts for sending. The file must not change until sent. Raises OSError."""
     with path.open("rb") as file:
         digest = hashlib.file_digest(file, "sha256")
         size = file.tell()
-    return SentFile(FilePieces(path, size, told), size, digest.digest(), lineage)
+    return SentFile(FilePieces(path, size, on_progress), size, digest.digest(), lineage)
 
 
 # The author's side --------------------------------------------------------------------------------------------
 
 
 def prepare(source: Path, target: Path, layout: Layout, registrars: Iterable[Registrar], mode: int = 0o600) -> None:
-    """Make ``target`` from any SQLite database: a file that can replace a database with ``layout``.
+    """Create ``target`` from any SQLite database, as a file that can replace a database with ``layout``.
 
-    Its content is checked (PRAGMA integrity_check); the package's own tables are left out. ``source`` may be open
-    elsewhere, and may have a -wal. ``target`` must not exist. Raises UnfitFile, OSError, apsw.Error.
+    The content is checked with PRAGMA integrity_check, and the package's own tables are left out. ``source`` may be
+    open elsewhere, and may have a -wal file. ``target`` must not exist. Raises UnfitFile, OSError and apsw.Error.
     """
-    unlike = explain_non_database(source)
-    if unlike is not None:
-        raise UnfitFile(unlike)
+    problem = explain_non_database(source)
+    if problem is not None:
+        raise UnfitFile(problem)
     os.close(files.create(target, mode))
     try:
         with _opened_to_read(source) as reader, _opened(target) as writer:
@@ -206,7 +210,7 @@ def _strip(connection: apsw.Connection) -> None:
 
 
 def _end_keys(connection: apsw.Connection) -> None:
-    """Leave out keys that end, by the log time of another group or of another day, and all that was cached."""
+    """Delete the cache, and all keys that expire, whose expiry refers to the log time of another cluster or day."""
     for table, which in (("raftsqlite_keys", "expires IS NOT NULL"), ("raftsqlite_cache", "true")):
         if connection.execute("SELECT 1 FROM sqlite_schema WHERE name = ?", (table,)).fetchall():
             connection.execute(f"DELETE FROM {table} WHERE {which}")
@@ -216,8 +220,10 @@ def _end_keys(connection: apsw.Connection) -> None:
 
 
 def assemble(pieces: Iterator[bytes], target: Path, mode: int) -> None:
-    """Write a file from its parts; whoever reads it need not find it after a crash. Raises OSError, what the parts
-    raise; then the target is gone."""
+    """Write a file from parts, without syncing, since the file is not needed after a crash.
+
+    Raises OSError and any exception of ``pieces``, and removes ``target`` in that case.
+    """
     target.unlink(missing_ok=True)
     try:
         with os.fdopen(files.create(target, mode), "wb") as file:
@@ -229,18 +235,18 @@ def assemble(pieces: Iterator[bytes], target: Path, mode: int) -> None:
 
 
 def unfit(path: Path, layout: Layout) -> str | None:
-    """Why a file whose bytes are those that its author sent cannot be taken over: the same on all nodes."""
+    """Return why a correctly received file cannot replace the database, or None. All nodes get the same answer."""
     try:
         with _opened(path, apsw.SQLITE_OPEN_READONLY) as connection:
-            found = layout_of(connection)
+            actual = layout_of(connection)
             connection.execute("SELECT count(*) FROM sqlite_schema").fetchall()
     except (apsw.NotADBError, apsw.CorruptError) as error:
         return f"what was sent is not a SQLite database: {error}"
-    return None if found == layout else f"what was sent has {found}, and the database {layout}"
+    return None if actual == layout else f"what was sent has {actual}, and the database {layout}"
 
 
 def left_tokens(path: Path) -> int:
-    """Up to which number the database that a file comes from has given tokens. Raises apsw.Error."""
+    """Return the newest lock token that the file's source database issued, or 0. Raises apsw.Error."""
     with _opened(path, apsw.SQLITE_OPEN_READONLY) as connection:
         if not connection.execute("SELECT 1 FROM sqlite_schema WHERE name = ?", (_TOKENS,)).fetchall():
             return 0
@@ -249,7 +255,7 @@ def left_tokens(path: Path) -> int:
 
 
 def write_state(path: Path, former: apsw.Connection, save: Callable[[apsw.Connection], object]) -> None:
-    """Give a file what the package is to know about itself there: what stays of ``former``, and what ``save`` writes.
+    """Write the package's own tables into a file: the rows that survive from ``former``, then the writes of ``save``.
 
     Raises apsw.Error.
     """
@@ -281,7 +287,7 @@ def _opened_to_read(source: Path) -> Iterator[Connection]:
 
 
 class _opened:
-    """A connection to a file that no node uses, closed at the end."""
+    """A context manager that opens and closes a connection to a file that no node uses."""
 
     def __init__(self, path: Path | str, flags: int = apsw.SQLITE_OPEN_READWRITE) -> None:
         with forking.opening:

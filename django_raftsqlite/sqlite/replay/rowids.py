@@ -1,7 +1,8 @@
-"""Tables that have used the largest rowid: SQLite then behaves differently in two ways.
+"""Detection of tables that have used the largest rowid, which changes SQLite's behaviour in one of two ways.
 
-With AUTOINCREMENT, the next insert fails with SQLITE_FULL, the code of a full disk. Without, SQLite picks a random
-rowid from a generator that no entry can seed (https://sqlite.org/autoinc.html), so that every node would get another.
+With AUTOINCREMENT, the next insert fails with SQLITE_FULL, the code for a full disk. Without AUTOINCREMENT, SQLite
+picks a random rowid from a generator that no entry can seed (https://sqlite.org/autoinc.html), so each node would get
+a different rowid.
 """
 
 from __future__ import annotations
@@ -18,27 +19,27 @@ from ..text import quoted, tokens
 
 _LARGEST = (1 << 63) - 1
 LARGEST_BYTES = b"\x7f" + b"\xff" * 7
-"""The largest integer as a changeset holds it."""
+"""The largest integer, in the encoding of a changeset."""
 
 
 class Rowids:
-    """Finds tables that have used their last rowid, for the apply connection. Same answers on every node."""
+    """A detector of tables that have used the largest rowid, for the apply connection. All nodes get one answer."""
 
     def __init__(self, connection: apsw.Connection) -> None:
         self._connection = connection
         self._at_end: frozenset[str] | None = None
 
     def forget(self) -> None:
-        """Look again: the schema changed, or a row may have got the largest rowid."""
+        """Clear the cached tables, because the schema changed or a row may have received the largest rowid."""
         self._at_end = None
 
     def exhausted(self, sql: str) -> bool:
-        """Whether a table with AUTOINCREMENT that ``sql`` may insert into has no rowid left."""
+        """Return whether ``sql`` may insert into a table with AUTOINCREMENT that has no rowid left."""
         try:
             rows: Any = self._connection.execute("SELECT name FROM sqlite_sequence WHERE seq = ?", (_LARGEST,))
             ended = {name.lower() for (name,) in rows}
         except apsw.SQLError:
-            return False  # there is no such table before the first AUTOINCREMENT
+            return False  # sqlite_sequence does not exist before the first table with AUTOINCREMENT
         return bool(ended) and (not ended.isdisjoint(_names(sql)) or self._in_triggers(frozenset(ended)))
 
     def _in_triggers(self, tables: frozenset[str]) -> bool:
@@ -46,21 +47,21 @@ class Rowids:
         return any(tables & _names(body) for (body,) in triggers)
 
     def at_end(self) -> frozenset[str]:
-        """Return the tables without AUTOINCREMENT that have the largest rowid."""
+        """Return the tables without AUTOINCREMENT that contain the largest rowid."""
         if self._at_end is None:
             self._at_end = self._find()
         return self._at_end
 
     def may_draw(self, statements: Statements, before: frozenset[str]) -> bool:
-        """Return whether a transaction that has just run may have drawn a rowid.
+        """Return whether SQLite may have picked a random rowid in the transaction that has just run.
 
-        ``before`` are the tables that were at their end before it ran.
+        ``before`` holds the tables that contained the largest rowid before the transaction.
         """
         ended = before | self.at_end()
         return bool(ended) and (any(ended & _names(each.sql) for each in statements) or self._in_triggers(ended))
 
     def draws(self, run: Callable[[], object], undo: Callable[[], object]) -> bool:
-        """Run and undo a transaction twice, and return whether its rows got other rowids the second time."""
+        """Run and undo a transaction twice, and return whether the two runs produced different rowids."""
         return self._trace(run, undo) != self._trace(run, undo)
 
     def _trace(self, run: Callable[[], object], undo: Callable[[], object]) -> bytes:
@@ -71,10 +72,10 @@ class Rowids:
         return digest.digest()
 
     def unforeseeable(self, sql: str, parameters: Parameters, rowid: int) -> bool:
-        """Whether the ``rowid`` that the INSERT ``sql`` has just given may have been picked at random.
+        """Return whether SQLite may have picked ``rowid`` at random for the INSERT ``sql`` that has just run.
 
-        So it is where the table is at its end, and the rowid is neither in the text nor among the parameters. This is
-        the rule for entries before :data:`~..entry.REPEATED_SINCE`.
+        That is assumed if the table contains the largest rowid, and ``rowid`` appears neither in the SQL nor among
+        the parameters. This rule applies to entries before :data:`~..entry.REPEATED_SINCE`.
         """
         if not self.at_end() or not self.at_end() & _names(sql):
             return False

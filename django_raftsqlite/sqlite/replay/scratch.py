@@ -1,4 +1,4 @@
-"""Scratch: where an interactive transaction runs before it is replicated. It can never commit."""
+"""The scratch connection, on which an interactive transaction runs before replication. Scratch can never commit."""
 
 from __future__ import annotations
 
@@ -23,20 +23,21 @@ from .execution import run
 
 _REFUSED_ON_SCRATCH = frozenset({"BEGIN", "COMMIT", "END", "VACUUM", "ATTACH", "DETACH"})
 _ON_TOP = "_raftsqlite_on_top"
-_BEGIN_TIMEOUT_MS = 2000  # apply ends its own transaction first; this covers another process's last moments
+_BEGIN_TIMEOUT_MS = 2000  # apply has finished by then; the wait covers another process that is exiting
 _FULL_BELOW_BYTES = 1024 * 1024
 
 
 class Scratch:
-    """The second writable connection of a node.
+    """A node's second writable connection, on which transactions are tried but never committed.
 
-    Its commit hook refuses, so nothing done here can reach the file or the apply connection's plans, cursors or
-    counters. It holds SQLite's write lock, so its user rolls it back before the apply connection begins.
+    A commit hook rejects every commit, so no work on this connection can affect the file, or the apply connection's
+    plans, cursors or counters. The connection holds SQLite's write lock, so the caller must roll back before the
+    apply connection begins a transaction.
 
-    Within one SQLite transaction several of ours may lie on top of each other: :meth:`begin_on_top` begins the next
-    one, :meth:`keep` lets it stay, :meth:`undo` takes it away.
+    Several replicated transactions may be stacked within one SQLite transaction. :meth:`begin_on_top` begins the next
+    transaction, :meth:`keep` keeps that transaction, and :meth:`undo` rolls that transaction back.
 
-    One thread at a time, any thread in turn; :meth:`interrupt` from any thread at any time.
+    Any thread may use the object, but only one at a time. Any thread may call :meth:`interrupt` at any time.
     """
 
     def __init__(self, path: Path, registrars: Iterable[Registrar], durable: bool = True) -> None:
@@ -46,7 +47,7 @@ class Scratch:
         self.open()
 
     def open(self) -> None:
-        """Open the file that is there now; after :meth:`close`. Raises apsw.Error."""
+        """Open the file that is now at the path. Call this again only after :meth:`close`. Raises apsw.Error."""
         self._connection: Connection = open_writer(self._path, self._registrars, durable=self._durable)
         self._connection.set_busy_timeout(_BEGIN_TIMEOUT_MS)
         self._connection.set_commit_hook(lambda: True)
@@ -65,14 +66,14 @@ class Scratch:
 
     @property
     def in_transaction(self) -> bool:
-        """False before :meth:`begin`, after :meth:`rollback`, and when SQLite itself ended the transaction."""
+        """Whether a transaction is open: after :meth:`begin`, until :meth:`rollback` or a rollback by SQLite."""
         return self._connection.in_transaction
 
     def begin(self, state: Mapping[str, int]) -> Base:
         """Open a transaction on the newest state and return that state's identity.
 
-        ``state`` are the state pragmas that differ from their defaults. Raises NodeFault, with ``retry`` if the write
-        lock was not available.
+        ``state`` holds the state pragmas that differ from the defaults. Raises NodeFault, with ``retry`` set if the
+        write lock was not available.
         """
         connection = self._connection
         try:
@@ -91,7 +92,7 @@ class Scratch:
             raise NodeFault(f"no transaction on scratch: {error}", retry=busy) from error
 
     def begin_on_top(self, state: Mapping[str, int]) -> None:
-        """Begin the next transaction on top of what is here, with its state pragmas but for ``foreign_keys``."""
+        """Begin the next transaction on top of the kept ones, with the pragmas ``state`` except ``foreign_keys``."""
         connection = self._connection
         self._pragmas.set_within(state)
         self._pragmas.clear_deferred()
@@ -104,10 +105,10 @@ class Scratch:
         self._records = self._protocol >= SINCE[ItemKind.SEEN]
 
     def seen(self) -> SeenChanges | None:
-        """Return what the transaction has changed, for apply to compare.
+        """Return the transaction's changes, for apply to compare with the replayed changes.
 
-        None if that cannot be done: before the group uses the protocol that knows it, and after a change of the
-        schema. Raises apsw.InterruptError.
+        Return None if no comparison is possible, as when the cluster's protocol is too old or the schema has changed.
+        Raises apsw.InterruptError.
         """
         return self._recorder.seen(disturbed=self._disturbed)
 
@@ -116,14 +117,14 @@ class Scratch:
         self._records = self._disturbed = False
 
     def keep(self) -> None:
-        """The transaction is complete, and stays below those that follow."""
+        """Complete the current transaction, and keep the changes visible to the transactions that follow."""
         self._record_no_more()
         if self._on_top:
             self._connection.execute(f"RELEASE {_ON_TOP}")
             self._on_top = False
 
     def undo(self) -> None:
-        """Take the last transaction away, and nothing below it where that can be done. Never raises."""
+        """Roll back the current transaction, preserving the earlier transactions if possible. Never raises."""
         if self._on_top and self._connection.in_transaction and not self._changed_schema:
             with suppress(apsw.Error):
                 self._connection.execute(f"ROLLBACK TO {_ON_TOP}")
@@ -132,14 +133,14 @@ class Scratch:
         self.rollback()
 
     def execute(self, statement: Statement) -> Result:
-        """Run a statement to its end. Raises StatementError; look at :attr:`in_transaction` afterwards."""
+        """Run a statement to completion. Raises StatementError, after which :attr:`in_transaction` may be false."""
         if not self._connection.registry.may_register(statement.sql):
             return self._execute(statement)
         before = registrations(self._connection)
         try:
             return self._execute(statement)
         finally:
-            # What only this connection has would pass every later trial, and fail at apply.
+            # A name that is registered only on this connection would pass every later trial, and then fail at apply.
             if registrations(self._connection) != before:
                 self.close()
                 self.open()
@@ -154,7 +155,7 @@ class Scratch:
         if verb in _REFUSED_ON_SCRATCH:
             raise StatementError(apsw.SQLITE_ERROR, f"{verb} cannot be run within a transaction")
         if not self._connection.in_transaction:
-            # By itself, a statement would be a transaction of its own, and its commit refused.
+            # The statement would run in autocommit mode, and the commit hook would reject the commit.
             raise StatementError(apsw.SQLITE_ERROR, "there is no transaction on scratch")
         if verb in DDL:
             self._changed_schema = True
@@ -172,17 +173,17 @@ class Scratch:
                 where = f"no space is left in {self._path.parent}, where the database is"
                 converted = StatementError(converted.code, f"{error} ({where})")
             if verb in DML and not converted.keeps:
-                self._disturbed = True  # COMMIT does not send it
+                self._disturbed = True  # the failed statement is not replicated at COMMIT
             raise converted from error
         finally:
             self._recorder.check_size()
 
     def deferred_violations(self) -> int:
-        """0 exactly when no foreign key is left open (SQLITE_DBSTATUS_DEFERRED_FKS)."""
+        """Return 0 if and only if no deferred foreign key is violated (SQLITE_DBSTATUS_DEFERRED_FKS)."""
         return self._connection.status(apsw.SQLITE_DBSTATUS_DEFERRED_FKS)[0]
 
     def rollback(self) -> None:
-        """End the transaction, if there is one, free its disk space, and forget what it taught the planner.
+        """Roll back any open transaction, free the disk space, and discard the planner's uncommitted statistics.
 
         Never raises.
         """
@@ -204,13 +205,13 @@ class Scratch:
             self._changed_schema = False
 
     def _trim_wal(self) -> None:
-        """Remove the pages that a large transaction has left behind the WAL's last commit, as SQLite does not."""
+        """Remove the pages that a large transaction left after the WAL's last commit, which SQLite does not do."""
         connection = self._connection
         before = connection.pragma("data_version")
         frames, _ = connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_NOOP)
         connection.execute("BEGIN IMMEDIATE")
         try:
-            if frames >= 0 and connection.pragma("data_version") == before:  # nobody has committed more frames
+            if frames >= 0 and connection.pragma("data_version") == before:  # no commit has added frames
                 wal.truncate(connection, frames)
         finally:
             connection.execute("ROLLBACK")
@@ -219,7 +220,7 @@ class Scratch:
         self._connection.counters.restart(marked=self._protocol >= COUNTS_SINCE)
 
     def interrupt(self) -> None:
-        """Make the statement that is running fail, from any thread."""
+        """Interrupt the running statement. Any thread may call this method."""
         with suppress(apsw.ConnectionClosedError):
             self._connection.interrupt()
 

@@ -1,4 +1,4 @@
-"""One transaction of an entry, run in its savepoint on the apply connection; and the SQLite transaction around."""
+"""The execution of an entry's transactions on the apply connection, each in a savepoint of one SQLite transaction."""
 
 from __future__ import annotations
 
@@ -41,7 +41,8 @@ from .parts import StoredStatements
 from .rowids import LARGEST_BYTES, Rowids
 
 MAX_ROWS = 500
-"""How many rows a transaction that was not tried first may change for all of them to be in the digest."""
+"""The most rows that a direct write may change and have each row in the digest. Above that, rows are only counted.
+"""
 
 _RETRIED = (apsw.BusyError, apsw.LockedError, apsw.InterruptError, apsw.ProtocolError)
 _DEFERRED_FAILED = StatementError(apsw.SQLITE_CONSTRAINT_FOREIGNKEY, "FOREIGN KEY constraint failed")
@@ -50,10 +51,11 @@ _NO_ROWID_LEFT = StatementError(apsw.SQLITE_FULL, "database or disk is full: the
 
 @dataclass(slots=True)
 class Decision:
-    """How a transaction ended.
+    """The result of running a transaction.
 
-    ``changed``: rows or schema may differ now, so it makes a new version; ``defined``: so may the schema or its
-    statistics. ``rowcounts`` are those of its statements; ``changes`` (bytes) represent its changes in the digest.
+    ``changed`` means that rows or the schema may have changed, so the transaction creates a new version. ``defined``
+    means that the schema or the statistics may have changed. ``rowcounts`` holds the row counts of the statements,
+    and ``changes`` represents the transaction's changes in the digest.
     """
 
     outcome: Outcome
@@ -68,16 +70,16 @@ class Decision:
 
 
 def verbs(statements: Statements) -> frozenset[str]:
-    """Return what the statements do: INSERT, CREATE, VACUUM..."""
+    """Return the verbs of the statements, such as INSERT, CREATE and VACUUM."""
     if isinstance(statements, StoredStatements):
         return statements.verbs
     return frozenset([traits(statement.sql).verb for statement in statements])
 
 
 class TransactionLost(Exception):
-    """The item at ``position`` made SQLite roll back everything.
+    """The item at ``position`` made SQLite roll back the whole SQLite transaction.
 
-    ``decision`` is what became of it. None: that is to be found out by running it once more, as ``suspected``.
+    ``decision`` is the item's result. None means that the item must run once more, as ``suspected``, to be decided.
     """
 
     def __init__(self, position: int, decision: Decision | None) -> None:
@@ -87,17 +89,19 @@ class TransactionLost(Exception):
 
 
 def fault(error: Exception) -> NodeFault:
-    """``error`` as a fault of this node."""
+    """Convert ``error`` to a fault of this node."""
     if isinstance(error, apsw.CorruptError | apsw.NotADBError):
         return Damaged(f"SQLite finds the database file damaged: {error}")
     return NodeFault(f"{type(error).__name__}: {error}", retry=isinstance(error, _RETRIED))
 
 
 class TransactionRunner:
-    """Runs transactions on the apply connection. Between two of them, nothing that a statement can see is left over.
+    """The runner of transactions on the apply connection. No connection state that SQL can see outlives a
+    transaction.
 
-    ``statement`` is the text of the one that runs, or ran last; ``borrowed`` is what all INSERTs, UPDATEs
-    and DELETEs have had the C library compute (:func:`~..determinism.capabilities.c_functions_of_statement`).
+    ``statement`` is the SQL of the statement that is running, or that ran last. ``c_functions`` holds the C library
+    functions that any INSERT, UPDATE or DELETE has used
+    (:func:`~..determinism.capabilities.c_functions_of_statement`).
     """
 
     def __init__(self, connection: Connection) -> None:
@@ -112,20 +116,20 @@ class TransactionRunner:
         self.c_functions: frozenset[str] = frozenset()
 
     def begin(self, state: Mapping[str, int]) -> None:
-        """Begin the SQLite transaction of an entry; ``state`` are the pragmas of a solo one."""
+        """Begin the SQLite transaction of an entry. ``state`` holds the pragmas of a solo transaction."""
         self._pragmas.set_outside(state)
         self._connection.execute("BEGIN IMMEDIATE")
         self._changed_schema = False
 
     def may_share(self, transaction: Transaction) -> bool:
-        """Whether it leaves the same rows in every table if other entries are in its SQLite transaction.
+        """Return whether the transaction leaves the same rows in every table when batched with other entries.
 
-        Virtual tables may write to their shadow tables at COMMIT.
+        Virtual tables prevent batching, because a virtual table may write to shadow tables at COMMIT.
         """
         return not self._recorder.shadow and DDL.isdisjoint(verbs(transaction.statements))
 
     def is_brief(self, transaction: Transaction) -> bool:
-        """Whether it is an INSERT of one row that its author found plain: it runs no code of the project."""
+        """Return whether the transaction is a direct INSERT of one row, which runs none of the project's code."""
         return transaction.definitions is not None and self._target(transaction) is not None
 
     def _target(self, transaction: Transaction) -> Target | None:
@@ -139,7 +143,7 @@ class TransactionRunner:
         self._pragmas.transaction_ended()
 
     def abandon(self) -> None:
-        """Roll back what there is, and all that memory holds of it."""
+        """Roll back any open SQLite transaction, and discard the cached state that depends on that transaction."""
         self._recorder.stop()
         if self._connection.in_transaction:
             self._connection.execute("ROLLBACK")
@@ -149,7 +153,7 @@ class TransactionRunner:
             self._reload_schema()
 
     def reset_caches(self) -> None:
-        """The whole content of the file is another."""
+        """Reset the cached schema and rowids, after the content of the file was replaced."""
         self._rowids.forget()
         self._reload_schema()
 
@@ -157,7 +161,7 @@ class TransactionRunner:
         self._recorder.stop()
 
     def vacuum(self, transaction: Transaction) -> Decision:
-        """Run a solo transaction that is a VACUUM, which has no SQLite transaction around it."""
+        """Run a solo transaction that consists of a VACUUM, outside of any SQLite transaction."""
         if len(transaction.statements) != 1:
             return _failed(StatementError(apsw.SQLITE_ERROR, "cannot VACUUM from within a transaction"))
         try:
@@ -183,11 +187,14 @@ class TransactionRunner:
         suspected: bool,
         protocol: int,
     ) -> Decision:
-        """Run a transaction in a savepoint of its own, even when it is alone: virtual tables depend on it.
+        """Run a transaction in a savepoint, and return the decision.
 
-        ``seen`` are the changes that its author saw, if known; ``protocol`` is the version that the group uses.
-        ``suspected``: it failed with SQLITE_FULL a moment ago, which only an exhausted AUTOINCREMENT can excuse.
-        Raises TransactionLost, NodeFault, or SQLite's error if that is a fault of the node.
+        The savepoint is used even for an entry's only transaction, because savepoints affect virtual tables. ``seen``
+        holds the changes that the author saw, if known. ``protocol`` is the cluster's protocol version. ``suspected``
+        means that the transaction has just failed with SQLITE_FULL, which is a fault of the node unless an
+        AUTOINCREMENT is exhausted.
+
+        Raises TransactionLost, NodeFault, or SQLite's error if that error is a fault of the node.
         """
         state = transaction.pragmas
         if not solo and (
@@ -226,7 +233,7 @@ class TransactionRunner:
     def _digested(
         self, run: Callable[[], Decision], transaction: Transaction, done: frozenset[str], seen: SeenChanges | None
     ) -> Decision:
-        """Run a transaction with the verbs ``done``, and put its changes into the decision."""
+        """Run a transaction whose verbs are ``done``, and add the changes to the decision for the digest."""
         if not DDL.isdisjoint(done):
             self._changed_schema = True
             decision = run()
@@ -246,17 +253,17 @@ class TransactionRunner:
         return self._counted(run()) if seen.way is ChangeFormat.COUNTED else self._recorded(run, seen)
 
     def _recorded(self, run: Callable[[], Decision], seen: SeenChanges | None) -> Decision:
-        """Run it, with all rows that it changes in the digest; not as its author saw it, and it is undone."""
+        """Run a transaction with every changed row in the digest. Undo the changes if they differ from ``seen``."""
         self._recorder.start()
         try:
             decision = run()
             if decision.changed:
                 decision.changes = self._changes()
                 if seen is not None:
-                    found = (
+                    replayed = (
                         self._recorder.by_row() if seen.way is ChangeFormat.BY_ROW else decision.changes[:SEEN_BYTES]
                     )
-                    if found != seen.digest:
+                    if replayed != seen.digest:
                         self._undo()
                         return _different("not the rows that its author saw change, or not in the same way")
             return decision
@@ -264,7 +271,10 @@ class TransactionRunner:
             self._recorder.stop()
 
     def _one_row(self, run: Callable[[], Decision], transaction: Transaction) -> Decision | None:
-        """As :meth:`_bounded`, if it is an INSERT of one row; otherwise None, and nothing is changed."""
+        """Run an INSERT of one row, with the same result as :meth:`_bounded` but without a session.
+
+        Return None, with nothing changed, for any other transaction or if the row cannot be read back.
+        """
         target = self._target(transaction)
         if target is None:
             return None
@@ -281,10 +291,12 @@ class TransactionRunner:
         return decision
 
     def _bounded(self, run: Callable[[], Decision]) -> Decision:
-        """Run it, with the rows that it changes in the digest if they are few.
+        """Run a transaction with the changed rows in the digest if the rows are few, and otherwise only the row
+        count.
 
-        Which are few is the same on all nodes; how much memory they take is not, and a large record is thrown away
-        while it grows. If the rows are few, they are then measured, and recorded again unless they are too large.
+        The number of rows is the same on all nodes, but the memory that a recording takes is not, and a recording
+        that grows too large is abandoned. If that happens with few rows, the rows are measured, and recorded again
+        unless too large.
         """
         self._recorder.start(MAX_MEMORY_BYTES)
         try:
@@ -303,7 +315,7 @@ class TransactionRunner:
         return self._recorded(run, None)
 
     def _counted(self, decision: Decision) -> Decision:
-        """Return the changes as a number of rows, for the digest."""
+        """Represent the decision's changes in the digest by the number of rows written, and return the decision."""
         if decision.changed:
             decision.changes = self._count()
         return decision
@@ -333,8 +345,9 @@ class TransactionRunner:
             except _Undone as undone:
                 seen = undone.error
                 if autocommit and undone.kept:
-                    # Outside of a transaction, SQLite keeps what OR FAIL had done by then, unless a deferred foreign
-                    # key is open. Everything else that fails has undone itself.
+                    # In autocommit mode, SQLite keeps the changes that an OR FAIL statement made before failing,
+                    # unless a deferred foreign key is violated. Every other failing statement has already been
+                    # undone.
                     if self._open_foreign_keys():
                         self._undo()
                         return _failed(_DEFERRED_FAILED)
@@ -351,7 +364,7 @@ class TransactionRunner:
                 rowcounts.append(result.rowcount)
                 answer = result if autocommit else None
             self._recorder.check_size()
-        # RELEASE of a savepoint within a transaction does not check what COMMIT would.
+        # Unlike COMMIT, the RELEASE of a nested savepoint does not check deferred foreign keys.
         if self._open_foreign_keys():
             self._undo()
             return _failed(_DEFERRED_FAILED)
@@ -369,7 +382,7 @@ class TransactionRunner:
         return Decision(Outcome(Status.DONE, groups=groups), rowcounts, changed=True)
 
     def _run_group(self, position: int, statements: Sequence[Statement], suspected: bool) -> list[Answer]:
-        """Run statements of which all are kept or none; the answers up to the first error."""
+        """Run a group of statements atomically, and return the answers up to and including the first error."""
         answers: list[Answer] = []
         kept = True
         for statement in statements:
@@ -387,13 +400,13 @@ class TransactionRunner:
         return answers
 
     def _run_statement(self, position: int, statement: Statement, suspected: bool) -> Result:
-        """Raises _Undone for an error that is the statement's result."""
+        """Run one statement. Raises _Undone for an error that counts as the statement's result."""
         connection = self._connection
         self.statement = statement.sql
         verb = traits(statement.sql).verb
         if (verb in CONTROL and not _is_rollback_to(statement.sql)) or verb == "VACUUM":
             raise _Undone(StatementError(apsw.SQLITE_ERROR, f"{verb} cannot be part of a replicated transaction"))
-        if verb in DML:  # a definition counts for as long as it is in the schema
+        if verb in DML:  # the functions of a definition are counted with the schema instead
             self.c_functions |= c_functions_of_statement(statement.sql, statement.parameters)
         if suspected and self._rowids.exhausted(statement.sql):
             raise _Undone(_NO_ROWID_LEFT)
@@ -408,7 +421,7 @@ class TransactionRunner:
             if known is None:
                 raise
             if not connection.in_transaction:
-                # Which errors end the whole transaction is not the same in all releases of SQLite.
+                # SQLite releases differ in which errors end the whole transaction.
                 raise TransactionLost(position, _failed(known)) from error
             raise _Undone(known, kept=isinstance(error, apsw.Error)) from error
         rowid = result.lastrowid if self._protocol < REPEATED_SINCE else None
@@ -419,7 +432,7 @@ class TransactionRunner:
         return result
 
     def _open_foreign_keys(self) -> bool:
-        """Return whether a deferred foreign key is open. If none is, COMMIT will not fail for one."""
+        """Return whether a deferred foreign key is violated. If not, no foreign key will make COMMIT fail."""
         if self._connection.status(apsw.SQLITE_DBSTATUS_DEFERRED_FKS)[0]:
             return True
         if self._protocol >= ORPHANS_SINCE:
@@ -430,10 +443,10 @@ class TransactionRunner:
         self._connection.execute("ROLLBACK TO _raftsqlite")
 
     def _reload_schema(self) -> None:
-        """Read schema and statistics from the file, as a node that starts now would.
+        """Reload the schema and statistics from the file, as a newly started node would.
 
-        ANALYZE stays in memory when it is rolled back, and in a batch nothing else would undo it. A definition may
-        also have set pragmas.
+        The results of a rolled-back ANALYZE stay in memory, and within a batch nothing else would discard those
+        results. A definition may also have set pragmas.
         """
         self._connection.execute("PRAGMA writable_schema = RESET")
         self._recorder.schema_changed()
@@ -443,7 +456,7 @@ class TransactionRunner:
 
 
 class _Undone(Exception):
-    """A statement failed with its own error; ``kept``: what it had done by then may still be there."""
+    """A statement failed with an error that is the statement's result. If ``kept``, partial changes may remain."""
 
     def __init__(self, error: StatementError, *, kept: bool = False) -> None:
         super().__init__(error)

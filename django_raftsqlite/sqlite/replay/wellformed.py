@@ -1,6 +1,6 @@
-"""Checks what another process wants to put into the log, before it is there.
+"""Validation of the items that another process submits, before the items enter the log.
 
-An item that cannot be decoded would stop every node, now and at each start.
+An item that cannot be decoded would stop every node, both immediately and at each restart.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ _LARGEST = 2**63
 
 
 def check_item(kind: ItemKind, payload: object, name: object, solo: object) -> None:
-    """Raises ValueError for what no process of this version sends as the request ``name`` (24 bytes).
+    """Raise ValueError for an item that no process of this version would send as the request ``name`` (24 bytes).
 
-    Not about what the SQL does: who may send requests may run any.
+    The SQL is not examined, because a process that may send requests may run any SQL.
     """
     if type(payload) is not bytes:
         raise ValueError("an item's payload is bytes")
@@ -33,16 +33,16 @@ def check_item(kind: ItemKind, payload: object, name: object, solo: object) -> N
     if type(name) is not bytes or type(solo) is not bool:
         raise ValueError("a request has an id, and is solo or not")
     try:
-        found = _request(kind, payload, solo)
-        _check_request(found)
+        request = _request(kind, payload, solo)
+        _check_request(request)
     except (MalformedEntry, TypeError) as error:
         raise ValueError(str(error)) from error
-    if found.to_bytes() != name:
+    if request.to_bytes() != name:
         raise ValueError("a request's id is another one than its content's")
 
 
 def _request(kind: ItemKind, payload: bytes, solo: bool) -> RequestId:
-    """The id in the payload, all of whose rest is sound."""
+    """Validate the rest of a payload, and return the request id in the payload."""
     item, _ = without_seen(Item(kind, payload))
     payload = item.payload
     match item.kind:
