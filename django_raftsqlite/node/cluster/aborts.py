@@ -1,4 +1,4 @@
-"""How the members agree to abort a request that none of them can apply (docs/adr/0013)."""
+"""The protocol by which the members agree to abort a request that no member can apply (docs/adr/0013)."""
 
 from __future__ import annotations
 
@@ -26,28 +26,28 @@ if TYPE_CHECKING:
 logger = logging.getLogger("django_raftsqlite.node")
 
 PROMISE_TIMEOUT_SECONDS = 10.0
-"""Seconds that a leader waits for the promise of a member that is not at work on the entry."""
+"""The time, in seconds, that a leader waits for a promise from a member that is not applying the entry."""
 MAX_TICK_SECONDS = 1.0
-"""Seconds that one tick counts for the budget at most: a process that was suspended has not worked meanwhile."""
+"""The most seconds that one tick charges to a request's time budget, since a suspended process does no work."""
 COUNTED_BYTES = 256 * 1024
-"""Bytes of the log whose writes are counted in one tick."""
+"""The number of log bytes that one tick scans to count the writes that follow a blamed request."""
 NO_REQUEST, HELD = -1, -2
-"""Positions in a :class:`Standing`: no request is to blame, or the member has only held the entry back."""
+"""Special positions in a :class:`Standing`: no request is to blame, or the member is only holding the entry back."""
 KEY = "abort"
-"""The key of a member's report under which its :class:`Standing` is."""
+"""The key under which a member's report contains the :class:`Standing`."""
 
 
 class Standing(NamedTuple):
-    """What a member reports about the entry that it cannot get past.
+    """The part of a member's report that describes the entry which the member cannot apply.
 
-    If other members are stuck at a later entry, the member reports on that one, and blames no request in it. They
-    have applied its own entry, so only the later one can be aborted.
+    If other members are stuck at a later entry, the member reports on that later entry instead, and blames no
+    request. The other members have applied the earlier entry, so only the later one can be aborted.
 
-    - ``member`` is the id of its log.
-    - ``position``, ``cause`` and ``reason`` describe the request that it blames; see :data:`NO_REQUEST`.
-    - ``sure`` means that it has certainly never applied the entry.
-    - ``promised`` is the index of the proposal for which it holds the entry back, or 0.
-    - ``operator`` names a person who waits on this member for the request to be aborted.
+    - ``member`` is the id of the member's log.
+    - ``position``, ``cause`` and ``reason`` describe the blamed request; see :data:`NO_REQUEST`.
+    - ``sure`` means that the member has certainly never applied the entry.
+    - ``promised`` is the index of the proposal for which the member holds the entry back, or 0.
+    - ``operator`` names a person who has requested the abort on this member and is waiting for the result.
     """
 
     member: bytes
@@ -61,7 +61,7 @@ class Standing(NamedTuple):
 
 
 class Awaited(Enum):
-    """Why the cluster is waiting for a member before it aborts a request, in the words of the status."""
+    """The reason why the cluster waits for a member before aborting a request. The values appear in the status."""
 
     AT_WORK = "still trying"
     ABSENT = "down, suspect, removed, or on a new disk"
@@ -70,23 +70,26 @@ class Awaited(Enum):
 
 
 def standing_in(report: Message) -> Standing | None:
-    """Return the standing in a member's report. Raises ValueError if it is malformed."""
-    told = report.get(KEY)
-    if told is None:
+    """Return the :class:`Standing` in a member's report, or None. Raises ValueError if the standing is malformed."""
+    fields = report.get(KEY)
+    if fields is None:
         return None
-    if [type(each) for each in told] != [bytes, int, int, str, str, bool, int, str]:
+    if [type(each) for each in fields] != [bytes, int, int, str, str, bool, int, str]:
         raise ValueError(f"{KEY} has other types")
-    standing = Standing(*told)
+    standing = Standing(*fields)
     Cause(standing.cause)
     return standing
 
 
 class Aborts:
-    """Reports what keeps this member from applying, holds entries back, and makes the motions while it leads.
+    """This member's part in the abort protocol.
 
-    The leader keeps no state that safety depends on: it looks at its log and at the members' latest reports.
-    ``complete`` says whether the file holds everything that it ever held. Loop thread, except for ``latest``, which
-    the apply thread sets, and :meth:`concerns`.
+    Every member reports why it cannot apply an entry, and holds back an entry whose abort is proposed. The leader
+    also writes the motions that propose, carry or withdraw an abort. Safety depends on no state in the leader's
+    memory: the leader decides from the log and the members' latest reports.
+
+    ``complete()`` returns whether the database file still contains every write that it ever contained. Owned by the
+    loop thread, except that the apply thread sets ``latest`` and any thread may call :meth:`concerns`.
     """
 
     def __init__(
@@ -119,13 +122,13 @@ class Aborts:
     # Every member
 
     def follow_log(self) -> None:
-        """Tell the applier what the motions in the log say. Call it before an entry is handed to the applier."""
+        """Pass the verdicts in the log to the applier. Call this before handing an entry to the applier."""
         verdicts = self._driver.verdicts()
         if verdicts is not None and verdicts != self._applier.verdicts:
             self._applier.follow(verdicts)
 
     def tick(self, view: RaftView) -> None:
-        """Let time pass."""
+        """Update this member's standing and, on the leader, propose or close an abort."""
         self.follow_log()
         self._applier.interrupt_if_overruled()
         self._count_time()
@@ -137,11 +140,11 @@ class Aborts:
         self._count_later_writes(view)
 
     def order(self, order: tuple[int, int, str] | None) -> None:
-        """Ask for the abort of a request (entry and position) in an operator's name, or stop asking (None)."""
+        """Record an operator's order to abort a request, as (entry, position, operator). None withdraws the order."""
         self._order = order
 
     def concerns(self, request: RequestId) -> bool:
-        """Return whether the group may be about to abort this request, judging by this member. Any thread."""
+        """Return whether this member's state suggests that the cluster may soon abort ``request``. Any thread."""
         stuck, timed = self._applier.stuck, self._work
         if stuck is not None:
             return self._applier.promised > 0 or (stuck.work is not None and stuck.work.request == request)
@@ -192,8 +195,8 @@ class Aborts:
     def _latest_disputed(self, view: RaftView) -> int:
         """Return the latest entry that has an open proposal, or in which another member blames a request; else 0.
 
-        A standing that blames nothing counts only if it is the leader's, which speaks for members out of reach.
-        Otherwise two members that are behind would confirm each other's entry for ever.
+        A standing that blames no request counts only if it comes from the leader, which also represents the members
+        that this node cannot reach. Otherwise two lagging members would confirm each other's entry forever.
         """
         standings = _standings(_sound(self._leader_client.reports()))
         blamed = [each.entry for member, each in standings.items() if each.position >= 0 or member == view.leader]
@@ -201,7 +204,7 @@ class Aborts:
         return max([0, *blamed, *proposed])
 
     def _never_applied(self, entry: int) -> bool:
-        """Return whether this member is certain that no former state of its file contained the entry."""
+        """Return whether this member is certain that no earlier state of the database file contained the entry."""
         found, replaced = self._driver.found_index, self._driver.replaced_index
         if entry <= replaced or entry == self._applier.vacuumed:
             return False
@@ -213,10 +216,10 @@ class Aborts:
                 entries = [
                     decode_entry(payload) for _, _, payload in self._driver.entries(entry, entry, 0) if payload
                 ]
-                found = any("VACUUM" in verbs_in(each.items[0]) for each in entries if each.solo and each.items)
+                vacuums = any("VACUUM" in verbs_in(each.items[0]) for each in entries if each.solo and each.items)
             except MalformedEntry:
-                found = False
-            self._vacuum = entry, found
+                vacuums = False
+            self._vacuum = entry, vacuums
         return self._vacuum[1]
 
     # The leader
@@ -241,18 +244,18 @@ class Aborts:
                 self._driver.move(Step.PROPOSED, abort.entry, encode_abort(abort))
 
     def _reports(self) -> dict[str, Message]:
-        """Return the latest reports of the sound members in reach, including this one."""
+        """Return the latest reports of the reachable members, including this one, that are not suspect or failed."""
         return _sound({**self._leader_client.reports(), self._address: self._report()})
 
     def _due(self, view: RaftView, reports: Mapping[str, Message]) -> Abort | None:
-        """Return the abort that an operator asks for, or that is due because no member can get past one entry.
+        """Return the abort that an operator has ordered, or that is due because no member can apply an entry.
 
-        They may blame different requests, or none. Then the latest request is aborted: whoever blames that one has
-        got past the others.
+        The members may blame different requests in the entry, or none. The latest blamed request is then aborted,
+        since the member that blames that request has succeeded with the earlier ones.
         """
         standings = _standings(reports)
-        for asking in sorted(standings.values(), key=lambda each: -each.position):
-            entry, position = asking.entry, asking.position
+        for standing in sorted(standings.values(), key=lambda each: -each.position):
+            entry, position = standing.entry, standing.position
             if (
                 position < 0
                 or _members_that_applied(entry, reports)
@@ -261,13 +264,13 @@ class Aborts:
             ):
                 continue
             if not self._awaited(entry, reports):
-                return Abort(entry, position, Cause(asking.cause), asking.reason)
-            if asking.operator and view.members.quorum(reports.keys()):
-                return Abort(entry, position, Cause(asking.cause), asking.reason, asking.operator)
+                return Abort(entry, position, Cause(standing.cause), standing.reason)
+            if standing.operator and view.members.quorum(reports.keys()):
+                return Abort(entry, position, Cause(standing.cause), standing.reason, standing.operator)
         return None
 
     def _closing(self, proposal: Motion, view: RaftView, reports: Mapping[str, Message]) -> Step | None:
-        """Return how an open proposal ends, or None while promises may still come."""
+        """Return the step that closes an open proposal, or None while more promises may arrive."""
         entry, abort = proposal.subject, decode_abort(proposal.payload)
         if abort is None or _members_that_applied(entry, reports):
             return Step.WITHDRAWN
@@ -279,7 +282,7 @@ class Aborts:
             decision = Step.CARRIED if view.members.quorum(promised) else Step.WITHDRAWN
             if not silent:
                 return decision
-            # A member that cannot promise counts like one that is down, once it has had the time to promise.
+            # After the timeout, a member that is unable to promise counts as down.
             late = decision if all(awaited.get(member) is Awaited.EARLIER for member in silent) else Step.WITHDRAWN
         elif not awaited:
             return Step.CARRIED
@@ -293,10 +296,11 @@ class Aborts:
         return late if now - self._waits[1] > PROMISE_TIMEOUT_SECONDS else None
 
     def _awaited(self, entry: int, reports: Mapping[str, Message], proposal: int = 0) -> dict[str, Awaited]:
-        """Return whom the cluster is waiting for before it aborts a request of an entry, and why, by address.
+        """Return the members that the cluster waits for before aborting a request in ``entry``, with the reasons.
 
-        Everybody who has been a member since the entry must be sure never to have applied it. To make a proposal,
-        they must also have failed; to carry the one at the index ``proposal``, they must have promised.
+        Every node that has been a member since the entry must be sure never to have applied the entry. For a new
+        proposal, each such member must also have failed at the entry. To carry the proposal at the index
+        ``proposal``, each must have promised.
         """
         standings = _standings(reports)
         by_id = {standing.member: standing for standing in standings.values()}
@@ -329,24 +333,24 @@ class Aborts:
         aborts = [] if verdict is None else [decode_abort(motion.payload) for motion in verdict.carried]
         return any(abort is not None and abort.position == position for abort in aborts)
 
-    # For people
+    # Information for operators
 
     def _count_later_writes(self, view: RaftView) -> None:
-        """Count some more of the writes behind a request that an operator has to decide about."""
+        """Continue counting the writes that follow a request whose abort an operator has to decide."""
         if self.standing is None:
             self._later = None
         elif (undecided := self.undecided(view)) is not None and undecided["abortable"]:
             entry, position, later = undecided["index"], undecided["position"], self._later
             if later is None or (later.entry, later.position) != (entry, position):
                 state = self._applier.committed_state
-                if state.applied_index >= entry:  # it was applied just now
+                if state.applied_index >= entry:  # the entry has just been applied
                     return
                 later = self._later = LaterWrites(entry, position, state)
             for each in self._driver.entries(later.index + 1, view.commit_index, COUNTED_BYTES):
                 later.add(*each)
 
     def undecided(self, view: RaftView) -> UndecidedStatus | None:
-        """Describe the request that no voter in reach has applied, and that the group cannot abort by itself."""
+        """Describe the request that no reachable voter has applied and that cannot be aborted automatically."""
         standing = self.standing
         if standing is None or standing.position < 0:
             return None
@@ -384,7 +388,10 @@ class Aborts:
 
 
 def _all_counted(later: LaterWrites, view: RaftView) -> bool:
-    """Return whether the count covers all committed entries. Those of earlier leaders precede the present term."""
+    """Return whether the count covers all committed entries.
+
+    Entries of earlier leaders precede those of the current term, so the count must have reached the current term.
+    """
     return view.leader is not None and later.term == view.term and later.index >= view.commit_index
 
 
@@ -395,17 +402,17 @@ def _sound(reports: Mapping[str, Message]) -> dict[str, Message]:
 
 
 def _standings(reports: Mapping[str, Message]) -> dict[str, Standing]:
-    return {member: standing for member, told in reports.items() if (standing := standing_in(told)) is not None}
+    return {member: standing for member, report in reports.items() if (standing := standing_in(report)) is not None}
 
 
 def _members_that_applied(entry: int, reports: Mapping[str, Message]) -> set[str]:
     """Return the members that have applied an entry."""
-    return {member for member, told in reports.items() if (told.get("applied") or 0) >= entry}
+    return {member for member, report in reports.items() if (report.get("applied") or 0) >= entry}
 
 
 def _older(reports: Mapping[str, Message]) -> set[str]:
-    """Return the members that would take a motion for an empty entry."""
-    return {member for member, told in reports.items() if (told.get("speaks") or OLDEST) < SINCE}
+    """Return the members whose release is so old that they would treat a motion as an empty entry."""
+    return {member for member, report in reports.items() if (report.get("speaks") or OLDEST) < SINCE}
 
 
 def _listed(members: set[str]) -> str:

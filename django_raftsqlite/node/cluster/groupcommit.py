@@ -18,8 +18,7 @@ MAX_HOLD_SECONDS = 0.020
 """The longest time, in seconds, that a COMMIT is held, however many COMMITs follow."""
 
 MAX_COMMITS = 16
-"""The most COMMITs in one group. The limit exists because the node's next transaction must replay every held COMMIT.
-"""
+"""The most COMMITs in one group, limited because the node's next transaction must replay every held COMMIT."""
 
 
 class GroupCommit:

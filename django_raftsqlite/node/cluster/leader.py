@@ -1,4 +1,4 @@
-"""What a node does for the group while it leads: it fills the log, grants the write lease, and refuses requests."""
+"""The leader's work: proposing log entries, granting the write lease, and refusing requests."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ if TYPE_CHECKING:
 IDLE_VERSIONS = 10_000
 IDLE_MILLISECONDS = 3_600_000
 PARTS_IDLE_MILLISECONDS = 300_000
-SENDING_SECONDS = 1.0  # seconds within which the next part of a large transaction begins to arrive
+SENDING_SECONDS = 1.0  # the longest gap between two parts of a large transaction that is still being sent
 
 
 RECLAIM_SECONDS = 0.5
-"""Seconds that a new leader gives the members to tell it what they have under way."""
+"""The time, in seconds, that a new leader waits for the members to resend pending requests and lease claims."""
 
 
 def waits_for_copies(members: Collection[str]) -> str:
-    """Return the reason for writers while nothing can be committed; see RaftView.awaits_copies."""
+    """Return the message for writers while commits wait for ``members`` to get a copy; see RaftView.awaits_copies."""
     names = " and ".join(sorted(members))
     return (
         f"nothing can be committed before {names} {'has' if len(members) == 1 else 'have'} a copy of the database, "
@@ -39,16 +39,17 @@ def waits_for_copies(members: Collection[str]) -> str:
 
 
 class Leader:
-    """Orders writes and grants the lease while this node leads; does nothing otherwise.
+    """The component that orders writes and grants the write lease while this node leads, and is idle otherwise.
 
-    A new leader does not know who holds the lease. Until the members have reported that, and resent their pending
-    requests, only COMMITs enter the log and no lease is granted. Otherwise, what a transaction has read under the
-    lease could change. The wait is short, because safety does not depend on it.
+    A new leader does not know which node holds the lease. Until the members have resent their claims and pending
+    requests, only COMMITs enter the log and no lease is granted. Otherwise the rows that a transaction has read under
+    the lease could change. The wait is short, because safety does not depend on it.
 
-    - ``view`` is kept up to date by the core.
-    - ``stopped``: nothing enters the log any more.
-    - ``stuck``: nothing enters it until this node can apply the next entry, or another node leads.
-    - ``lacks_room`` says why the disks cannot take an item: see :meth:`~..disk_space.DiskSpace.refusal`.
+    - ``view`` is kept up to date by :class:`~.leader_client.LeaderClient`.
+    - ``stopped`` means that no more entries are proposed.
+    - ``stuck``, when set, suspends proposals until this node can apply the next entry or another node leads.
+    - ``lacks_room`` returns the reason why there is no disk space for an item: see
+      :meth:`~..disk_space.DiskSpace.refusal`.
 
     Owned by the loop thread.
     """
@@ -70,7 +71,7 @@ class Leader:
         self._raft = raft
         self._in_flight: dict[int, list[bytes]] = {}
         self._time = 0
-        self._sending: tuple[bytes, float, float] | None = None  # a lease, its transaction's first and latest part
+        self._sending: tuple[bytes, float, float] | None = None  # lease id, times of the first and latest part
         self._awaited_members: set[str] = set()
         self._wait_until = 0.0
         self._revokes = lease_timeout is not None
@@ -84,7 +85,7 @@ class Leader:
         self._confirm_protocol: Callable[[], bool] = lambda: True
 
     def on_view(self, view: RaftView) -> None:
-        """The role, term or sessions of this member changed."""
+        """Handle a change of this member's role, term or sessions."""
         before, self.view = self.view, view
         if before.role == "leader" and (view.role != "leader" or view.term != before.term):
             self.sequencer.clear()
@@ -93,7 +94,7 @@ class Leader:
             for gone in before.connected - view.connected:
                 self._awaited_members.discard(gone)
                 if self.sequencer.holder is not None and self.sequencer.holder.source == gone:
-                    self._wait_for({gone})  # it may be back at once, with its transaction still at work
+                    self._wait_for({gone})  # the holder may reconnect at once, with a transaction still running
                 self.sequencer.forget_source(gone)
             if before.role != "leader" or view.term != before.term:
                 self._awaited_members.clear()
@@ -105,18 +106,18 @@ class Leader:
         self._wait_until = monotonic() + RECLAIM_SECONDS
 
     def on_events(self) -> None:
-        """Several requests that came at once share an entry: they wait until all of them are here."""
+        """Dispatch after a round of events, so that the requests that arrived together share a log entry."""
         if self._arrived:
             self.dispatch()
 
     def on_committed(self, index: int) -> None:
-        """An entry is committed: the next batch may go."""
+        """Forget the requests of a committed entry, and propose the next entry."""
         for request in self._in_flight.pop(index, ()):
             self.sequencer.settled(request)
         self.dispatch()
 
     def tick(self) -> None:
-        """Deadlines."""
+        """Refuse expired writes, revoke the lease of a silent holder, and dispatch."""
         if self.view.role == "leader":
             for refusal in self.sequencer.expire(self._deadline_clock.now(), self._blocked):
                 self._refuse(refusal)
@@ -124,7 +125,7 @@ class Leader:
             self._watch_parts()
             self.dispatch()
         else:
-            self._log_time.now()  # it continues here as well, so that it does not leap when the next one leads
+            self._log_time.now()  # keep the log time running, so that it does not jump when this node is elected
 
     def _revoke_if_silent(self, now: float) -> None:
         holder = self.sequencer.holder
@@ -133,7 +134,7 @@ class Leader:
             self._refuse(refusal)
 
     def _watch_parts(self) -> None:
-        """Count a large transaction as being sent for as long as one of its parts travels, however slow the link."""
+        """Count a large transaction as being sent while any part is in transit, however slow the link."""
         holder, sending, view = self.sequencer.holder, self._sending, self._raft.view
         if holder is not None and sending is not None and sending[0] == holder.id:
             replicating = min(view.commit_index, view.match.get(holder.source, view.last_index)) < view.last_index
@@ -144,8 +145,8 @@ class Leader:
         return self._responsiveness.lags(claim, monotonic())
 
     def _blocked(self) -> str | None:
-        """Why nobody's writes enter the log."""
-        lacking = self._raft.view.awaits_copies  # who lacks what changes without a new view being told
+        """Return the reason why no write can enter the log, or None."""
+        lacking = self._raft.view.awaits_copies  # awaits_copies changes without a call of on_view
         if lacking:
             return waits_for_copies(lacking)
         if self.stuck is not None:
@@ -153,17 +154,18 @@ class Leader:
         return None if self.view.established else "the leader has not committed the first entry of its term yet"
 
     def stop(self) -> None:
-        """This node stopped itself."""
+        """Stop proposing entries and drop the queue, because this node has failed."""
         self.stopped = True
         self.sequencer.clear()
 
     def begin_archive(self, name: bytes) -> None:
-        """As the leader, have the group's log begin an archive, unless it has one (16 bytes name it)."""
+        """As the leader, propose to begin an archive with the 16-byte ``name``, unless the log already has one."""
         self._have_archive(Item(ItemKind.BEGIN_ARCHIVE, name))
 
     def leave_archive(self, former: bytes, name: bytes, last: int) -> None:
-        """As the leader, continue the group's log in another archive. After ``last``, the former one contains another
-        group's entries.
+        """As the leader, propose to continue the log in the archive ``name`` instead of ``former``.
+
+        After the index ``last``, the former archive contains another cluster's entries.
         """
         self._have_archive(Item(ItemKind.LEAVE_ARCHIVE, former + name + last.to_bytes(8, "big")))
 
@@ -173,11 +175,14 @@ class Leader:
             self.dispatch()
 
     def tick_locks(self) -> None:
-        """As the leader, let the time of locks pass. Any entry would do; this one is known to every release."""
+        """As the leader, propose an entry that advances the locks' clock.
+
+        Any entry would do; EXPIRE_PARTS is used because every release understands that item.
+        """
         self.expire_parts(LOCK_TICK)
 
     def expire_parts(self, request: bytes = b"expire parts") -> None:
-        """As the leader, have parts removed whose author sends no more of them."""
+        """As the leader, propose to remove the stored parts of large transactions whose authors stopped sending."""
         if self.view.role == "leader" and self.view.established:
             payload: bytes = msgpack.packb([PARTS_IDLE_MILLISECONDS])
             item = Item(ItemKind.EXPIRE_PARTS, payload)
@@ -185,7 +190,7 @@ class Leader:
             self.dispatch()
 
     def expire_origins(self) -> None:
-        """As the leader, have idle origins closed (long *and* many versions)."""
+        """As the leader, propose to close the origins that have been idle for both a long time and many versions."""
         if self.view.role == "leader" and self.view.established:
             payload: bytes = msgpack.packb([IDLE_VERSIONS, IDLE_MILLISECONDS])
             item = Item(ItemKind.EXPIRE_ORIGINS, payload)
@@ -193,9 +198,9 @@ class Leader:
             self.dispatch()
 
     def use_protocol(self, protocol: int, confirm: Callable[[], bool]) -> None:
-        """As the leader, let the group use this version of the protocol.
+        """As the leader, propose that the cluster switch to this protocol version.
 
-        ``confirm`` is asked when the entry's turn has come, whether all members speak it.
+        ``confirm`` is called just before the entry is proposed, and returns whether all members support the version.
         """
         self._confirm_protocol = confirm
         payload: bytes = msgpack.packb([protocol])
@@ -204,15 +209,18 @@ class Leader:
         self.dispatch()
 
     def long_commit(self) -> tuple[float, str] | None:
-        """As the leader: since how many seconds the holder of the lease has been sending a large transaction, and who
-        that is."""
+        """As the leader, return for how many seconds the lease holder has been sending a large transaction.
+
+        The result is a pair of the seconds and the holder's description, or None if no such transaction is being
+        sent.
+        """
         holder, sending, now = self.sequencer.holder, self._sending, monotonic()
         if holder is None or sending is None or sending[0] != holder.id or now - sending[2] > SENDING_SECONDS:
             return None
         return now - sending[1], holder.who
 
     def dispatch(self) -> None:
-        """Let go what may go: the next entry, the lease to the next in line, the word that others wait."""
+        """Propose the next entry, grant the lease, and notify the holder of waiting requests, where possible."""
         self._arrived = False
         if self.view.role != "leader" or not self.view.established or self.stopped or not self.sequencer:
             return
@@ -230,7 +238,7 @@ class Leader:
             entry = encode_entry(Entry(self._time, tuple(write.item for write in batch), solo, wall))
             place = self._raft.propose(entry)
             if place is None:
-                break  # no longer leading: the view will say so, and every node sends its own again
+                break  # leadership is lost: the next view shows that, and every node resends its requests
             self._in_flight[place[0]] = [write.request for write in batch]
             self._responsiveness.proposed(place[0], monotonic())
             for source in {write.source for write in batch}:
@@ -240,7 +248,7 @@ class Leader:
 
     def _pass_lease(self, *, grants: bool) -> None:
         self.sequencer.pass_over(self._lags)
-        # A leader that stood still may have been deposed meanwhile, and would grant what is another's to grant.
+        # A leader that was suspended may have been deposed meanwhile, and must not grant the new leader's lease.
         grants = grants and self.sequencer.lease_is_next and self._raft.has_quorum_contact
         while grants and (lease := self.sequencer.next_grant(monotonic())) is not None:
             message = {"type": "node.granted", "lease": lease.id, "index": self._raft.view.last_index}
@@ -282,10 +290,11 @@ class Leader:
             )
 
     def on_submit(self, peer: str, message: Message) -> None:
-        """A request for the log."""
+        """Handle a member's request to put an item into the log: queue the item, or refuse it."""
         if self.view.role != "leader" or message["term"] != self.view.term:
-            # Its author sends it again when it learns of the leader. What was sent to this member's former office
-            # may have been settled under another since then: its origin closed, and all memory of it gone.
+            # The sender resends the request on learning of the leader. A request addressed to an earlier term of this
+            # member may since have been settled under another leader, which may have closed the origin and so erased
+            # all record of the request.
             return
         kind = ItemKind(message["kind"])
         item = Item(kind, message["data"])
@@ -299,7 +308,7 @@ class Leader:
             self._arrived = True
             return
         write = Write(message["id"], item, message["solo"], peer, deadline)
-        # A request that was sent before may be committed already, so it is never refused.
+        # A resent request may already be committed, so it is never refused.
         new = not message["again"] and write.request not in self.sequencer.known
         if new and (why := self.lacks_room(item, self.sequencer.known)) is not None:
             self._refuse(Refusal(peer, write.request, "full", why))
@@ -325,7 +334,7 @@ class Leader:
         self._sending = lease, first, now
 
     def on_lease(self, peer: str, message: Message) -> None:
-        """A claim on the write lease."""
+        """Handle a member's claim on the write lease."""
         if self.view.role != "leader":
             return
         claim = Lease(
@@ -340,23 +349,23 @@ class Leader:
         self.dispatch()
 
     def on_resent(self, peer: str, message: Message) -> None:
-        """A member has sent again what it has under way."""
+        """Record that a member has resent all pending requests and claims in this term."""
         if self.view.role == "leader" and message["term"] == self.view.term:
             self._awaited_members.discard(peer)
             self.dispatch()
 
     def on_release(self, _peer: str, message: Message) -> None:
-        """A lease is given back."""
+        """Handle a member's release of the lease, or the withdrawal of a claim."""
         self.sequencer.release(message["lease"])
         self.dispatch()
 
     def on_defer(self, _peer: str, message: Message) -> None:
-        """A node cannot use the lease yet."""
+        """Handle a holder's message that it cannot use the lease yet."""
         self.sequencer.defer(message["lease"])
         self.dispatch()
 
     def on_touch(self, _peer: str, message: Message) -> None:
-        """The holder's node is alive."""
+        """Handle the lease holder's heartbeat. If the holder is busy, refuse the waiting NOWAIT claims."""
         if not self.sequencer.touch(message["lease"], message["who"], monotonic()):
             return
         if message["busy"]:
@@ -366,7 +375,7 @@ class Leader:
             self._announce_holder(self.sequencer.holder)
 
     def on_barrier(self, peer: str, message: Message) -> None:
-        """A read barrier."""
+        """Answer a read barrier with the commit index once a quorum confirms this leader, or with None."""
         number = message["number"]
 
         def answer(index: int | None) -> None:

@@ -1,7 +1,7 @@
-"""The node's part in the group: it sends its requests to the leader, and serves the others while it leads.
+"""A node's communication with the leader: sending requests, lease claims and read barriers, and handling replies.
 
-It acts through a small port to the consensus layer, so that a simulation can drive it. Everything here runs on the
-node's loop thread.
+The module reaches the consensus layer only through a small interface, so that a simulation can drive the code.
+Everything here runs on the node's loop thread.
 """
 
 from __future__ import annotations
@@ -30,11 +30,13 @@ RESEND_INTERVAL_SECONDS = 1.0
 
 
 class RequestRefused(Exception):
-    """A request is not going on. The leader took it out of its queue: it is surely not in the log.
+    """The refusal of a request, by the leader or by this node. ``reason`` is one of the following.
 
-    ``reason``: "locked", "slow", "full", "conflict" or "revoked" by the leader; "stuck" by this node itself, before
-    it was sent; "failed", "suspect" or "stopped" by this node itself, also for a request that was sent, which may be
-    in the log then.
+    - "locked", "slow", "full", "conflict" or "revoked": the leader refused, and the request is certainly not in the
+      log.
+    - "stuck": this node refused the request before sending.
+    - "failed", "suspect" or "stopped": this node refused the request, which may already have been sent and may
+      therefore be in the log.
     """
 
     def __init__(self, reason: str, text: str) -> None:
@@ -43,7 +45,7 @@ class RequestRefused(Exception):
 
 
 class PendingItem(Latch[bool | RequestRefused]):
-    """A pending OPEN_ORIGIN, VERIFY or CLAIM_BACKUP item. Its value is True when it is done, or the leader's refusal.
+    """A pending OPEN_ORIGIN, VERIFY or CLAIM_BACKUP item. The latch's value is True on success, or the refusal.
 
     ``origin`` (16 bytes) names the origin, the verification or the backup. Sending the item twice is harmless.
     ``deadline`` is in monotonic seconds.
@@ -59,42 +61,50 @@ class PendingItem(Latch[bool | RequestRefused]):
 
 
 class LeasePort(Protocol):
-    """The node's own queue for the write lease (:class:`~.lease.LeaseQueue`). Called on the loop thread."""
+    """The interface of this node's queue for the write lease (:class:`~.lease.LeaseQueue`), for the loop thread."""
 
     def granted(self, claim: bytes, index: int, term: int) -> bool:
-        """The lease is the node's, good from log index ``index`` of the leader of ``term`` on; False when it is not
-        wanted any more."""
+        """Accept the lease that the leader of ``term`` has granted, valid from the log index ``index``.
+
+        Return False if this node no longer needs the lease.
+        """
 
     def refused(self, claim: bytes, reason: str, text: str) -> None:
-        """The claim was refused ("locked"), or the lease taken away ("revoked")."""
+        """Handle the refusal of a claim ("locked"), or the revocation of the lease ("revoked")."""
 
     def wanted_by_others(self, claim: bytes, run: float) -> bool:
-        """Others wait: no transaction may be begun after ``run`` seconds. False: none is at work, and the lease is
-        given back, behind the COMMITs that were sent under it.
+        """Handle the notice that other requests wait for the lease: begin no transaction after ``run`` seconds.
 
-        ``run`` is infinite where only locks wait: then nobody is disturbed, but the lease is not kept for nothing."""
+        If no transaction is running or waiting here, release the lease, after the COMMITs sent under that lease, and
+        return False. ``run`` is infinite if only lock requests wait. No transaction is then affected, but an unused
+        lease is released.
+        """
 
     def held(self, who: str) -> None:
-        """Record who holds the lease that this node is waiting for."""
+        """Record the holder of the lease that this node is waiting for."""
 
     def who(self) -> str | None:
-        """The transaction at work on this node, for messages; None if there is none."""
+        """Describe, for messages, the transaction that has the turn on this node. Return None if there is none."""
 
     def spare(self) -> None:
-        """An autocommit write of this node would wait for a lease under which nothing is at work: it is given back,
-        behind the COMMITs that were sent under it."""
+        """Release the lease if no transaction uses it, so that an autocommit write of this node need not wait.
+
+        The release is sent after the COMMITs that were sent under the lease.
+        """
 
     def unsure(self) -> bool:
-        """The leader, or the session to it, is a new one, which may know nothing of the lease. False: nothing is at
-        work under it or waits for it, so it need not be asked for again."""
+        """Treat the lease as not granted, because the leader or the session is new and may have no record of it.
+
+        Return whether the claim must be sent again, which is the case if a transaction is running or waiting.
+        """
 
 
 @dataclass(slots=True)
 class LeaseClaim:
-    """The node's wish for the write lease, or its hold on it.
+    """This node's claim on the write lease, waiting or granted.
 
-    ``held`` is the log index from which on it was granted; ``deferred`` the one that is to be applied here before
-    the leader offers it again.
+    ``held`` is the log index from which the lease was granted. ``deferred`` is the log index that this node must
+    apply before sending the claim again.
     """
 
     id: bytes
@@ -106,10 +116,11 @@ class LeaseClaim:
 
 
 class LeaderClient:
-    """Routes this node's requests, claims and read barriers to the leader; ``leader`` serves them when it leads.
+    """The sender of this node's requests, lease claims and read barriers to the leader.
 
-    Exactly once: a request keeps its id for life, and is sent again whenever the leader or the session to it changes;
-    apply recognizes the ids. Owned by the loop thread.
+    While this node leads, the attribute ``leader`` serves the messages of all members, including this one. Requests
+    are executed exactly once: a request never changes its id and is resent whenever the leader or the session to the
+    leader changes, and the state machine recognizes duplicate ids. Owned by the loop thread.
     """
 
     def __init__(
@@ -145,7 +156,7 @@ class LeaderClient:
         self._lacking: Collection[str] = ()
         self._reported_at = 0.0
         self._resent = 0.0
-        self._session = 0  # grows whenever the leader or the session to it is a new one
+        self._session = 0  # incremented whenever the leader or the session to the leader changes
         self._view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
         self.leader = Leader(
             host, raft, self, lease_timeout=lease_timeout, deadline_clock=deadline_clock, log_time=log_time
@@ -172,10 +183,10 @@ class LeaderClient:
             "node.progress": self._on_progress,
         }
 
-    # What this node wants ---------------------------------------------------------------------------------
+    # This node's requests ---------------------------------------------------------------------------------
 
     def submit(self, *attempts: PendingRequest) -> None:
-        """Send requests on their way; they are sent again until they are settled or their author gives up."""
+        """Send requests to the leader. Each is resent until the outcome is known or the author stops waiting."""
         refused = self._ended()
         for attempt in attempts:
             if refused is not None and not (refused.reason == "stuck" and attempt.sent):
@@ -186,7 +197,7 @@ class LeaderClient:
             self._send_request(attempt)
 
     def open_origin(self, opening: PendingItem) -> None:
-        """Have an origin opened; asked again until :meth:`origin_opened` or its deadline."""
+        """Send a pending item to the leader, and resend the item until :meth:`origin_opened` or the deadline."""
         refused = self._ended()
         if refused is not None:
             opening.set(refused)
@@ -196,17 +207,17 @@ class LeaderClient:
         self._send_opening(opening)
 
     def origin_opened(self, origin: bytes) -> None:
-        """Apply has seen the origin's entry."""
+        """Complete the pending items for ``origin``, because this node has applied the matching log entry."""
         for opening in self._take_openings(origin):
             opening.set(True)
 
     def close_origin(self, origin: bytes) -> None:
-        """Ask for an origin to be closed, when its process ends or continues under another."""
+        """Request that an origin be closed, because the origin's process is ending or switching to a new origin."""
         self._take_openings(origin)
         self._to_leader({"type": "node.submit", "id": b"", "kind": ItemKind.CLOSE_ORIGIN, "data": origin})
 
     def claim(self, claim: bytes, who: str, *, nowait: bool) -> None:
-        """Ask for the write lease."""
+        """Request the write lease from the leader."""
         refused = self._ended()
         if refused is not None:
             self._lease.refused(claim, refused.reason, str(refused))
@@ -215,19 +226,19 @@ class LeaderClient:
         self._send_claim()
 
     def release(self, claim: bytes) -> None:
-        """Give the lease back, or stop waiting for it; harmless when it is gone."""
+        """Release the lease, or withdraw the claim. This is harmless if the claim no longer exists."""
         if self._claim is not None and self._claim.id == claim:
             self._claim = None
         self._to_leader({"type": "node.release", "lease": claim})
 
     def defer(self, claim: bytes, index: int) -> None:
-        """Let others use the lease until ``index`` is applied here, and ask for it again then."""
+        """Let other nodes use the lease until this node has applied ``index``, and then send the claim again."""
         if self._claim is not None and self._claim.id == claim:
             self._claim.deferred = index
             self._to_leader({"type": "node.defer", "lease": claim})
 
     def touch(self) -> None:
-        """Tell the leader that this node uses the lease, and which transaction is at work."""
+        """Report to the leader that this node is using the lease, and which transaction is running."""
         if self._claim is not None:
             self._announce_holder(self._claim, busy=False)
 
@@ -237,52 +248,56 @@ class LeaderClient:
         self._to_leader(message)
 
     def barrier(self, done: Callable[[int | None], None]) -> None:
-        """ReadIndex: call ``done(index)`` once a quorum has confirmed the leader.
+        """Request the commit index (ReadIndex), and call ``done(index)`` once a quorum has confirmed the leader.
 
-        It is not called while there is no leader, and gets None when this process stops hosting.
+        ``done`` is not called while there is no leader, and receives None if this process stops hosting the node.
         """
         self._waiting_barriers.append(done)
         self._send_barriers()
 
     def resend_requests(self) -> None:
-        """Entries were jumped over, and with them outcomes of this node's requests: those are kept, and found so."""
+        """Resend all pending requests, after a snapshot has skipped entries that may have contained them.
+
+        The database stores the outcomes, so applying a resent request returns the original outcome.
+        """
         self._session += 1
         self._resend()
 
     def refresh(self) -> None:
-        """Ask the leader what is committed, for ``staleness``, unless it is being asked; nobody waits."""
+        """Request the commit index in the background to update ``staleness``, unless a barrier is already pending."""
         if not self._flying_barriers and not self._waiting_barriers:
             self.barrier(lambda _index: None)
 
     def abandon_barrier(self, done: Callable[[int | None], None]) -> None:
-        """The reader's deadline passed."""
+        """Cancel the read barrier with the callback ``done``, because the reader's deadline has passed."""
         for barriers in (self._waiting_barriers, self._flying_barriers):
             if done in barriers:
                 barriers.remove(done)
 
     def fail(self, reason: str) -> None:
-        """This node stopped itself: refuse everything that was surely not sent, and all that comes."""
+        """Refuse all pending and future requests, because this node has failed."""
         self.failed = reason
         self._end_all("failed", reason)
         self.leader.stop()
 
     def distrust(self, reason: str) -> None:
-        """Refuse requests as after :meth:`fail`, until :meth:`trust`: this node's file is not to be relied on. It may
-        still lead.
+        """Refuse requests as after :meth:`fail`, until :meth:`trust`, because this node's file is suspect.
+
+        The node may continue to lead.
         """
         self.suspect = reason
         self._abandon_claim()
         self._end_all("suspect", reason)
 
     def trust(self) -> None:
-        """This node's file is that of a sound member now."""
+        """Accept requests again, because this node's file has been replaced by a healthy member's copy."""
         self.suspect = None
 
     def set_stuck(self, reason: str | None, index: int = 0) -> None:
-        """Note that this node cannot apply the entry ``index``, or that it can again (None).
+        """Record that this node cannot apply the entry ``index``, or, if ``reason`` is None, that it has recovered.
 
-        Meanwhile it refuses all new requests, and those that were certainly not sent. What was sent may wait until it
-        continues.
+        A stuck node refuses new requests, and pending requests that were certainly never sent. A request that was
+        sent may wait until the node recovers.
         """
         begins = self.stuck is None and reason is not None
         self.stuck = self.leader.stuck = reason
@@ -296,7 +311,7 @@ class LeaderClient:
             self._to_leader({"type": "node.release", "lease": self._claim.id})
 
     def stop(self, reason: str) -> None:
-        """Stop hosting: notify those who wait, since another process will host. What was sent is not affected."""
+        """Refuse all waiting callers, because another process will host the node. Sent requests may still commit."""
         self._stopped = reason
         self._end_all("stopped", reason)
         barriers = [*self._waiting_barriers, *self._flying_barriers]
@@ -306,7 +321,7 @@ class LeaderClient:
             done(None)
 
     def _ended(self) -> RequestRefused | None:
-        """Why nothing new is taken, if so."""
+        """Return the refusal for new requests if this node accepts none, or else None."""
         if self.failed is not None:
             return RequestRefused("failed", self.failed)
         if self._stopped is not None:
@@ -326,13 +341,13 @@ class LeaderClient:
         if claim is not None:
             self._lease.refused(claim.id, why, reason)
 
-    # What happens -----------------------------------------------------------------------------------------
+    # Events -----------------------------------------------------------------------------------------------
 
     def on_view(self, view: RaftView) -> None:
-        """The role, term, leader or sessions of this member changed."""
+        """Handle a change of this member's role, term, leader or sessions."""
         before, self._view = self._view, view
         for gone in before.connected - view.connected:
-            # Another process may host it when it is back.
+            # A different process may host the member when it reconnects.
             self.peers.get(gone, {}).pop("reluctant", None)
             self.clocks.forget(gone)
         if view.connected - before.connected:
@@ -349,20 +364,20 @@ class LeaderClient:
         self.leader.dispatch()
 
     def on_message(self, peer: str, message: Message) -> None:
-        """A message of another member's core. Raises KeyError, TypeError or ValueError for a malformed one."""
+        """Handle a member's message. Raises KeyError, TypeError or ValueError if the message is malformed."""
         self._handlers[message["type"]](peer, message)
 
     def on_events(self) -> None:
-        """Whatever had come has been handed in: what is to enter the log may, in as few entries as possible."""
+        """Handle the end of a round of events: as the leader, propose the queued writes in few entries."""
         self.leader.on_events()
 
     def on_committed(self, index: int) -> None:
-        """An entry is committed: the next batch may go."""
+        """Notify the leader component that an entry is committed, so that the next entry can be proposed."""
         self.leader.on_committed(index)
 
     @property
     def waits(self) -> bool:
-        """Whether somebody waits for something that only a :meth:`tick` may bring about."""
+        """Whether any pending request, claim or barrier may depend on the next :meth:`tick`."""
         claim = self._claim
         return bool(
             self._requests
@@ -374,7 +389,7 @@ class LeaderClient:
         )
 
     def tick(self) -> None:
-        """Deadlines and repetitions; call it every 50 ms or so while somebody :attr:`waits`."""
+        """Handle deadlines, resends and reports. Call this about every 50 ms while :attr:`waits` is true."""
         now = monotonic()
         self._leader_arriving = self._raft.receiving(self._view.leader or "") < REPORT_INTERVAL_SECONDS
         self.leader.tick()
@@ -385,13 +400,12 @@ class LeaderClient:
         if claim is not None and claim.deferred is not None and self._applied.index >= claim.deferred:
             claim.sent_to = None
             self._send_claim()
-        if (
-            now - self._reported_at >= REPORT_INTERVAL_SECONDS * 0.9
-        ):  # ticks come at whole fractions of it, give or take
+        # The interval is a multiple of the tick, so allow for a tick that comes slightly early.
+        if now - self._reported_at >= REPORT_INTERVAL_SECONDS * 0.9:
             self.announce()
 
     def announce(self) -> None:
-        """Send this node's report to the members in reach."""
+        """Send this node's report to the connected members."""
         self._reported_at = monotonic()
         progress = {"type": "node.progress", **self._host.progress()}
         self._lacking = progress.get("lacking") or ()
@@ -399,50 +413,50 @@ class LeaderClient:
             self._raft.send(peer, {**progress, **self.clocks.stamp(peer)})
 
     def report_soon(self) -> None:
-        """Send this node's report to the others with the next :meth:`tick`."""
+        """Schedule this node's report for the next :meth:`tick`."""
         self._reported_at = 0.0
 
     def willing(self) -> frozenset[str]:
-        """The members in reach that said lately that they are sound, and ready to lead.
+        """Return the connected members whose recent reports show that they are healthy and willing to lead.
 
-        Where this node applies nothing, those that are reluctant, too; and those that are stuck, unless they are no
-        further than this one: their files are sound, so that others may get a copy.
+        If this node is suspect or stuck, reluctant members count too. So do stuck members, if this node is suspect or
+        they have applied the entry at which this node is stuck: a stuck member's file is intact, and can be copied.
         """
-        return frozenset(peer for peer, told in self.reports().items() if self._may_lead(told))
+        return frozenset(peer for peer, report in self.reports().items() if self._may_lead(report))
 
-    def _may_lead(self, told: Message) -> bool:
-        if told.get("failed") is not None or told.get("suspect") is not None:
+    def _may_lead(self, report: Message) -> bool:
+        if report.get("failed") is not None or report.get("suspect") is not None:
             return False
-        if told.get("stuck") is not None:
-            further = self.stuck is not None and told.get("applied", 0) >= self._stuck_at
+        if report.get("stuck") is not None:
+            further = self.stuck is not None and report.get("applied", 0) >= self._stuck_at
             return further or self.suspect is not None
-        return told.get("reluctant") is False or self.suspect is not None or self.stuck is not None
+        return report.get("reluctant") is False or self.suspect is not None or self.stuck is not None
 
     def reports(self) -> dict[str, Message]:
-        """The latest reports of the members in reach."""
+        """Return the latest report of each connected member, omitting outdated reports."""
         now = monotonic()
         return {
-            peer: told
+            peer: report
             for peer in self._view.connected
-            if (told := self.peers.get(peer)) is not None and now - told["heard"] < 3 * REPORT_INTERVAL_SECONDS
+            if (report := self.peers.get(peer)) is not None and now - report["heard"] < 3 * REPORT_INTERVAL_SECONDS
         }
 
     def leader_report(self, key: str) -> Any:
-        """Return the leader's latest report, if it is another node; None if there is none."""
-        told = self.peers.get(self._view.leader or "")
+        """Return the value of ``key`` in the leader's report; None if this node leads or has no recent report."""
+        report = self.peers.get(self._view.leader or "")
         # On a slow link, the next report waits behind a large message.
-        fresh = told is not None and (
-            self._leader_arriving or monotonic() - told["heard"] < 3 * REPORT_INTERVAL_SECONDS
+        fresh = report is not None and (
+            self._leader_arriving or monotonic() - report["heard"] < 3 * REPORT_INTERVAL_SECONDS
         )
-        return told.get(key) if told is not None and fresh else None
+        return report.get(key) if report is not None and fresh else None
 
     def lacking(self) -> Collection[str]:
-        """Return the members that need a copy of the database before anything can be committed.
+        """Return the members that need a copy of the database before any entry can be committed.
 
-        The answer is as old as the leader's latest report. Any thread.
+        The result is as old as the leader's latest report. Any thread.
         """
-        told = self._lacking if self._view.leader == self._address else self.leader_report("lacking")
-        return [str(member) for member in told or ()]
+        members = self._lacking if self._view.leader == self._address else self.leader_report("lacking")
+        return [str(member) for member in members or ()]
 
     # To the leader ----------------------------------------------------------------------------------------
 
@@ -462,8 +476,8 @@ class LeaderClient:
         target = (self._view.leader or "", self._session)
         if self._view.leader is None or attempt.sent_to == target:
             return
-        # Counted before the look at settled: an author that gives up finds either its request unsent forever,
-        # or counted.
+        # Increment `sent` before reading `decided`. An author that stops waiting then either sees the count, or can
+        # rely on the request never being sent.
         attempt.sent += 1
         if attempt.decided:
             attempt.sent -= 1
@@ -529,7 +543,7 @@ class LeaderClient:
 
     def _complete_barriers(self, index: int | None) -> None:
         landed, self._flying_barriers = self._flying_barriers, []
-        if index is None:  # not confirmed: they wait for the next leader, or for their deadline
+        if index is None:  # not confirmed: the readers wait for the next leader, or until the deadline
             self._waiting_barriers[:0] = landed
             return
         self.staleness.answered(index)
@@ -539,7 +553,8 @@ class LeaderClient:
 
     def _resend(self) -> None:
         self._resent = monotonic()
-        # The leader refuses at the deadline: whoever waits a moment longer is still to hear of it.
+        # Keep expired items: the leader refuses an item at the deadline, and a caller that waits slightly longer must
+        # still receive the refusal.
         self._openings = [opening for opening in self._openings if not opening.decided]
         for opening in self._openings:
             if opening.deadline > self._deadline_clock.now():
@@ -549,7 +564,7 @@ class LeaderClient:
         self._send_claim()
         if self._flying_barriers and monotonic() - self._barrier_sent >= RESEND_INTERVAL_SECONDS:
             if self._barrier_session == self._session:
-                self._request_barrier()  # under the same number, so that an answer that is merely late still counts
+                self._request_barrier()  # with the same number, so that a late answer still counts
             else:
                 self._complete_barriers(None)
         self._send_barriers()
@@ -568,7 +583,7 @@ class LeaderClient:
         if claim is None or claim.id != message["lease"]:
             self._to_leader({"type": "node.release", "lease": message["lease"]})
         elif self._view.leader not in {peer, None}:
-            pass  # no longer its to grant: the present leader was asked when it became known
+            pass  # the sender no longer leads, and the claim has already gone to the new leader
         elif self._lease.granted(claim.id, index, self._view.term):
             claim.held = index
         else:
@@ -578,7 +593,7 @@ class LeaderClient:
         claim = self._claim
         if claim is None or claim.id != message["lease"]:
             return
-        # Whoever would wait is told who is at work soon enough, with the next touch.
+        # Only NOWAIT claims need an answer at once. Other claimants learn the holder from the next heartbeat.
         if self._lease.wanted_by_others(claim.id, float(message["run"])) and message.get("nowait", True):
             self._announce_holder(claim, busy=True)
 
@@ -598,7 +613,7 @@ class LeaderClient:
                 opening.set(refused)
         if len(subject) != 24:
             return
-        # A request that went out more than once may be in the log of an earlier leader: its author waits on.
+        # A request that was sent more than once may be in an earlier leader's log, so the author keeps waiting.
         for attempt in self._requests.find(RequestId(subject[:16], int.from_bytes(subject[16:], "big"))):
             if attempt.sent == 1 and peer == self._view.leader:
                 self._requests.refuse(attempt, refused)

@@ -1,4 +1,4 @@
-"""This node's queue for the write lease: the node holds it for a run of its own transactions, each in its turn."""
+"""This node's queue for the write lease. The node holds the lease, and the node's transactions take turns."""
 
 from __future__ import annotations
 
@@ -16,12 +16,15 @@ from ..messages import Host
 from ..threads import Applied, Latch
 
 UNUSABLE_LEASE_SECONDS = 0.1
-"""Seconds for which a node may keep a lease that it cannot use yet while others wait for it."""
+"""The time, in seconds, for which a node may keep a lease that it cannot use yet while other nodes wait."""
 
 
 class TurnDenied(Exception):
-    """A turn was not given. ``reason`` is "locked"; or "failed", "suspect", "stuck" or "stopped", when this node
-    takes nothing."""
+    """The refusal of a turn.
+
+    ``reason`` is "locked"; "ended" if the transaction was ended while waiting; or "failed", "suspect", "stuck" or
+    "stopped" if this node accepts no requests.
+    """
 
     def __init__(self, reason: str, text: str) -> None:
         super().__init__(text)
@@ -29,20 +32,30 @@ class TurnDenied(Exception):
 
 
 class Behind(Exception):
-    """The time was up before this node had applied what came before the turn."""
+    """The timeout expired before this node had applied the log entries that precede the turn."""
 
 
 class Turn(Latch[int | TurnDenied]):
-    """One transaction's wish to work on scratch, and its time there.
+    """A transaction's request to use the scratch connection, and the transaction's state while it has the turn.
 
-    The latch gives the log index that must be applied first, or a Lost. ``who`` describes it ("node 127.0.0.1:7101,
-    process 4711"), ``what`` is its first statement, ``allowance`` the time for each of them; ``gone`` says whether
-    its process has ended, from any thread. ``author`` says whose it is, ``last`` what it ran last (if it ``ran``
-    anything), ``since`` (monotonic seconds) when its transaction began, ``ended`` who has ended that, and
-    ``committing`` that nobody can any more. The lane keeps the rest: ``lost`` says why its place was taken away,
-    ``moved`` that apply has rolled scratch back below it, ``busy`` that a statement is running, ``used`` (monotonic
-    seconds) when it last worked, ``worked`` for how many seconds in all, and ``replay`` how many of them its present
-    statements took. ``asked`` is when it was last asked to step aside, and ``steps_aside`` says that it does.
+    The latch's value is the log index that must be applied first, or a :class:`TurnDenied`. Points in time are
+    monotonic seconds. The following attributes describe the transaction:
+
+    - ``who`` is a description for messages ("node 127.0.0.1:7101, process 4711"), and ``author`` the owner.
+    - ``what`` is the first statement, and ``last`` the latest one if ``ran`` is true.
+    - ``allowance`` has the time limits for each statement.
+    - ``gone()`` returns whether the transaction's process has ended, and may be called from any thread.
+    - ``since`` is the time when the transaction began.
+    - ``ended`` says who ended the transaction by force, and ``committing`` means that this is no longer possible.
+
+    The code that runs statements on scratch maintains the other attributes:
+
+    - ``lost`` is the reason why the turn was revoked.
+    - ``moved`` means that scratch was rolled back during the turn in order to apply an entry.
+    - ``busy`` means that a statement is running, and ``used`` is the time of the last activity.
+    - ``worked`` is the total seconds of work, and ``replay`` the seconds spent on the statements now on scratch.
+    - ``step_aside_requested_at`` is the time of the last request to step aside.
+    - ``steps_aside`` means that the transaction is stepping aside.
     """
 
     __slots__ = (
@@ -101,12 +114,15 @@ class Turn(Latch[int | TurnDenied]):
 
     @property
     def pause(self) -> float:
-        """The idle seconds after which it is to step aside. Its replays so take at most half as long as it idles."""
+        """The idle time, in seconds, after which the transaction should step aside.
+
+        The value is at least twice ``replay``, so replays take at most half as long as the transaction is idle.
+        """
         return max(self.allowance.step_aside, 2 * self.replay)
 
     @property
     def state(self) -> str:
-        """What it does, in words (a snapshot; any thread)."""
+        """The transaction's current state, in words. Any thread may read this; the value may change at once."""
         if self.committing:
             return "committing"
         if not self.decided:
@@ -117,7 +133,7 @@ class Turn(Latch[int | TurnDenied]):
 
     @property
     def latest(self) -> str:
-        """The statement that it ran last, or would run first."""
+        """The statement that the transaction ran last, or is about to run first, shortened for display."""
         return " ".join(self.last[:500].split())[:200]
 
     def __str__(self) -> str:
@@ -125,31 +141,33 @@ class Turn(Latch[int | TurnDenied]):
 
 
 class LeaseQueue:
-    """The node's own queue for the write lease, in order of arrival.
+    """This node's queue of transactions that wait for the write lease, in order of arrival.
 
-    The lease belongs to the node, and passes from one of its transactions to the next without a message to the
-    leader. If none waits, it stays here until another node wants it, or the host gives it back. When others wait, a
-    run ends after the time that the leader grants. ``finished`` (monotonic seconds) is when the latest turn ended.
+    The lease belongs to the node, and passes from one local transaction to the next without a message to the leader.
+    If no transaction waits, the node keeps the lease until another node requests it or the host releases it. When
+    other nodes wait, a run ends after the time that the leader allows. ``finished`` is the time, in monotonic
+    seconds, when the latest turn ended.
 
-    Invariants: one holder at a time; a claim is out exactly while the lease is held or waited for; the lease never
-    leaves before a COMMIT that was sent under it.
+    Invariants: there is one holder at a time; a claim exists exactly while the node holds or awaits the lease; the
+    release of a lease never overtakes a COMMIT that was sent under that lease.
 
-    :meth:`take`, :meth:`begin`, :meth:`finish`, :meth:`defer`, :meth:`committing`, :meth:`leave` and
-    :meth:`next_to_step_aside` are for callers' threads, :meth:`end` for any; the other methods are the core's
-    :class:`~.leader_client.LeasePort`, for the loop thread.
+    The callers' threads use :meth:`take`, :meth:`begin`, :meth:`finish`, :meth:`defer`, :meth:`committing`,
+    :meth:`leave` and :meth:`next_to_step_aside`, and any thread may call :meth:`end`. The class also implements
+    :class:`~.leader_client.LeasePort`, whose methods are for the loop thread.
     """
 
     def __init__(self, host: Host, held: Callable[[float], object] = lambda _seconds: None) -> None:
-        """``held`` is told, under the lock, how long each turn has lasted that was not taken away."""
+        """Create the queue. ``held`` is called, under the mutex, with the duration of each turn not revoked."""
         self._host = host
         self._held = held
         self._mutex = threading.Lock()
         self._waiting: deque[Turn] = deque()
         self._holder: Turn | None = None
         self._claim: bytes | None = None
-        self._index: int | None = None  # not None: the lease is held
-        self._term = 0  # in which it was granted
-        # Others wait: the run ends then (monotonic seconds). Never, but with its last transaction, for locks.
+        self._index: int | None = None  # set exactly while the lease is held
+        self._term = 0  # the term in which the lease was granted
+        # When the run ends (monotonic seconds), if the leader has reported waiting requests. If only lock requests
+        # wait, the value is infinite, and the run ends with the last queued transaction.
         self._ends: float | None = None
         self._elsewhere: str | None = None
         self._watchers: dict[str, threading.Condition] = {}
@@ -159,24 +177,24 @@ class LeaseQueue:
         return len(self._waiting)
 
     def waiting(self) -> list[str]:
-        """Return the transactions that wait here, in order (a snapshot; any thread)."""
+        """Describe the transactions that are currently waiting on this node, in order. Any thread."""
         with self._mutex:
             return [str(turn) for turn in self._waiting]
 
     @property
     def holder(self) -> Turn | None:
-        """The turn that was given (a snapshot; any thread)."""
+        """The turn that currently has the lease, or None. Any thread may read this."""
         return self._holder
 
     @property
     def wanted(self) -> bool:
-        """Whether anybody waits for the holder to end."""
+        """Whether a transaction or write, on any node, waits for the holder to finish. Lock requests do not count."""
         return self._ends not in (None, inf) or bool(self._waiting)
 
     # The transactions -------------------------------------------------------------------------------------
 
     def take(self, turn: Turn) -> None:
-        """Queue; the turn's latch is set when its time has come. Raises LeaseTimeout (NOWAIT)."""
+        """Queue a turn, whose latch is set when the turn is granted. Raises LeaseTimeout for a blocked NOWAIT."""
         with self._mutex:
             if turn.nowait and (self._holder is not None or self._waiting):
                 first = self._holder or self._waiting[0]
@@ -185,10 +203,11 @@ class LeaseQueue:
             self._next()
 
     def begin(self, turn: Turn, index: int) -> bool:
-        """Whether the turn may begin, now that ``index`` is applied; if not, its latch is set once more, later.
+        """Return whether the turn may begin now that ``index`` is applied. If not, the latch is set again later.
 
-        The entry that a leader means by an index may be lost with that leader: in the next term another one may have
-        its place, and what it would have told the transaction may come only later.
+        A grant is only valid in its term. The entry at ``index`` may be lost with the granting leader: in the next
+        term a different entry may have that index, and the writes that the transaction must see may come later in the
+        log.
         """
         with self._mutex:
             present = self._term == self._host.term
@@ -198,12 +217,12 @@ class LeaseQueue:
             turn.reset()
             self._waiting.appendleft(turn)
             if not present:
-                self._index = None  # the claim is on its way to the next leader, or will be as soon as that is known
+                self._index = None  # the claim has been sent to the next leader, or will be once one is known
             self._next()
             return False
 
     def finish(self, turn: Turn) -> None:
-        """The turn is over: its COMMIT was sent, or it was rolled back. Harmless when it is over already."""
+        """End the turn after the transaction has sent its COMMIT or rolled back. A second call is harmless."""
         with self._mutex:
             if self._holder is turn:
                 self.finished = monotonic()
@@ -213,14 +232,14 @@ class LeaseQueue:
 
     @property
     def contested(self) -> bool:
-        """Whether the leader waits for the lease that this node holds (a snapshot; any thread)."""
+        """Whether the leader has currently requested the return of this node's lease. Any thread may read this."""
         return self._ends is not None
 
     def defer(self, turn: Turn) -> None:
-        """Wait again, before all others: this node has not applied the index from which the turn is valid.
+        """Put the turn back at the front of the queue, because this node has not applied the turn's log index.
 
-        Meanwhile the lease goes to nodes behind this one in the queue that can use it, and is offered again when the
-        index is applied. Nothing was sent under it: the transaction whose turn it is has not begun.
+        Meanwhile the leader may grant the lease to nodes that queued later, and grants the lease to this node again
+        once the index is applied. No COMMIT was sent under the lease, since the turn's transaction has not begun.
         """
         with self._mutex:
             held = self._holder is turn
@@ -235,25 +254,25 @@ class LeaseQueue:
             self._next()
 
     def leave(self, turn: Turn) -> str | None:
-        """Stop waiting. Returns who was waited for, if that is known."""
+        """Remove the turn from the queue. Return a description of the lease's holder, if known."""
         with self._mutex:
             if self._holder is turn:
                 self._holder = None
             elif turn in self._waiting:
                 self._waiting.remove(turn)
-            found = self._holder
+            holder = self._holder
             self._next()
-        return self._elsewhere if found is None else str(found)
+        return self._elsewhere if holder is None else str(holder)
 
     def stolen(self, turn: Turn) -> None:
-        """The leader says that another node holds the lease (it refused this turn's COMMIT)."""
+        """Drop the lease, because the leader refused this turn's COMMIT and reported another holder."""
         with self._mutex:
             if self._claim == turn.claim:
                 self._drop()
             self._next()
 
     def end(self, turn: Turn, why: str) -> bool:
-        """End the turn's transaction for good, whatever it does; False where its COMMIT is on its way."""
+        """End the turn's transaction permanently, in any state. Return False if the COMMIT is already being sent."""
         with self._mutex:
             if turn.committing:
                 return False
@@ -270,7 +289,10 @@ class LeaseQueue:
 
     @contextmanager
     def committing(self, turn: Turn) -> Iterator[None]:
-        """Around what puts its COMMIT on its way: from here on nobody ends it, unless that fails. Raises Ended."""
+        """Protect the block that sends the turn's COMMIT: :meth:`end` has no effect from now on.
+
+        The protection is lifted if the block raises. Raises Ended if the transaction has already been ended.
+        """
         with self._mutex:
             if turn.ended is not None:
                 raise Ended(turn.ended)
@@ -282,9 +304,10 @@ class LeaseQueue:
             raise
 
     def next_to_step_aside(self, watcher: str, seconds: float) -> str:
-        """Wait until the holder belongs to this watcher, and is idle while others wait, if only for a lock.
+        """Wait until the holder belongs to ``watcher`` and is idle while other requests wait, even lock requests.
 
-        Return the id of its transaction, or "" after ``seconds``. A holder that stays is named again after a pause.
+        Return the id of the holder's transaction, or "" after ``seconds``. A holder that keeps the turn is returned
+        again after another :attr:`Turn.pause`.
         """
         end = monotonic() + seconds
         with self._mutex:
@@ -326,7 +349,7 @@ class LeaseQueue:
             if turn.set(self._index):
                 self._wake_watcher()
                 return
-            self._holder = None  # it gave up
+            self._holder = None  # the transaction has stopped waiting
         if self._index is None and self._claim is None and self._waiting:
             first = self._waiting[0]
             self._claim = secrets.token_bytes(16)
@@ -335,7 +358,8 @@ class LeaseQueue:
             self._return()
 
     def _return(self) -> None:
-        # Never past the loop's queue of calls, even when the loop itself wants it: a COMMIT may be waiting there.
+        # Always release through the loop's call queue, even on the loop thread: a COMMIT may be waiting in that
+        # queue.
         assert self._claim is not None
         self._host.release_lease(self._claim)
         self._drop()
@@ -343,10 +367,9 @@ class LeaseQueue:
     def _drop(self) -> None:
         self._claim = self._index = self._ends = None
 
-    # The core's LeasePort ---------------------------------------------------------------------------------
+    # LeasePort --------------------------------------------------------------------------------------------
 
     def granted(self, claim: bytes, index: int, term: int) -> bool:
-        """See LeasePort."""
         with self._mutex:
             if self._claim != claim:
                 return False
@@ -357,7 +380,6 @@ class LeaseQueue:
             return True
 
     def refused(self, claim: bytes, reason: str, text: str) -> None:
-        """See LeasePort."""
         with self._mutex:
             if self._claim != claim:
                 return
@@ -373,7 +395,6 @@ class LeaseQueue:
             self._next()
 
     def wanted_by_others(self, claim: bytes, run: float) -> bool:
-        """See LeasePort."""
         with self._mutex:
             if self._claim != claim or self._index is None:
                 return True
@@ -385,22 +406,18 @@ class LeaseQueue:
             return False
 
     def held(self, who: str) -> None:
-        """See LeasePort."""
         self._elsewhere = who
 
     def who(self) -> str | None:
-        """See LeasePort."""
         holder = self._holder
         return None if holder is None else str(holder)
 
     def spare(self) -> None:
-        """See LeasePort."""
         with self._mutex:
             if self._index is not None and self._holder is None and not self._waiting:
                 self._return()
 
     def unsure(self) -> bool:
-        """See LeasePort."""
         with self._mutex:
             if self._holder is None and not self._waiting:
                 self._drop()
@@ -409,7 +426,7 @@ class LeaseQueue:
             return True
 
     def revoke(self, turn: Turn, why: str) -> None:
-        """The holder does nothing while others wait: the next one's turn. Loop thread."""
+        """Revoke the turn of a holder that blocks other work, and grant the next turn. Loop thread."""
         with self._mutex:
             if self._holder is turn:
                 self._lose(turn, why)
@@ -424,13 +441,15 @@ class LeaseQueue:
 def take_turn(
     lease_queue: LeaseQueue, turn: Turn, applied: Applied, left: Callable[[], float]
 ) -> int | TurnDenied | None:
-    """Queue and wait for the turn, and for the log index from which on it is good to be applied here.
+    """Queue a turn, and wait until the turn is granted and this node has applied the log index of the grant.
 
-    While other nodes wait, the lease is not kept from them for longer than a moment: it is deferred. That moment is
-    twice as long each time, so that a node that is slower than the others has its turn in the end. None when the
-    turn did not come before ``left`` said that no seconds are left. Raises LeaseTimeout (NOWAIT) and Behind.
+    If other nodes wait while this node is still applying, the lease is deferred after :data:`UNUSABLE_LEASE_SECONDS`.
+    That time doubles with each deferral, so that a slower node eventually gets a turn.
+
+    Return the log index, a :class:`TurnDenied`, or None if ``left()``, the remaining seconds, reaches 0 before the
+    grant. Raises LeaseTimeout (NOWAIT) and Behind.
     """
-    index, moment = 0, UNUSABLE_LEASE_SECONDS
+    index, grace_seconds = 0, UNUSABLE_LEASE_SECONDS
     lease_queue.take(turn)
     while True:
         granted = turn.wait(left)
@@ -439,12 +458,12 @@ def take_turn(
         if not isinstance(granted, int):
             return granted
         index = granted
-        while not applied.wait(index, _at_most(moment, left)):
+        while not applied.wait(index, _at_most(grace_seconds, left)):
             if left() <= 0:
                 raise Behind
             if lease_queue.contested:
                 lease_queue.defer(turn)
-                moment *= 2
+                grace_seconds *= 2
                 break
         else:
             if lease_queue.begin(turn, index):
@@ -452,6 +471,6 @@ def take_turn(
 
 
 def _at_most(seconds: float, left: Callable[[], float]) -> Callable[[], float]:
-    """Return the time left of ``seconds`` from now, limited by ``left``."""
+    """Return a function that gives the remaining part of ``seconds``, counted from now and capped by ``left()``."""
     end = monotonic() + seconds
     return lambda: min(left(), end - monotonic())

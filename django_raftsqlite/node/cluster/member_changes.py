@@ -1,4 +1,4 @@
-"""Changes of the members, and of the leader, that somebody asks for: from this node to the leader and back."""
+"""Requests to add or remove a member or to transfer the leadership, and the leader's handling of such requests."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from ..messages import Message
 from ..threads import Latch
 
 PREFIX = "node.members_"
-"""What the types of its messages begin with."""
+"""The prefix of this module's message types."""
 RESEND_INTERVAL_SECONDS = 0.2
 
 
 class MembersPort(Protocol):
-    """The consensus layer, as :class:`~django_raftsqlite.raft.driver.RaftDriver` offers it. Loop thread."""
+    """The part of :class:`~django_raftsqlite.raft.driver.RaftDriver` that this module uses, on the loop thread."""
 
     @property
     def view(self) -> RaftView: ...
@@ -32,9 +32,9 @@ class MembersPort(Protocol):
 
 
 class MemberChange(Latch[str | ChangeRefused]):
-    """A thread's wish for a change: what was done, or why not.
+    """A thread's request for a membership change. The latch's value describes the result, or is the refusal.
 
-    ``verb`` is "add", "remove" or "transfer"; ``address`` is empty where the leader is to choose.
+    ``verb`` is "add", "remove" or "transfer". ``address`` is empty if the leader is to choose a successor.
     """
 
     __slots__ = ("address", "again", "leader", "learner", "refused", "sent_at", "token", "verb")
@@ -53,7 +53,7 @@ class MemberChange(Latch[str | ChangeRefused]):
 
 @dataclass(slots=True)
 class _Pending:
-    """A change that this node, as the leader, has written and not committed yet, and whom to notify."""
+    """A change that this leader has written to the log but not yet committed, and the member to notify."""
 
     source: str
     token: bytes
@@ -63,10 +63,11 @@ class _Pending:
 
 
 class MemberChangeSender:
-    """Sends wishes to the leader, which makes one change at a time.
+    """The sender of membership changes to the leader, and their handler while this node leads.
 
-    A wish is repeated until it is granted, refused for good, or out of time. One that already holds is granted. Owned
-    by the loop thread. ``transferring`` is called on the leader before it hands over.
+    The leader makes one change at a time. A request is resent until it succeeds, is refused permanently, or times
+    out. A request for a state that already exists succeeds. ``transferring`` is called on the leader before a
+    handover. Owned by the loop thread.
     """
 
     def __init__(self, address: str, raft: MembersPort, transferring: Callable[[], object]) -> None:
@@ -77,28 +78,28 @@ class MemberChangeSender:
         self._pending: dict[bytes, _Pending] = {}
 
     def submit(self, request: MemberChange) -> None:
-        """Have a wish granted."""
+        """Send a request to the leader, and keep resending until the request is answered or canceled."""
         request.leader = self._raft.view.leader
         self._requests[request.token] = request
         self.tick()
 
     def cancel(self, request: MemberChange) -> None:
-        """Its author does not wait any more."""
+        """Stop resending a request whose author no longer waits."""
         self._requests.pop(request.token, None)
 
     @property
     def waits(self) -> bool:
-        """Whether somebody waits for a change."""
+        """Whether a request or an uncommitted change is pending."""
         return bool(self._requests or self._pending)
 
     def tick(self) -> None:
-        """Time passes; to be called every 50 ms or so while somebody :attr:`waits`."""
+        """Reply for committed changes, and resend requests. Call about every 50 ms while :attr:`waits` is true."""
         if not self.waits:
             return
         view, now = self._raft.view, monotonic()
         for pending in list(self._pending.values()):
             if view.role != "leader" or view.term != pending.term:
-                del self._pending[pending.token]  # It is asked for again, from whoever leads then.
+                del self._pending[pending.token]  # The sender repeats the request to the next leader.
             elif view.commit_index >= pending.index:
                 del self._pending[pending.token]
                 self._reply(pending.source, pending.token, done=pending.done)
@@ -116,7 +117,7 @@ class MemberChangeSender:
         )
 
     def on_message(self, peer: str, message: Message) -> None:
-        """A message whose type begins with PREFIX. Raises KeyError, TypeError or ValueError for a malformed one."""
+        """Handle a message whose type begins with PREFIX. Raises KeyError, TypeError or ValueError if malformed."""
         match message["type"].removeprefix(PREFIX):
             case "ask":
                 verb, address = str(message["verb"]), str(message["address"])
@@ -189,7 +190,10 @@ class MemberChangeSender:
 
 
 def _done(members: Members, verb: str, address: str, *, learner: bool, again: bool) -> str | None:
-    """Return whether the wish already holds; ``again``: perhaps because it was sent before."""
+    """Describe the result if the requested change is already in effect, or else return None.
+
+    ``again`` means that the request was sent before, so a missing member counts as removed by this request.
+    """
     member = members.get(address)
     if verb == "remove":
         return f"{address} is no longer a member" if member is None and again else None

@@ -1,6 +1,6 @@
-"""A node whose settings name no members: it looks them up until it belongs to a group.
+"""Discovery for a node whose settings name no members: the node looks up members until it belongs to a cluster.
 
-A following cluster also looks up who leads the cluster that it follows.
+A cluster that follows another cluster also looks up the followed cluster's leader.
 """
 
 from __future__ import annotations
@@ -15,29 +15,33 @@ from ..api import Discovery, Named
 from ..threads import Worker
 
 INTERVAL_SECONDS = 1.0
-"""Seconds from the end of one look-up to the beginning of the next."""
+"""The time, in seconds, from the end of one lookup to the start of the next."""
 CLOSE_TIMEOUT_SECONDS = 1.0
 SHOWN = 8
 LEADER_VALID_SECONDS = 5.0
-"""How long an answer about the followed cluster's leader is used."""
+"""The time, in seconds, for which a lookup of the followed cluster's leader remains valid."""
 
 
 @runtime_checkable
 class FollowedCluster(Protocol):
-    """A :class:`~..api.Discovery` that is another cluster on the same machines."""
+    """A :class:`~..api.Discovery` that takes the members from another cluster on the same machines."""
 
     def leader(self) -> str | None:
-        """Return the address, in the following cluster, of the machine that leads. May wait, and raise anything."""
+        """Return the following cluster's address on the machine that leads the followed cluster.
+
+        This method may block, and may raise any exception.
+        """
 
 
 class MemberLookup:
-    """Looks up the members while the node waits to become one, and passes them to the driver.
+    """The periodic lookup of members, whose results go to the driver while this node waits to join a cluster.
 
-    Once the log knows the members, only the IP addresses of their names are looked up, at each connection. An answer
-    may be wrong or incomplete. It is used to find somebody who can admit this node, and to found a group if it names
-    exactly as many nodes as expected, this one among them. :meth:`RaftDriver.meet` says why that is enough.
+    Once the log lists the members, only the IP addresses of the members' names are resolved, at each connection. A
+    lookup's result may be wrong or incomplete. The result is used to find a member that can admit this node, and to
+    found a cluster if exactly the expected number of nodes is named, including this one. :meth:`RaftDriver.meet`
+    explains why that is enough.
 
-    Belongs to the loop's thread; lookups run in one of their own.
+    Owned by the loop thread. The lookups run in a separate thread.
     """
 
     def __init__(self, address: str, discovery: Discovery, driver: RaftDriver) -> None:
@@ -52,15 +56,15 @@ class MemberLookup:
         self._leader_found = -inf
 
     def start(self) -> None:
-        """Start the thread."""
+        """Start the lookup thread."""
         self._worker.start()
 
     def close(self) -> None:
-        """End it; a look-up that nobody answers is not waited for, its thread ends when it does."""
+        """Stop the lookup thread. If a lookup hangs, return after a timeout; the thread ends with that lookup."""
         self._worker.close(CLOSE_TIMEOUT_SECONDS)
 
     def tick(self, view: RaftView) -> None:
-        """Begin a look-up where one is due."""
+        """Start a lookup if one is due and this node is waiting to join."""
         if view.waiting and monotonic() >= self._due:
             self._due = inf
             self._worker.run(self._discovery.look, self._on_answer)
@@ -73,7 +77,7 @@ class MemberLookup:
     def followed_leader(self) -> str | None:
         """Return the member on the machine that leads the followed cluster, or None if that is not known.
 
-        The answer is that of the latest look-up. Look-ups run only while this method keeps being called.
+        The result comes from the latest lookup. Lookups run only as long as this method is called regularly.
         """
         now = monotonic()
         if self._followed is not None and now >= self._due:
@@ -89,7 +93,7 @@ class MemberLookup:
     def _on_answer(self, answer: frozenset[str] | Named | Exception) -> None:
         self._due = monotonic() + INTERVAL_SECONDS
         if isinstance(answer, Exception):
-            # Whoever was named before may still be there.
+            # The nodes from the previous lookup may still exist.
             problem = str(answer) or type(answer).__name__
             self._driver.meet(self._named, found=False, search=f"{self._discovery}: {problem}")
             return
@@ -100,7 +104,10 @@ class MemberLookup:
 
 
 def weigh(named: frozenset[str], own: str, expect: int | None) -> tuple[bool, str | None]:
-    """Whether these may found a group, this node (``own``) among them; and if not, what is in the way of that."""
+    """Return whether the ``named`` nodes, including this node (``own``), may found a cluster.
+
+    The second value is the reason why not, if the operator needs to know.
+    """
     shown = ", ".join(sorted(named)[:SHOWN]) + (", ..." if len(named) > SHOWN else "")
     if not named - {own}:
         return False, f"names {shown or 'nobody'}: there is no other node to ask"

@@ -1,10 +1,10 @@
-"""Priorities and zones: which voter should lead, and which zones the group cannot do without.
+"""Priorities and zones: which voter should lead, and which zones the cluster's majority depends on.
 
-Votes know nothing of priorities. Whoever wins an election hands over later, so a priority cannot cost the group its
-leader or its data. A following cluster has no priorities of its own: it prefers the machine that leads the cluster
-that it follows, so that one broken link cuts at most one machine off from its leaders.
+Elections ignore priorities. The winner of an election hands over later, so a priority can never cause the loss of the
+leader or of data. A cluster that follows another cluster does not choose by priority, but prefers the machine that
+leads the followed cluster. One broken link then separates at most one machine from the leaders.
 
-A sound leader that keeps running hands over only to a voter that reaches every voter that the leader reaches.
+A healthy leader that keeps running hands over only to a voter that reaches every voter that the leader reaches.
 """
 
 from __future__ import annotations
@@ -24,29 +24,36 @@ from .member_lookup import MemberLookup
 logger = logging.getLogger("django_raftsqlite.node")
 
 SINCE = 4
-"""The version of the protocol from which on a leader hands over to a voter with a higher priority."""
+"""The first protocol version in which a leader hands over to a voter with a higher priority."""
 STEADY_SECONDS = 30.0
-"""Seconds for which a voter must have been healthy before it gets the leadership."""
+"""The time, in seconds, for which a voter must have been healthy before receiving the leadership."""
 MAX_WAIT_SECONDS = 3600.0
-"""That time doubles after each short reign and each failed handover, up to this."""
+"""The limit to which ``STEADY_SECONDS`` grows: the time doubles after each short tenure or failed handover."""
 FOLLOWING_STEADY_SECONDS, FOLLOWING_LONGEST_WAIT_SECONDS = 3.0, 60.0
-"""The same two times in a following cluster, whose preferred machine has already proven itself as a leader."""
+"""``STEADY_SECONDS`` and ``MAX_WAIT_SECONDS`` for a following cluster.
+
+Both are shorter because the preferred machine has already shown that it can lead.
+"""
 SHORT_TENURE_SECONDS = 600.0
 LAG_SECONDS = 2.0
-"""Seconds within which a healthy voter applies what is committed."""
+"""The time, in seconds, within which a voter must apply a committed entry to count as healthy."""
 HANDOVER_TIMEOUT_SECONDS = 60.0
-"""Seconds for which a handover waits for a moment without a transaction."""
+"""The longest time, in seconds, that a handover waits for a moment when no transaction is running."""
 PAUSE_SECONDS = 3600.0
-"""Seconds for which priorities are ignored after an operator's transfer."""
+"""The time, in seconds, for which priorities are ignored after an operator has transferred the leadership."""
 _IN_TRANSIT_SECONDS = 5.0
-"""A reported pause extends this node's only by more than this. Otherwise each message would add its travel time."""
+"""The margin, in seconds, by which a reported pause must exceed this node's pause in order to be adopted.
+
+Without the margin, each report would extend the pause by the message's travel time.
+"""
 
 
 @dataclass(slots=True)
 class _Healthy:
-    """A voter that has been healthy ``since`` then, and has to apply ``index`` before ``deadline``.
+    """The record of a healthy voter.
 
-    Since ``wider_since``, it has also reached a voter that this node does not reach.
+    The voter has been healthy from the time ``since``, and must apply ``index`` before ``deadline`` to remain so.
+    From the time ``wider_since``, the voter has also reached another voter that this node does not reach.
     """
 
     since: float
@@ -57,7 +64,7 @@ class _Healthy:
 
 @dataclass(slots=True)
 class _Tenure:
-    """The time in which this node has seen a member lead."""
+    """The period during which this node has seen one member lead."""
 
     leader: str
     began: float
@@ -65,11 +72,11 @@ class _Tenure:
 
 
 class Preference:
-    """Hands the leadership to the healthy voter with the highest priority. It is owned by the loop thread.
+    """The policy that hands the leadership to the healthy voter with the highest priority.
 
-    Every member watches the others, so that a new leader knows as much as the former one. ``transfer(address)``
-    begins a handover, and ``announce()`` sends this node's report at once. ``lookup`` knows the leader of a followed
-    cluster. Times are monotonic seconds.
+    Every member tracks the others' health, so that a new leader has the same information as the former one.
+    ``transfer(address)`` begins a handover, and ``announce()`` sends this node's report at once. ``lookup`` provides
+    the leader of a followed cluster. Times are monotonic seconds. Owned by the loop thread.
     """
 
     def __init__(
@@ -100,18 +107,21 @@ class Preference:
         return left if left > 0 else None
 
     def pause(self) -> None:
-        """Ignore priorities for a while, since an operator chooses the leader."""
+        """Ignore priorities for :data:`PAUSE_SECONDS`, because an operator is choosing the leader."""
         self._paused_until = monotonic() + PAUSE_SECONDS
         self._announce()
 
     def adopt_pause(self, seconds: float) -> None:
-        """Take over the pause that another member reports."""
+        """Adopt the pause of priorities that another member reports, if that pause lasts longer than this node's."""
         until = monotonic() + min(seconds, PAUSE_SECONDS)
         if until > self._paused_until + _IN_TRANSIT_SECONDS:
             self._paused_until = until
 
     def progress(self) -> Message:
-        """Return this part of the node's report. Priority 0 counts as reluctant, which older releases understand."""
+        """Return the fields on leadership for this node's report.
+
+        Priority 0 is reported as ``reluctant``, which older releases understand.
+        """
         config = self._config
         return {
             "reluctant": config.reluctant or config.priority == 0,
@@ -123,9 +133,9 @@ class Preference:
         }
 
     def successors(self, willing: frozenset[str], *, sound: bool) -> frozenset[str]:
-        """Return to whom this node gives way if it is reluctant. A node that stops tries these first.
+        """Return the members to which this node hands over if reluctant. A node that is stopping tries them first.
 
-        Priority 0 is no reason to give way during a pause, or on the machine that leads the followed cluster.
+        Priority 0 causes no handover during a pause, or on the machine that leads the followed cluster.
         """
         if not sound:
             return willing
@@ -134,7 +144,10 @@ class Preference:
         return frozenset() if chosen and config.priority == 0 and not config.reluctant else willing - self._narrower
 
     def tick(self, view: RaftView, heard: Mapping[str, Message], *, protocol: int, at_work: bool) -> None:
-        """Read the latest reports, and hand over if it is time. ``at_work``: a transaction has the write lease."""
+        """Update the voters' health from the reports in ``heard``, and hand the leadership over if that is due.
+
+        ``at_work`` means that a transaction holds the write lease.
+        """
         now = monotonic()
         voters = {peer: report for peer, report in heard.items() if peer in view.members.voters}
         self._reaches = frozenset(voters)
@@ -142,7 +155,7 @@ class Preference:
         self._watch_health(now, voters)
         self._watch_tenure(now, view, heard)
         if self._following is not None:
-            # A node with priority 0 must know beforehand, since it gives way as soon as it leads.
+            # A node with priority 0 needs the answer in advance, since such a node hands over as soon as it leads.
             needed = bool(voters) and (view.role == "leader" or self._config.priority == 0)
             self._followed_leader = self._following.followed_leader() if needed else None
         may_hand_over = view.role == "leader" and view.established and protocol >= SINCE
@@ -155,7 +168,7 @@ class Preference:
             self._hand_over(successor, view.term)
 
     def _reaches_less(self, peer: str, report: Message) -> bool:
-        """Return whether a voter lacks a voter that this node reaches. An older release is trusted not to."""
+        """Return whether ``peer`` fails to reach a voter that this node reaches; False for an older release."""
         theirs = _reached_by(report)
         return theirs is not None and not self._reaches - {peer} <= theirs
 
@@ -165,40 +178,40 @@ class Preference:
             return False
         if self._following is None:
             return _rank(report) > 0
-        # An older release would hand the leadership on by its priorities.
+        # An older release would pass the leadership on according to priorities.
         return _reached_by(report) is not None and is_lasting(report)
 
     def _watch_health(self, now: float, voters: Mapping[str, Message]) -> None:
         before, self._healthy = self._healthy, {}
-        for peer, told in voters.items():
-            if self._is_fit(peer, told):
+        for peer, report in voters.items():
+            if self._is_fit(peer, report):
                 healthy = self._healthy[peer] = before.get(peer) or _Healthy(now)
-                wider = (_reached_by(told) or frozenset()) - self._reaches - {self._config.address}
+                wider = (_reached_by(report) or frozenset()) - self._reaches - {self._config.address}
                 healthy.wider_since = min(healthy.wider_since, now) if wider else inf
                 if now > healthy.deadline:
                     healthy.since = now
-                if (told.get("applied") or 0) >= healthy.index:
-                    healthy.index, healthy.deadline = told["commit"], now + LAG_SECONDS
+                if (report.get("applied") or 0) >= healthy.index:
+                    healthy.index, healthy.deadline = report["commit"], now + LAG_SECONDS
 
     def _watch_tenure(self, now: float, view: RaftView, heard: Mapping[str, Message]) -> None:
-        reign, leader = self._tenure, view.leader
+        tenure, leader = self._tenure, view.leader
         if leader is None:
             return
-        if reign is not None and reign.leader == leader:
-            reign.seen = now
+        if tenure is not None and tenure.leader == leader:
+            tenure.seen = now
             return
         self._tenure = _Tenure(leader, now, now)
         self._waits = {peer: wait for peer, wait in self._waits.items() if peer in view.members.by_address}
-        if reign is None:
+        if tenure is None:
             return
-        former = heard.get(reign.leader)
+        former = heard.get(tenure.leader)
         successor = self._config.priority if leader == self._config.address else priority_of(heard.get(leader, {}))
         gave_way = former is not None and (former.get("reluctant") or priority_of(former) < successor)
-        if reign.seen - reign.began >= SHORT_TENURE_SECONDS:
-            self._waits.pop(reign.leader, None)
+        if tenure.seen - tenure.began >= SHORT_TENURE_SECONDS:
+            self._waits.pop(tenure.leader, None)
         elif not gave_way and self.paused is None:
-            self._wait_longer(reign.leader)
-            self._healthy.pop(reign.leader, None)
+            self._wait_longer(tenure.leader)
+            self._healthy.pop(tenure.leader, None)
 
     def _choose_successor(self, now: float, heard: Mapping[str, Message]) -> str | None:
         steady = [peer for peer, healthy in self._healthy.items() if now - healthy.since >= self._wait(peer)]
@@ -210,8 +223,8 @@ class Preference:
     def _following_heir(self, now: float, steady: Collection[str], heard: Mapping[str, Message]) -> str | None:
         """Return the machine that leads the followed cluster, or else a voter that reaches more than this node.
 
-        The second is for a broken link between the two leaders, which would take both machines out of service. An
-        operator's transfer does not suspend it.
+        The second choice handles a broken link between the two clusters' leaders, which would take both machines out
+        of service. An operator's transfer does not suspend that choice.
         """
         if self._followed_leader == self._config.address:
             return None
@@ -242,14 +255,14 @@ class Preference:
         self._waits[peer] = min(2 * self._wait(peer), longest)
 
 
-def priority_of(told: Message) -> int:
+def priority_of(report: Message) -> int:
     """Return the priority in a member's report. An older release reports none, and counts as 1."""
-    priority: int | None = told.get("priority")
+    priority: int | None = report.get("priority")
     return 1 if priority is None else priority
 
 
 def is_short_lived(report: Message) -> bool:
-    """Return whether a member has said in its present session that a management command hosts its node.
+    """Return whether a member has reported, in the current session, that a management command hosts its node.
 
     An older release reports only ``reluctant``, which has no other cause unless the priority is 0.
     """
@@ -257,12 +270,15 @@ def is_short_lived(report: Message) -> bool:
 
 
 def is_lasting(report: Message) -> bool:
-    """Return whether a member has said in its present session that a lasting process hosts its node."""
+    """Return whether a member has reported, in the current session, that a long-lived process hosts its node."""
     return "reluctant" in report and not is_short_lived(report)
 
 
 def promotable(heard: Mapping[str, Message]) -> frozenset[str]:
-    """Return the members that may become voters. A voter that ends with its command could cost the majority."""
+    """Return the members that may become voters, which are those hosted by a long-lived process.
+
+    A voter that stops when a management command ends could cost the cluster the majority.
+    """
     return frozenset(peer for peer, report in heard.items() if is_lasting(report))
 
 
@@ -272,12 +288,12 @@ def _reached_by(report: Message) -> frozenset[str] | None:
     return frozenset(map(str, reaches)) if isinstance(reaches, list | tuple) else None
 
 
-def _rank(told: Message) -> int:
-    """Return the priority that counts: 0 unless the member has said in this session that it is not reluctant."""
-    return priority_of(told) if told.get("reluctant") is False else 0
+def _rank(report: Message) -> int:
+    """Return a member's effective priority: 0 unless the member has reported in this session that it may lead."""
+    return priority_of(report) if report.get("reluctant") is False else 0
 
 
 def critical_zones(voters: Collection[str | None]) -> list[str]:
-    """Return the zones without which no majority is left. ``voters`` has the zone of each voter, if it is known."""
+    """Return the zones whose loss would leave no majority. ``voters`` has each voter's zone, or None if unknown."""
     counts = Counter(zone for zone in voters if zone)
     return sorted(zone for zone, count in counts.items() if len(voters) - count <= len(voters) // 2)

@@ -1,7 +1,7 @@
-"""Lets the author of a cache write wait until the nearby members have applied it, too.
+"""Receipts, which let the author of a cache write wait until the nearby members have applied the write too.
 
-A visitor's next request may reach another machine before the commit index does. Nothing is safe because of this
-wait: a member that is far, slow or away is left out.
+A visitor's next HTTP request may reach another machine before the commit index does. Safety does not depend on this
+wait: members that are distant, slow or disconnected are skipped.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from ..threads import Applied
 
 PREFIX = "node.receipt"
 NEAR_SECONDS = 0.01
-"""Seconds of the longest round trip to a member that is waited for."""
+"""The longest round trip, in seconds, at which a member counts as nearby and is waited for."""
 MAX_WAIT_SECONDS = 0.1
-"""Seconds that an author waits. A member that takes longer is not waited for again until it has caught up."""
+"""The longest time, in seconds, that an author waits. A slower member is then skipped until it has caught up."""
 
 
 @dataclass(slots=True, eq=False)
@@ -27,7 +27,7 @@ class _Waiter:
 
 
 class Receipts:
-    """Asks the other members how far they have applied the log, and answers their questions.
+    """The exchange of receipts: messages in which a member confirms how far it has applied the log.
 
     Owned by the loop thread. Any thread may read ``owed``, which has the index that each member is waiting for.
     """
@@ -41,7 +41,7 @@ class Receipts:
         self.owed: dict[str, int] = {}
 
     def request(self, index: int, done: Callable[[bool], object]) -> None:
-        """Call ``done`` when the nearby members have applied an entry."""
+        """Call ``done`` when the nearby members have applied the entry ``index``."""
         view, self._requested_index = self._raft.view, max(index, self._requested_index)
         near = {peer for peer in view.connected if view.round_trips.get(peer, 0.0) <= NEAR_SECONDS}
         for peer in sorted(near):
@@ -52,14 +52,14 @@ class Receipts:
             done(True)
 
     def cancel(self, done: Callable[[bool], object]) -> None:
-        """Stop waiting for the members that have kept this author waiting."""
+        """End the wait with the callback ``done``, and mark the members that have not answered as lagging."""
         for waiter in self._waiters:
             if waiter.done == done:
                 self._lagging |= waiter.peers
         self._release()
 
     def on_message(self, peer: str, message: Message) -> None:
-        """Take a question or an answer. Raises KeyError, TypeError or ValueError for a malformed one."""
+        """Handle a receipt, or a request for one. Raises KeyError, TypeError or ValueError if malformed."""
         index = int(message["index"])
         if message["type"] == "node.receipt_wanted":
             self.owed[peer] = max(index, self.owed.get(peer, 0))
@@ -74,7 +74,7 @@ class Receipts:
         self._release()
 
     def on_applied(self) -> None:
-        """Tell the members that wait how far this node is."""
+        """Send this node's applied index to the members that wait for a receipt."""
         for peer in list(self.owed):
             self._answer(peer)
 

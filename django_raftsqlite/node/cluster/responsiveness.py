@@ -1,4 +1,4 @@
-"""Whether a member responds well enough to be given the write lease, and to keep it."""
+"""The leader's checks that a member responds fast enough to get and keep the write lease."""
 
 from __future__ import annotations
 
@@ -10,19 +10,26 @@ from .lease import UNUSABLE_LEASE_SECONDS
 from .sequencer import Lease
 
 SILENCE_MARGIN_SECONDS = 0.35
-"""Seconds beyond the election timeout. The loss of a leader stops writes for longer, since its successor waits."""
+"""The time, in seconds, that a lease holder may be silent beyond the election timeout.
+
+The loss of a leader stops writes for longer than that, since the new leader first waits for the members' claims.
+"""
 
 LATE_TICK_SECONDS = 0.2
-"""Seconds between two ticks, beyond which the leader itself has stood still, and has heard nobody."""
+"""The longest normal gap between two ticks, in seconds.
+
+During any excess, the leader was suspended and received no messages. That time does not count as a holder's silence.
+"""
 
 REMEMBERED_ENTRIES = 4096
 
 
 class Responsiveness:
-    """The leader's judgement of the members that claim or hold the write lease.
+    """The leader's assessment of the members that claim or hold the write lease.
 
-    A grant travels behind the log, so a member that lags would hold the lease without using it. A holder is silent if
-    it neither reports a transaction at work nor sends a COMMIT. Safety depends on neither judgement.
+    A grant is sent after the log entries that precede it, so a lagging member would hold the lease without being able
+    to use it. A holder is silent if it neither reports a running transaction nor sends a COMMIT. Safety depends on
+    neither assessment.
 
     Times are monotonic seconds. Owned by the loop thread.
     """
@@ -42,9 +49,9 @@ class Responsiveness:
         self._proposed.append((index, now))
 
     def lags(self, claim: Lease, now: float) -> bool:
-        """Return whether a claim has to wait until its node has acknowledged more of the log.
+        """Return whether a claim must wait until the claiming node has acknowledged more of the log.
 
-        The tolerated lag grows as the claim waits, so that a slow member gets its turn too. It never exceeds the time
+        The tolerated lag grows as the claim waits, so that a slow member gets a turn too, but never exceeds the time
         after which the lease would be revoked.
         """
         view = self._raft.view
@@ -58,12 +65,12 @@ class Responsiveness:
         return acknowledged < next((index for index, time in reversed(self._proposed) if time < before), 0)
 
     def watch(self, holder: Lease | None, now: float) -> float:
-        """Update ``holder.active``, and return for how long the holder may be silent. Call it on every tick."""
-        stood, self._ticked = max(now - self._ticked - LATE_TICK_SECONDS, 0.0), now
+        """Update ``holder.active``, and return the seconds that the holder may be silent. Call this on every tick."""
+        suspended, self._ticked = max(now - self._ticked - LATE_TICK_SECONDS, 0.0), now
         if holder is None:
             return inf
         view = self._raft.view
-        holder.active = max(min(holder.active + stood, now), now - self._raft.receiving(holder.source))
+        holder.active = max(min(holder.active + suspended, now), now - self._raft.receiving(holder.source))
         if holder.source == view.leader:
             return inf
         return view.election_timeout + SILENCE_MARGIN_SECONDS + view.round_trips.get(holder.source, 0.0)

@@ -1,4 +1,4 @@
-"""The transactions that hold the write lease or wait for it: who they are, on all nodes, and how one is ended."""
+"""The list of transactions that hold or await the write lease, and requests to end a transaction on any node."""
 
 from __future__ import annotations
 
@@ -16,25 +16,28 @@ from .leader_client import LeaderClient
 from .lease import LeaseQueue, Turn
 
 PREFIX = "node.transactions_"
-"""What the types of its messages begin with."""
+"""The prefix of this module's message types."""
 SHOWN = 20
-"""Transactions of which a node tells the others."""
+"""The most transactions that a node lists in a report."""
 REMEMBERED = 1000
 
 FIELDS = ("id", "process", "thread", "seconds", "state", "statement")
-"""What a member reports about each of its transactions, in this order."""
+"""The fields that a member reports for each transaction, in order."""
 
 
 class EndResult(NamedTuple):
-    """What came of the wish to end a transaction, in words; ``done``: it was ended by it."""
+    """The outcome of a request to end a transaction: whether the request ended it (``done``), and a message."""
 
     done: bool
     text: str
 
 
 class Transactions:
-    """Those of this node's processes. A transaction keeps its id in all the sessions that it needs, so that one that
-    was ended is not begun again. Thread-safe; nothing here waits."""
+    """The registry of the transactions in this node's processes.
+
+    A transaction keeps one id across sessions, so that an ended transaction cannot begin again. The methods are
+    thread-safe and never wait.
+    """
 
     def __init__(self, lease_queue: LeaseQueue) -> None:
         self._lease_queue = lease_queue
@@ -44,7 +47,7 @@ class Transactions:
         self._ended: dict[str, str] = {}
 
     def begin(self, turn: Turn) -> None:
-        """A session of a transaction begins. Raises Ended."""
+        """Register a new session of a transaction. Raises Ended if the transaction has been ended by force."""
         with self._mutex:
             why = self._ended.get(turn.author.transaction)
             if why is not None:
@@ -52,7 +55,7 @@ class Transactions:
             self._open[turn.author.transaction] = turn
 
     def over(self, turn: Turn, how: str) -> None:
-        """A session has ended, "committed" or otherwise; harmless when it has ended before."""
+        """Record that a session has finished, with the outcome ``how``. A second call is harmless."""
         name = turn.author.transaction
         with self._mutex:
             if self._open.get(name) is turn:
@@ -60,9 +63,9 @@ class Transactions:
                 self._over.append((name, STEPPED_ASIDE if turn.steps_aside else how))
 
     def to_report(self) -> list[tuple[Any, ...]]:
-        """What the others are told, the oldest first: see FIELDS."""
+        """Return the open transactions for this node's report, oldest first, as tuples of :data:`FIELDS`."""
         with self._mutex:
-            lease_queue = sorted(self._open.values(), key=lambda turn: turn.since)[:SHOWN]
+            turns = sorted(self._open.values(), key=lambda turn: turn.since)[:SHOWN]
         now = monotonic()
         return [
             (
@@ -73,11 +76,11 @@ class Transactions:
                 turn.state,
                 turn.latest,
             )
-            for turn in lease_queue
+            for turn in turns
         ]
 
     def end(self, name: str, by: str) -> EndResult | None:
-        """End a transaction, or say why that cannot be; None where it was never here."""
+        """End the transaction ``name``, or explain why that is impossible. Return None for an unknown name."""
         why = f"the transaction was ended by {by}; nothing of it was committed"
         with self._mutex:
             turn = self._open.get(name)
@@ -106,7 +109,7 @@ UNKNOWN = "was sent to be committed, and its outcome is not known here"
 
 
 class EndRequest(Latch[EndResult]):
-    """A thread's wish to end the transaction ``name``, and the members that are yet to answer."""
+    """A thread's request to end the transaction ``name``, with the members that have yet to answer."""
 
     __slots__ = ("awaited", "by", "name", "token")
 
@@ -119,9 +122,9 @@ class EndRequest(Latch[EndResult]):
 
 
 class EndRequests:
-    """Asks all members in reach for a transaction that is to be ended, and answers them. Owned by the loop thread.
+    """The exchange of requests to end a transaction, which go to all connected members. Owned by the loop thread.
 
-    A member that reports no transactions runs a release that does not know these messages, and gets none.
+    A member whose report has no list of transactions runs a release without these messages, and is skipped.
     """
 
     def __init__(self, address: str, transactions: Transactions, raft: RaftPort, leader_client: LeaderClient) -> None:
@@ -132,10 +135,10 @@ class EndRequests:
         self._requests: dict[bytes, EndRequest] = {}
 
     def submit(self, request: EndRequest) -> None:
-        """Have it ended, wherever it is."""
-        found = self._transactions.end(request.name, request.by)
-        if found is not None:
-            request.set(found)
+        """End the requested transaction on this node, or else send the request to the other members."""
+        result = self._transactions.end(request.name, request.by)
+        if result is not None:
+            request.set(result)
             return
         self._requests[request.token] = request
         message = {"type": f"{PREFIX}end", "token": request.token, "name": request.name, "by": request.by}
@@ -145,15 +148,15 @@ class EndRequests:
         self._conclude(request)
 
     def cancel(self, request: EndRequest) -> None:
-        """Its author does not wait any more."""
+        """Forget a request whose author no longer waits."""
         self._requests.pop(request.token, None)
 
     def on_message(self, peer: str, message: Message) -> None:
-        """A message whose type begins with PREFIX. Raises KeyError, TypeError or ValueError for a malformed one."""
+        """Handle a message whose type begins with PREFIX. Raises KeyError, TypeError or ValueError if malformed."""
         match message["type"].removeprefix(PREFIX):
             case "end":
-                found = self._transactions.end(str(message["name"]), str(message["by"]))
-                done, text = (False, "") if found is None else found
+                result = self._transactions.end(str(message["name"]), str(message["by"]))
+                done, text = (False, "") if result is None else result
                 self._raft.send(
                     peer, {"type": f"{PREFIX}told", "token": bytes(message["token"]), "done": done, "text": text}
                 )
@@ -182,5 +185,5 @@ class EndRequests:
 
 
 def reporting_members(heard: Mapping[str, Message]) -> set[str]:
-    """The members that tell of their transactions."""
-    return {peer for peer, told in heard.items() if told.get("transactions") is not None}
+    """Return the members whose reports include a list of transactions."""
+    return {peer for peer, report in heard.items() if report.get("transactions") is not None}
