@@ -1,4 +1,4 @@
-"""Compares the content of all members, and decides which of them is in the wrong."""
+"""The continuous comparison of the members' digests, and the vote that decides which member has diverged."""
 
 from __future__ import annotations
 
@@ -16,37 +16,37 @@ from .suspect import FileHealth
 logger = logging.getLogger("django_raftsqlite.node")
 
 PREFIX = "node.diverged_"
-"""What the types of its messages begin with."""
+"""The prefix of this module's message types."""
 KEPT = 8192
-"""Log entries of which a node remembers the digest."""
+"""The number of recent log entries for which a node keeps the digest."""
 REQUEST_INTERVAL_SECONDS = 0.25
 VOTE_TIMEOUT_SECONDS = 2.0
-"""Seconds after which a vote that has not come to an end is begun again, at a newer entry."""
+"""The time, in seconds, after which an unfinished vote is restarted at a newer entry."""
 
 
 class Digests:
-    """The digests (bytes) after the latest entries; the thread that applies adds, any thread asks."""
+    """The state's digest after each recent log entry. The applying thread adds digests; any thread may read them."""
 
     def __init__(self) -> None:
         self._kept: OrderedDict[int, bytes] = OrderedDict()
 
     def add(self, index: int, digest: bytes) -> None:
-        """``digest`` is that of the state after the entry ``index``."""
+        """Record the digest of the state after the entry ``index``."""
         self._kept[index] = digest
         if len(self._kept) > KEPT:
             self._kept.popitem(last=False)
 
     def get(self, index: int) -> bytes | None:
-        """The digest after an entry, if it is remembered."""
+        """Return the digest after the entry ``index``, or None if that digest is not kept."""
         return self._kept.get(index)
 
     def clear(self) -> None:
-        """The file holds another state now."""
+        """Forget all digests, because the database's content has been replaced."""
         self._kept = OrderedDict()
 
 
 def majority(votes: Mapping[str, bytes], voters: Set[str]) -> bytes | None:
-    """Return what more than half of all ``voters`` have, of those whose ``votes`` are known. Others do not count."""
+    """Return the value that more than half of all ``voters`` have in ``votes``, or None. Non-voters do not count."""
     for value, count in Counter(vote for voter, vote in votes.items() if voter in voters).most_common(1):
         if count > len(voters) // 2:
             return value
@@ -55,7 +55,7 @@ def majority(votes: Mapping[str, bytes], voters: Set[str]) -> bytes | None:
 
 @dataclass(slots=True)
 class Vote:
-    """The members' digests after the entry ``index``."""
+    """A vote in progress, with the members' digests after the entry ``index``."""
 
     index: int
     began: float
@@ -64,17 +64,18 @@ class Vote:
 
 
 class Divergence:
-    """Compares the members' states while this node leads; if they differ, the majority is right.
+    """The comparison of the members' states. If states differ, the leader holds a vote, and the majority is right.
 
-    A digest covers everything that was decided, so a state that once differed differs from then on, and one
-    comparison of any later entry finds it. So it is enough that each member reports its digest twice a second.
-    (Acknowledgements could not carry it: an entry is acknowledged before it is applied.)
+    A digest covers the results of all earlier entries, so digests that differ once differ from then on, and a
+    comparison at any later entry finds the difference. One reported digest from each member twice a second is
+    therefore enough. (Acknowledgements cannot carry the digest, because an entry is acknowledged before being
+    applied.)
 
-    If a member's digest differs from the leader's, all members are asked for theirs at that entry. If more than half
-    of all voters have the same, the others learn that they are suspect, even if one of them is the leader. Without
-    such a majority (two members; or three, of which one is away) nobody can know who is wrong. Guessing could destroy
-    the only sound copy, and stopping both would turn a difference in one row into an outage. So both continue, and
-    both report it. Loop thread.
+    If a member's digest differs from the leader's, the leader requests every member's digest at that entry. If more
+    than half of all voters agree, the other members become suspect, even the leader. Without such a majority (two
+    members, or three with one down), there is no way to know which member is wrong. A guess could destroy the only
+    correct copy, and stopping both members would turn a difference in one row into an outage. So both members
+    continue, and both report the difference. Owned by the loop thread.
     """
 
     def __init__(
@@ -90,12 +91,12 @@ class Divergence:
 
     @property
     def differs(self) -> dict[str, str]:
-        """The members of whom nobody can tell whether they or this node are wrong, and the reason."""
+        """The members that differ from this node with no majority to decide which is wrong, with the reasons."""
         return {peer: reason for peer, (_, reason) in self._differing.items()}
 
     def tick(self, view: RaftView, heard: Mapping[str, Message], *, suspect: bool) -> None:
-        """Time passes; ``heard`` is what the others said of themselves lately."""
-        found = None if suspect else self._compare(heard)
+        """Compare the digests in the members' recent reports (``heard``) and, on the leader, conduct the vote."""
+        differing_index = None if suspect else self._compare(heard)
         if view.role != "leader" or not view.established:
             self._vote = None
             return
@@ -103,8 +104,8 @@ class Divergence:
         vote = self._vote
         if vote is not None and now - vote.began > VOTE_TIMEOUT_SECONDS:
             vote = self._vote = None
-        if vote is None and found is not None:
-            vote = self._vote = Vote(found, now)
+        if vote is None and differing_index is not None:
+            vote = self._vote = Vote(differing_index, now)
         if vote is not None and now - vote.asked >= REQUEST_INTERVAL_SECONDS:
             vote.asked = now
             mine = self._digests.get(vote.index)
@@ -116,7 +117,7 @@ class Divergence:
             self._count(vote, view, heard)
 
     def on_message(self, peer: str, message: Message, view: RaftView, *, suspect: bool) -> None:
-        """A message whose type begins with PREFIX. Raises KeyError, TypeError or ValueError for a malformed one."""
+        """Handle a message whose type begins with PREFIX. Raises KeyError, TypeError or ValueError if malformed."""
         index = int(message["index"])
         match message["type"].removeprefix(PREFIX):
             case "ask":
@@ -128,7 +129,7 @@ class Divergence:
                     self._vote.answers[peer] = bytes(message["digest"])
                     self._vote.asked = min(self._vote.asked, monotonic() - REQUEST_INTERVAL_SECONDS)
             case "accuse":
-                # It may be of before a resync.
+                # Check the digest again: the accusation may predate a resync.
                 mine = self._digests.get(index)
                 if peer == view.leader and mine is not None and mine != message["digest"]:
                     self._host.distrust(str(message["reason"]), index)
@@ -140,26 +141,30 @@ class Divergence:
                 raise ValueError(f"no such message: {kind!r:.40}")
 
     def _compare(self, heard: Mapping[str, Message]) -> int | None:
-        """Return an entry after which a member has another state than this node, if there is one."""
-        found = None
-        for peer, told in heard.items():
-            if not _is_healthy(told):
+        """Return the index of an entry after which a member's state differs from this node's, or None."""
+        differing_index = None
+        for peer, report in heard.items():
+            if not _is_healthy(report):
                 continue
-            index, theirs = told["state"]
+            index, theirs = report["state"]
             mine = self._digests.get(index)
             if mine is None:
                 continue
             if mine != theirs:
-                found = index
-            elif peer in self._differing and index >= self._differing[peer][0]:  # else it was told before it differed
+                differing_index = index
+            elif (
+                peer in self._differing and index >= self._differing[peer][0]
+            ):  # skip a report that predates the difference
                 del self._differing[peer]
-        return found
+        return differing_index
 
     def _count(self, vote: Vote, view: RaftView, heard: Mapping[str, Message]) -> None:
         right = majority(vote.answers, view.members.voters)
-        said = {peer: heard.get(peer, {}) for peer in view.connected}
+        reports = {peer: heard.get(peer, {}) for peer in view.connected}
         complete = all(
-            peer in vote.answers for peer, told in said.items() if _is_healthy(told) and told.get("stuck") is None
+            peer in vote.answers
+            for peer, report in reports.items()
+            if _is_healthy(report) and report.get("stuck") is None
         )
         if right is None:
             if complete:
@@ -196,5 +201,5 @@ class Divergence:
         self._file_health.undecided(peer, reason, index)
 
 
-def _is_healthy(told: Mapping[str, Any]) -> bool:
-    return told.get("state") is not None and told.get("suspect") is None and told.get("failed") is None
+def _is_healthy(report: Mapping[str, Any]) -> bool:
+    return report.get("state") is not None and report.get("suspect") is None and report.get("failed") is None

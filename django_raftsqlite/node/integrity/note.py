@@ -1,4 +1,4 @@
-"""The note that each hosting process leaves to the next one: how it left the database file."""
+"""The note (``file.json``) in which each hosting process records the database file's state for the next process."""
 
 from __future__ import annotations
 
@@ -18,84 +18,91 @@ from ...sqlite.file.clean_stop import FileIdentity, identify, identify_without_w
 from ..api import NodeConfig
 
 REPLACED = FileIdentity(b"", -1, b"")
-"""What no file is known by: what lies there at the next start is another one than the node had."""
+"""An identity that matches no file, so that the next start treats any file as a replacement."""
 
 logger = logging.getLogger("django_raftsqlite.node")
 
 NAME = "file.json"
 FORMER = "stopped.json"
-"""The note of the first release, which compared sizes and times."""
+"""The name of the first release's note, which recorded file sizes and times."""
 
 
 class FileNote:
-    """Reads what the last process left, and keeps the note as long as this one runs.
+    """The note on the database file: read from the previous hosting process, and kept current while this one runs.
 
-    ``complete``: the file holds all that was ever read of it. The system keeps what a killed process has written, and
-    loses what was not synced with the machine's power. ``changed`` says what was done to a file that a clean stop
-    left whole, as ``left``: found by its content, since times and inodes change when a folder is moved. ``touched``
-    says that another program had the file open after a process was killed: whether it wrote to it, nothing tells.
-    ``new``: the node began with an empty file, and has not caught up with its cluster since.
+    - ``complete`` means that the file contains every write that was ever read from it. The operating system keeps the
+      writes of a killed process, but a power failure loses unsynced writes.
+    - ``left`` is the identity of the file after a clean stop. The identity is based on content, since times and
+      inodes change when a folder is moved.
+    - ``changed`` describes how the file was changed, replaced or removed while no process hosted the node.
+    - ``touched`` is set, to a description, if another program opened the file after the hosting process was killed.
+      There is no way to tell whether that program wrote to the file.
+    - ``new`` means that the node began with an empty file, and has not caught up with the cluster since.
 
-    A killed process leaves a -wal, which SQLite lays over whatever file is beside it. So the note also has what the
-    file holds without it, ``_written``: one with less than that is another one, such as a backup.
+    A killed process leaves a -wal file, which SQLite applies to any database file of the matching name. So the note
+    also records the state of the main file without the WAL, ``_written``. A main file with an older state is a
+    different file, such as a backup.
 
-    Used by one thread, but for :meth:`written_back`, which the apply thread calls.
+    One thread uses the note, except that the apply thread calls :meth:`written_back`.
     """
 
     def __init__(self, config: NodeConfig) -> None:
         self._config = config
         self._path = config.folder / NAME
-        told = self._read()
-        self.complete = bool(told and told["complete"] and (told["synced"] or told["boot"] == boot() != ""))
-        self.new = bool(told and told.get("new"))
+        stored = self._read()
+        self.complete = bool(stored and stored["complete"] and (stored["synced"] or stored["boot"] == boot() != ""))
+        self.new = bool(stored and stored.get("new"))
         self._begun = self._replaced = False
         self._mutex = threading.Lock()
         self._written: FileIdentity | None = None
         self.left: FileIdentity | None = None
         self.changed: str | None = None
         self.touched: str | None = None
-        if told is not None:
-            self.touched, self.left = told["touched"], told["whole"]
-            if config.durable or told["boot"] == boot() != "":
-                self._written = told["written"]
-            self.changed = self._find_change(told["whole"])
+        if stored is not None:
+            self.touched, self.left = stored["touched"], stored["whole"]
+            if config.durable or stored["boot"] == boot() != "":
+                self._written = stored["written"]
+            self.changed = self._find_change(stored["whole"])
             if self.changed is not None:
                 self._written = None
 
     def _read(self) -> dict[str, Any] | None:
         with suppress(OSError, ValueError, KeyError, TypeError):
-            told = json.loads((self._path.with_name(FORMER)).read_text())
-            # It was there before an upgrade, or a downgrade; either way it is the newer one.
-            kept = {"boot": told["boot"], "complete": True, "synced": "files" in told}
+            stored = json.loads((self._path.with_name(FORMER)).read_text())
+            # A note in the old format precedes an upgrade or follows a downgrade. Either way, that note is the newer
+            # one.
+            kept = {"boot": stored["boot"], "complete": True, "synced": "files" in stored}
             return {**kept, "touched": None, "whole": None, "written": None}
         with suppress(OSError, ValueError, KeyError, TypeError):
-            told = json.loads(self._path.read_text())
-            whole = _loaded(told["whole"])
-            kept = {key: told[key] for key in ("boot", "complete", "synced", "touched")} | {"new": told.get("new")}
-            return {**kept, "whole": whole, "written": _loaded(told.get("written")) or whole}
+            stored = json.loads(self._path.read_text())
+            whole = _loaded(stored["whole"])
+            kept = {key: stored[key] for key in ("boot", "complete", "synced", "touched")} | {
+                "new": stored.get("new")
+            }
+            return {**kept, "whole": whole, "written": _loaded(stored.get("written")) or whole}
         return None
 
     def _find_change(self, left: FileIdentity | None) -> str | None:
         database = self._config.name
         try:
-            waiting = database.with_name(f"{database.name}-wal").stat().st_size
+            wal_bytes = database.with_name(f"{database.name}-wal").stat().st_size
         except FileNotFoundError:
-            waiting = None
+            wal_bytes = None
         if not database.exists():
             self.complete = False
             return f"{database.name} is gone"
         if left is None:
-            if waiting is None:
+            if wal_bytes is None:
                 self.touched = f"another program had {database.name} open while no process hosted this node"
-            elif waiting and self._is_another():
+            elif wal_bytes and self._is_another():
                 self.left = REPLACED
                 return f"{database.name} was replaced while no process hosted this node"
-        elif waiting or self._identify() not in (None, left):
+        elif wal_bytes or self._identify() not in (None, left):
             return f"{database.name} changed since this node was stopped"
         return None
 
     def _is_another(self) -> bool:
-        """Whether the file is not the one that the -wal beside it belongs to."""
+        """Return whether the database file is a different file from the one to which the -wal file belongs."""
         database = self._config.name
         beneath = identify_without_wal(database)
         if beneath is None:
@@ -103,22 +110,22 @@ class FileNote:
         together = self._identify()
         same = together is not None and together[1:] == beneath[1:]
         if beneath.in_wal_mode:
-            # What is in a -wal is newer than what is in its file.
+            # A WAL is never older than the main file to which it belongs.
             belongs = same or (together is not None and together.applied > beneath.applied)
             another = self._written is not None and not (belongs and beneath.may_succeed(self._written))
-        else:  # copied from a stopped node, or a backup; or the -wal came back with the machine's power
+        else:  # a copy from a stopped node, or a backup; or a deleted -wal file reappeared after a power failure
             another = not same
-        # Otherwise it was killed while it was written to.
+        # A main file that is not intact without the WAL means that the process was killed while writing to the file.
         return another and is_intact_without_wal(database)
 
     def _identify(self) -> FileIdentity | None:
         try:
             return identify(self._config.name)
-        except apsw.Error:  # whoever opens it to use it will say so
+        except apsw.Error:  # the error is reported later, when the file is opened for use
             return None
 
     def begin(self) -> None:
-        """This process is about to change the file; idempotent. Raises OSError."""
+        """Record that this process is about to change the database file. Idempotent. Raises OSError."""
         if self._begun:
             return
         self._begun = True
@@ -126,36 +133,40 @@ class FileNote:
         self._path.with_name(FORMER).unlink(missing_ok=True)
 
     def caught_up(self) -> None:
-        """The file is complete now. Raises OSError."""
+        """Record that the database file is complete again. Raises OSError."""
         self.complete = True
         self._put(durable=False)
 
     def set_new(self, new: bool) -> None:
-        """Record whether the node has yet to catch up for the first time. Raises OSError, but ``new`` is set then."""
+        """Record whether the node has yet to catch up for the first time. Raises OSError, after setting ``new``."""
         if new != self.new:
             self.new = new
             self._put(durable=self._config.durable)
 
     def written_back(self, written: FileIdentity) -> None:
-        """That is in the file without its -wal. Never raises; the apply thread."""
+        """Record the state that was checkpointed into the main file. Called on the apply thread; never raises."""
         self._written = written
-        with suppress(OSError):  # then the note says less than it could
+        with suppress(OSError):  # the note then keeps the older state
             self._put(durable=False)
 
     def compared(self) -> None:
-        """Note that whoever touched the file wrote nothing to it, or that it was replaced. Raises OSError."""
+        """Clear ``touched``, because the file has proved unchanged or has been replaced. Raises OSError."""
         self.touched = None
         self._put(durable=False)
 
     def replaced(self) -> None:
-        """Note that the file was replaced by another one while the node runs. The next process continues with that.
-        Raises OSError.
+        """Record that the database file was replaced while the node was running. Raises OSError.
+
+        The next hosting process continues with the replacement.
         """
         self._replaced = True
         self._put(durable=self._config.durable)
 
     def keep(self, whole: FileIdentity | None) -> None:
-        """This process has closed the file, as ``whole`` if nobody else had it open. Never raises."""
+        """Record that this process has closed the database file. Never raises.
+
+        ``whole`` is the closed file's identity, or None if another connection still had the file open.
+        """
         database, durable = self._config.name, self._config.durable
         try:
             if durable:
@@ -177,8 +188,8 @@ class FileNote:
     def _put(self, *, durable: bool, synced: bool = False, whole: FileIdentity | None = None) -> None:
         if self._replaced:
             synced, whole = True, REPLACED
-        with self._mutex, suppress(FileNotFoundError):  # the folder's: the node has never run
-            told = {
+        with self._mutex, suppress(FileNotFoundError):  # a missing folder means that the node has never run
+            content = {
                 "boot": boot(),
                 "complete": self.complete,
                 "new": self.new,
@@ -187,7 +198,7 @@ class FileNote:
                 "whole": _stored(whole),
                 "written": _stored(self._written),
             }
-            files.put(self._path, json.dumps(told), durable=durable)
+            files.put(self._path, json.dumps(content), durable=durable)
             if durable:
                 files.sync(self._path.parent)
 
@@ -203,7 +214,7 @@ def _loaded(stored: list[Any] | None) -> FileIdentity | None:
 
 
 def boot() -> str:
-    """Return what identifies the time since the machine was started, if the system provides it."""
+    """Return the id of the machine's current boot, or "" if the system provides none."""
     try:
         return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     except OSError:

@@ -1,4 +1,4 @@
-"""Nobody reads a database file that is older than what was read from it, or acknowledged, before."""
+"""The gate that prevents reads from a database file that is older than a state read or acknowledged earlier."""
 
 from __future__ import annotations
 
@@ -11,15 +11,16 @@ from .note import FileNote
 
 
 class ReadGate:
-    """Holds readers back until the file is as new as it ever was.
+    """A gate that blocks readers after a start until the database file is as new as it has ever been.
 
-    The log is on the disk with every entry, the file only now and then: after a power failure, or in a copy of a
-    running machine's disk, the file may lack the end of what was read of it. That was committed, and is in this
-    node's log; but which of the log's last entries are committed only a leader can say. So readers wait until all of
-    the log that was there at the start is applied, or all that was committed anywhere then, whichever is less.
+    The log is synced with every entry, but the database file only occasionally. After a power failure, or in a copy
+    of a running machine's disk, the file may therefore lack recent writes that readers have already seen. Those
+    writes were committed and are in this node's log, but only a leader can say which of the log's last entries are
+    committed. So readers wait until the node has applied either the whole log as of the start, or the cluster's
+    commit index at that time, whichever is less.
 
-    Where the file is complete, as far as the note about it tells, nobody waits, but in a group of one, which needs
-    nobody to apply its log.
+    If the note says that the file is complete, readers do not wait, except on a sole voter, which can apply the whole
+    log without other members.
     """
 
     def __init__(self, note: FileNote, applied: Applied) -> None:
@@ -29,11 +30,14 @@ class ReadGate:
 
     @property
     def complete(self) -> bool:
-        """Whether the file holds all that was ever read of it, as far as the last process and the system tell."""
+        """Whether the file contains every write ever read from it, according to the previous process's note."""
         return self._note.complete
 
     def begin(self, address: str, driver: RaftDriver, ask: Callable[[Callable[[int | None], None]], object]) -> None:
-        """Find out for what readers wait, now that the log is open; ``ask`` is a read barrier. Loop thread."""
+        """Determine the log index that readers wait for. Call this on the loop thread once the log is open.
+
+        ``ask`` starts a read barrier, and passes the commit index to the given callback.
+        """
         alone = driver.view.members.voters == {address}
         newest = driver.newest_payload if alone or not self.complete else 0
         self._lower(newest)
@@ -46,10 +50,10 @@ class ReadGate:
             self._applied.recheck()
 
     def tick(self) -> None:
-        """Write down that the file is complete again, for the next process that opens it. Loop thread."""
+        """Record in the note, for the next process, when the file has become complete again. Loop thread."""
         if not self.complete and self._applied.index >= self._index:
             self._note.caught_up()
 
     def wait(self, left: Callable[[], float]) -> bool:
-        """Return True when the file may be read; False when ``left`` says first that no seconds are left."""
+        """Wait until the file may be read. Return False if ``left()``, the remaining seconds, reaches 0 first."""
         return self._applied.wait_for(lambda: self._applied.index >= self._index, left)

@@ -1,4 +1,4 @@
-"""A member that starts catches up with the leader before it serves reads."""
+"""The gate that makes a starting member catch up with the leader before serving reads."""
 
 from __future__ import annotations
 
@@ -19,31 +19,31 @@ if TYPE_CHECKING:
 logger = logging.getLogger("django_raftsqlite.node")
 
 ELECTIONS = 5
-"""Election timeouts without a leader, after which a member serves its file as it is."""
+"""The number of election timeouts without a leader after which a member serves reads without catching up."""
 
 LEAST_SECONDS = 1.5
-"""The least that a member waits for a leader, since it has to connect first."""
+"""The shortest time, in seconds, that a starting member waits for a leader, which allows for connecting."""
 
 
 def election_seconds(view: RaftView) -> float:
-    """Return how long a member may need to connect to the others and to find or elect a leader."""
+    """Return the seconds that a member may need to connect to the others and to find or elect a leader."""
     return max(ELECTIONS * view.election_timeout, LEAST_SECONDS)
 
 
 def is_receiving(raft: RaftPort, view: RaftView) -> bool:
-    """Return whether a long message is arriving. On a slow link, that may be the first one of a leader."""
+    """Return whether a long message is arriving. On a slow link, that may be a leader's first message."""
     return any(raft.receiving(peer) < view.election_timeout for peer in view.connected)
 
 
 class StartGate:
-    """Holds readers back until the member has applied what the first leader that it met had committed.
+    """A gate that blocks readers until the member has applied the commit index of the first leader it meets.
 
-    Otherwise, the first query after a reboot would act on old rows. The gate also opens if no leader can be reached,
-    since local reads do not need a quorum. That never ends the wait of :class:`~.read_gate.ReadGate`, nor that of a
-    node which the note marks as ``new``: its file says nothing about the cluster's content.
+    Otherwise the first query after a reboot would act on old rows. The gate also opens if no leader can be reached,
+    since local reads need no quorum. The lack of a leader never opens :class:`~.read_gate.ReadGate`, nor the gate of
+    a node that the note marks as ``new``, whose file says nothing about the cluster's content.
 
-    A process that ``takes_over`` from another host has been reading already, so its gate is open. The loop thread
-    calls all methods but :meth:`wait`, which is for any thread.
+    A process that ``takes_over`` from another host has already been reading, so the gate starts open. Any thread may
+    call :meth:`wait`; the other methods are for the loop thread.
     """
 
     def __init__(
@@ -57,9 +57,9 @@ class StartGate:
         self._asked = self._caught_up = False
         self._committed: int | None = None
         self._listeners: list[Callable[[int | None], None]] = []
-        self._leaderless: float | None = monotonic()  # since when no leader is in sight
+        self._leaderless: float | None = monotonic()  # since when no leader has been known
         self.gave_up = False
-        """Whether the node has looked for a leader for too long, and still has none in sight."""
+        """Whether the node has exceeded the time allowed for finding a leader, and still knows no leader."""
 
     @property
     def open(self) -> bool:
@@ -71,25 +71,25 @@ class StartGate:
         return self._applied.index >= (inf if self._committed is None else self._committed)
 
     def begin(self, address: str) -> None:
-        """Begin to look for a leader, now that the log is open. The only voter has nobody to catch up with."""
+        """Start the wait for a leader, once the log is open. A sole voter need not wait."""
         self._leaderless = monotonic()
         if self._raft.view.members.voters == {address}:
             self._waived = True
             self._applied.recheck()
 
     def on_view(self, view: RaftView) -> None:
-        """Ask the first leader for its commit index."""
+        """Request the commit index when the first leader becomes known."""
         if view.leader is not None and not self._asked:
             self._asked = True
             self._leader_client.barrier(self._on_committed)
 
     def when_caught_up(self, listener: Callable[[int | None], None]) -> None:
-        """Call ``listener`` with the leader's commit index once the node has applied it."""
+        """Call ``listener`` with the leader's commit index once the node has applied that index."""
         self._listeners.append(listener)
         self._check_caught_up()
 
     def tick(self, view: RaftView) -> None:
-        """Open the gate if the node has caught up, or if no leader has been in sight for too long."""
+        """Open the gate if the node has caught up, or if no leader has been known for too long."""
         self._check_caught_up()
         if self.open:
             return
@@ -100,7 +100,7 @@ class StartGate:
         elif monotonic() - self._leaderless > election_seconds(view):
             self.gave_up = True
             self._waived = not self._note.new
-        self._applied.recheck()  # the node may also be stuck by now
+        self._applied.recheck()  # readers also stop waiting if the node has become stuck
 
     def _on_committed(self, index: int | None) -> None:
         if index is not None:
@@ -110,7 +110,7 @@ class StartGate:
 
     def _check_caught_up(self) -> None:
         if not self._caught_up and self._has_applied:
-            self._caught_up = self._waived = True  # for good, even if an older copy of the database is installed
+            self._caught_up = self._waived = True  # permanent, even if an older snapshot is installed later
             try:
                 self._note.set_new(False)
             except OSError as error:
@@ -120,9 +120,10 @@ class StartGate:
             self._listeners.pop()(self._committed)
 
     def wait(self, left: Callable[[], float], *, unless: Callable[[], bool]) -> bool:
-        """Wait until the file may be read, ``unless()`` is true, or no time is ``left``. Return whether to read.
+        """Wait until the gate opens, ``unless()`` is true, or no time is ``left``. Return whether reading is allowed.
 
-        Unless the node is new, a reader that ends its wait early, or before any leader is in sight, may read, too.
+        Unless the node is new, reading is also allowed if ``unless()`` ended the wait, or if time ran out with no
+        leader known.
         """
         ended = self._applied.wait_for(lambda: self.open or unless(), left)
         return self.open or (not self._note.new and (ended or self._leaderless is not None))

@@ -1,4 +1,4 @@
-"""Whether a program that had this node's file open, while no process hosted the node, wrote to it."""
+"""The check whether another program wrote to this node's database file while no process hosted the node."""
 
 from __future__ import annotations
 
@@ -16,18 +16,19 @@ from .verification import Verification
 logger = logging.getLogger("django_raftsqlite.node")
 
 ORDER_INTERVAL_SECONDS = 60.0
-"""Seconds after which a verification is ordered again that has not begun."""
+"""The time, in seconds, after which a verification that has not begun is requested again."""
 RESULT_TIMEOUT_SECONDS = 5.0
-"""Seconds for which the other members' results are waited for, when this node differs from fewer than a majority."""
+"""The time, in seconds, to wait for more results when this node differs from a member but no majority exists yet."""
 
 
 class StartupComparison:
-    """Has the members compare their contents after somebody touched this node's file (see :class:`FileNote`).
+    """A comparison of the members' content after another program opened this node's file (see :class:`FileNote`).
 
-    A program that reads the file of a killed node removes its -wal, just as one that writes to it does. Most of them
-    only read, so the node serves, and orders a verification. If its content differs from that of a member whose
-    file nobody touched, or from the majority's, it becomes suspect. If all files were touched, nobody can know, and
-    that is reported. Loop thread.
+    A program that reads the file of a killed node removes the -wal file, just as a program that writes does. Most
+    such programs only read, so the node keeps serving and requests a verification. The node becomes suspect if its
+    content differs from the majority's, or from that of a member whose file was not touched. If every member's file
+    was touched and no majority agrees, the correct content is unknown, and the difference is only reported. Owned by
+    the loop thread.
     """
 
     def __init__(
@@ -44,7 +45,7 @@ class StartupComparison:
         self._differs: tuple[bytes, float] | None = None
 
     def tick(self, view: RaftView, heard: Mapping[str, Message]) -> None:
-        """Time passes; ``heard`` is what the others say of themselves."""
+        """If the file was touched, request a verification and evaluate the results in the reports (``heard``)."""
         touched, mine = self._note.touched, self._verification.latest
         if touched is None or view.members.voters <= {self._address}:
             return
@@ -58,9 +59,11 @@ class StartupComparison:
             return
         if mine["digest"] is None:
             return
-        told = {peer: said["verified"] for peer, said in heard.items() if said.get("verified") is not None}
+        results = {peer: report["verified"] for peer, report in heard.items() if report.get("verified") is not None}
         digests = {
-            peer: bytes(each["digest"]) for peer, each in told.items() if each["id"] == mine["id"] and each["digest"]
+            peer: bytes(each["digest"])
+            for peer, each in results.items()
+            if each["id"] == mine["id"] and each["digest"]
         }
         sure = {peer for peer in digests if not heard[peer].get("touched") and heard[peer].get("suspect") is None}
         right = majority({**digests, self._address: mine["digest"]}, view.members.voters)

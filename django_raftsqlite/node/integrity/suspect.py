@@ -1,7 +1,7 @@
-"""Whether this node's file is relied on: how it becomes suspect, who is notified, and how it is repaired.
+"""The handling of a suspect database file: marking the file, notifying observers, and recording the repair.
 
-:class:`SuspectMarker` is written down beside the file, for all processes of the node and for its next start;
-:class:`FileHealth` decides, in the process that hosts.
+:class:`SuspectMarker` is stored on disk, for all processes of the node and for the next start. :class:`FileHealth`
+makes the decisions, in the hosting process.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ logger = logging.getLogger("django_raftsqlite.node")
 NAME = "suspect.json"
 
 RESYNCS = 3
-"""How often a node replaces its content within RESYNCS_WITHIN seconds: more would not help."""
+"""The most times that a node replaces its content within RESYNCS_WITHIN_SECONDS. More resyncs would not help."""
 RESYNCS_WITHIN_SECONDS = 3600.0
 
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """An event (see :mod:`.events`): a node's content is not, or may not be, what the log produced.
+    """The event (see :mod:`..events`) that a node's content differs, or may differ, from the result of the log.
 
-    ``member`` is the address of the node that differs, and ``node`` of the one that reports it. ``suspect``: it stops
-    serving and leading. Otherwise nobody can know which of two is wrong, and both continue. ``index`` is the log
-    index at which a comparison found the difference, if one did.
+    ``member`` is the address of the node that differs, and ``node`` the address of the reporting node. If ``suspect``
+    is true, the member stops serving and leading. Otherwise there is no way to know which of the two nodes is wrong,
+    and both continue. ``index`` is the log index at which a comparison found the difference, if any.
     """
 
     node: str
@@ -47,13 +47,14 @@ class Difference:
 
 
 class SuspectMarker:
-    """The node's word on its file, in its folder; its host writes it, every process of the node looks at it.
+    """The file ``suspect.json`` in the node's folder, which says whether the database may be read.
 
-    ``reason`` says why nobody may read it: what it holds is suspect, or, where ``removed``, of the day on which the
-    node left its group.
+    The hosting process writes the marker, and every process of the node checks the marker. ``reason`` says why
+    reading is forbidden: the content is suspect or, if ``removed`` is true, has not been updated since the node left
+    the cluster.
 
-    ``permit`` is cheap enough to be asked at every read: it looks at the file every ``look_every`` seconds at most,
-    and after :meth:`recheck`. Thread-safe.
+    :meth:`permit` is cheap enough to call for every read, because the file is checked at most once in
+    ``check_interval`` seconds, and after :meth:`recheck`. Thread-safe.
     """
 
     def __init__(self, folder: Path, *, check_interval: float = 0.005) -> None:
@@ -69,7 +70,10 @@ class SuspectMarker:
         self._reload()
 
     def permit(self) -> int:
-        """Which of the files is meant that a resync put at one path. Raises Unavailable while it must not be read."""
+        """Return the database file's generation, which each resync increments.
+
+        Raises Unavailable while the database must not be read.
+        """
         now = monotonic()
         if now >= self._next:
             self._next = now + self._check_interval
@@ -80,24 +84,24 @@ class SuspectMarker:
 
     @property
     def suspect(self) -> str | None:
-        """Why what the file holds is not to be relied on, if so."""
+        """The reason why the database's content is suspect, or None."""
         return None if self.removed else self.reason
 
     def recheck(self) -> None:
-        """The next ``permit`` looks at the file: what happened until now must be seen."""
+        """Make the next :meth:`permit` check the marker file, so that every earlier change is seen."""
         self._next = 0.0
 
     def set(self, reason: str | None, applied: int = 0, *, removed: bool = False) -> None:
-        """Write it down, on the disk; None when a sound file is in the place of the suspect one. Raises OSError.
+        """Write the marker durably. Pass None once a healthy file has replaced the suspect one. Raises OSError.
 
-        ``applied`` is the log index up to which somebody may have read the suspect file.
+        ``applied`` is the log index up to which readers may have seen the suspect file.
         """
         self._reload_if_changed()
         generation = self.generation + (reason is None)
-        told = {"reason": reason, "generation": generation, "applied": applied, "time": time.time()}
+        content = {"reason": reason, "generation": generation, "applied": applied, "time": time.time()}
         if removed:
-            told["removed"] = True
-        files.put(self._path, json.dumps(told), durable=True)
+            content["removed"] = True
+        files.put(self._path, json.dumps(content), durable=True)
         files.sync(self._path.parent)
         self._reload()
 
@@ -115,18 +119,18 @@ class SuspectMarker:
         try:
             with self._path.open() as file:
                 status = os.fstat(file.fileno())
-                told = json.load(file)
+                content = json.load(file)
         except FileNotFoundError:
             self._seen, self.reason, self.removed = None, None, False
             return
-        self.generation, self.reason = int(told["generation"]), told["reason"]
-        self.removed = bool(told.get("removed"))
-        self.applied = int(told.get("applied", 0))
+        self.generation, self.reason = int(content["generation"]), content["reason"]
+        self.removed = bool(content.get("removed"))
+        self.applied = int(content.get("applied", 0))
         self._seen = status.st_ino, status.st_mtime_ns, status.st_size
 
 
 def unavailable(reason: str) -> Unavailable:
-    """Return the error for anybody who uses a suspect node."""
+    """Return the error for reads and writes on a suspect node."""
     return Unavailable(
         "this node is suspect, so it serves neither reads nor writes until it has copied the database from a healthy "
         f"member: {reason}",
@@ -135,21 +139,21 @@ def unavailable(reason: str) -> Unavailable:
 
 
 def gone(reason: str) -> Unavailable:
-    """Return the error for anybody who uses a node that has been removed from its group."""
+    """Return the error for reads and writes on a node that has been removed from the cluster."""
     return Unavailable(
         f"this node serves neither reads nor writes, because it is not a member of a cluster: {reason}", "failed"
     )
 
 
 class FileHealth:
-    """Whether this node's file is relied on. Only :meth:`restored` ends a suspicion.
+    """The hosting process's record of whether the database file is suspect. Only :meth:`restored` ends a suspicion.
 
-    ``suspect`` is the reason, None while the file is sound. ``least`` is the lowest log index of a copy that may
-    replace it, so that nobody reads an older state afterwards.
+    ``suspect`` is the reason, or None while the file is healthy. ``least`` is the lowest log index that a replacement
+    copy must have, so that no reader sees an older state afterwards.
 
-    A node becomes suspect once, whoever finds out, on any thread. It stops applying; the suspicion is written down
-    (:class:`SuspectMarker`), so that no process of the node reads on; the host and the observers are told. If there
-    is no other member to copy from, or the mark cannot be written, the node fails.
+    Any thread may report a suspicion, and only the first report takes effect. The node then stops applying entries,
+    writes the :class:`SuspectMarker` so that all of the node's processes stop reading, and notifies the host and the
+    observers. The node fails instead if there is no other member to copy from, or if the marker cannot be written.
     """
 
     def __init__(self, config: NodeConfig, host: Host, events: Events) -> None:
@@ -164,20 +168,24 @@ class FileHealth:
 
     @property
     def noted(self) -> str | None:
-        """Why the node was suspect when it was stopped, if it was."""
+        """The reason for suspicion in the marker on disk, which survives a restart, or None."""
         return self._mark.suspect
 
     def belongs(self, removed: str | None) -> None:
-        """Whether the node is a member, or why not any more: then what it holds grows old, and nobody may read it."""
+        """Record why the node was removed from the cluster, or None if the node is a member.
+
+        A removed node's content is no longer updated, so the marker forbids reads.
+        """
         if removed is not None:
             self._mark.set(removed, removed=True)
         elif self._mark.removed:
             self._mark.set(None)
 
     def distrust(self, reason: str, index: int | None = None, *, applied: int = 0) -> None:
-        """The file is not what the group decided, or may not be; ``index``: since that log entry. Any thread.
+        """Mark the file as suspect, because the content differs, or may differ, from the log's result. Any thread.
 
-        ``applied`` is up to where this process has applied; 0 where only the file says so.
+        ``index`` is the log entry at which the difference was found. ``applied`` is the index up to which this
+        process has applied the log, or 0 if only the file records that index.
         """
         config = self._config
         if self._host.alone():
@@ -204,21 +212,21 @@ class FileHealth:
         self._events.emit(Difference(config.address, config.address, reason, suspect=True, index=index))
 
     def undecided(self, member: str, reason: str, index: int) -> None:
-        """This node or ``member`` is in the wrong, and nobody can tell which."""
+        """Report that this node and ``member`` differ, with no majority to decide which is wrong."""
         node = self._config.address
-        told = {"raft_event": "divergence_undecided", "raft_node": node, "raft_member": member, "raft_index": index}
-        logger.error("node %s: %s", node, reason, extra=told)
+        extra = {"raft_event": "divergence_undecided", "raft_node": node, "raft_member": member, "raft_index": index}
+        logger.error("node %s: %s", node, reason, extra=extra)
         self._events.emit(Difference(self._config.address, member, reason, suspect=False, index=index))
 
     def wants_copy(self) -> bool:
-        """Whether the node is to be healed by a sound member's content. Loop thread."""
+        """Return whether this node should now replace its content with a healthy member's copy. Loop thread."""
         if self.suspect is None or self._config.on_divergence == "stop":
             return False
         recent = [moment for moment in self._resynced if monotonic() - moment < RESYNCS_WITHIN_SECONDS]
         return len(recent) < RESYNCS
 
     def restored(self) -> None:
-        """The file is a sound member's now, put in the place of the other. Loop thread."""
+        """End the suspicion, because a healthy member's copy has replaced the database file. Loop thread."""
         self._resynced.append(monotonic())
         self._mark.set(None)
         with self._mutex:

@@ -1,4 +1,4 @@
-"""Whether all members hold the same content at one log index, row by row."""
+"""The row-by-row check that all members have the same content at one log index."""
 
 from __future__ import annotations
 
@@ -25,21 +25,20 @@ from .divergence import majority
 logger = logging.getLogger("django_raftsqlite.node")
 
 PREFIX = "node.verified_"
-"""What the types of its messages begin with."""
+"""The prefix of this module's message types."""
 NICENESS = 10
 
 
 class Verification:
-    """Hashes the content as it was at one log entry, in the background, and compares the results while this node
-    leads.
+    """A background hash of the content at one log entry, whose results the leader compares.
 
-    An entry orders it, so that all members look at the same state: :meth:`begin` is called on the apply thread
-    between two entries and only pins a snapshot; a low-priority thread does the rest. The result is part of what a
-    member reports about itself (:attr:`latest`). If more than half of all members have the same content, those that
-    differ become suspect.
+    A log entry starts the verification, so that all members hash the same state. :meth:`begin` is called on the apply
+    thread between two entries and only pins a snapshot; a low-priority thread does the hashing. The result
+    (:attr:`latest`) becomes part of the member's report. If more than half of all voters have the same content, the
+    members that differ become suspect.
 
-    The digest of all changes finds what was decided differently; this finds what changed without a write, such as a
-    damaged page.
+    The digest of all changes detects writes that had different results on different members. A verification detects
+    content that changed without a write, such as a damaged page.
     """
 
     def __init__(self, address: str, host: Host, driver: RaftDriver, machine: StateMachine, *, name: str) -> None:
@@ -55,9 +54,9 @@ class Verification:
         self.latest: dict[str, Any] | None = None
 
     def begin(self, verification: bytes, index: int) -> None:
-        """The entry ``index`` orders a verification (16 bytes name it). Apply thread."""
+        """Start the verification with this 16-byte id, which the entry ``index`` requests. Apply thread."""
         if verification == self._newest or self._worker.stopping:
-            return  # it was sent twice, or nobody would do it
+            return  # the request is a duplicate, or the worker is stopping
         self._newest = verification
         self.latest = {"id": verification, "index": index, "digest": None, "problem": None}
         try:
@@ -73,7 +72,7 @@ class Verification:
 
         def job() -> Content:
             try:
-                if sys.platform == "linux":  # elsewhere a thread's id would be taken for that of some process
+                if sys.platform == "linux":  # other systems would interpret the thread id as a process id
                     with suppress(OSError):
                         os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICENESS)
                 return hash_content(connection, lambda: self._check_cancelled(verification))
@@ -81,32 +80,32 @@ class Verification:
                 self._pinned.discard(connection)
                 connection.close(True)
 
-        def done(found: Content | Exception) -> None:
-            if verification != self._newest or isinstance(found, Stopped):
+        def done(content: Content | Exception) -> None:
+            if verification != self._newest or isinstance(content, Stopped):
                 return
-            told = {"id": verification, "index": index, "seconds": round(monotonic() - began, 3)}
-            if isinstance(found, Exception):
-                logger.error("the content could not be verified: %s", found)
-                self.latest = {**told, "digest": None, "problem": str(found)}
+            result = {"id": verification, "index": index, "seconds": round(monotonic() - began, 3)}
+            if isinstance(content, Exception):
+                logger.error("the content could not be verified: %s", content)
+                self.latest = {**result, "digest": None, "problem": str(content)}
             else:
-                self.latest = {**told, "digest": found.digest, "bytes": found.size, "problem": found.problem}
+                self.latest = {**result, "digest": content.digest, "bytes": content.size, "problem": content.problem}
 
         self._worker.run(job, done)
 
     def tick(self, view: RaftView, heard: Mapping[str, Message]) -> None:
-        """As the leader, look who differs. Loop thread."""
+        """As the leader, compare the reported results, and mark the members that differ as suspect. Loop thread."""
         mine = self.latest
         if view.role != "leader" or mine is None:
             return
-        everybody = {self._address: mine} | {
-            peer: told["verified"]
-            for peer, told in heard.items()
-            if told.get("verified") is not None and told.get("suspect") is None
+        results = {self._address: mine} | {
+            peer: report["verified"]
+            for peer, report in heard.items()
+            if report.get("verified") is not None and report.get("suspect") is None
         }
         votes = {
-            member: bytes(told["digest"])
-            for member, told in everybody.items()
-            if told["id"] == mine["id"] and told["digest"] is not None
+            member: bytes(report["digest"])
+            for member, report in results.items()
+            if report["id"] == mine["id"] and report["digest"] is not None
         }
         right = majority(votes, view.members.voters)
         wrong = frozenset(member for member, digest in votes.items() if digest != right)
@@ -116,7 +115,7 @@ class Verification:
         agreeing = " and ".join(sorted(votes.keys() - wrong))
         for member in sorted(wrong):
             reason = f"its content at log entry {mine['index']}, row by row, differs from that of {agreeing}"
-            problem = everybody[member].get("problem")
+            problem = results[member].get("problem")
             if problem:
                 reason += f" ({problem})"
             if member == self._address:
@@ -128,7 +127,10 @@ class Verification:
                 )
 
     def on_message(self, peer: str, message: Message, view: RaftView) -> None:
-        """The leader found that this node differs. Raises KeyError, TypeError or ValueError for a malformed one."""
+        """Handle the leader's message that this node's content differs from the majority's.
+
+        Raises KeyError, TypeError or ValueError if the message is malformed.
+        """
         mine = self.latest
         if peer != view.leader or mine is None or mine["id"] != message["id"]:
             return
@@ -136,13 +138,13 @@ class Verification:
             self._host.distrust(str(message["reason"]), mine["index"])
 
     def forget(self) -> None:
-        """The file holds another state now."""
+        """Discard the latest result and cancel a running verification, because the content has been replaced."""
         self._newest, self.latest = b"", None
 
     def close(self) -> None:
-        """End the thread."""
+        """Stop the worker thread and close the pinned connections."""
         self._worker.close()
-        for connection in self._pinned:  # whose turn did not come
+        for connection in self._pinned:  # the connections of jobs that never started
             connection.close(True)
 
     def _check_cancelled(self, verification: bytes) -> None:

@@ -1,4 +1,4 @@
-"""Long operations on this node or on the leader, for which others have to wait."""
+"""Long operations, on this node or on the leader, that other writes have to wait for."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from ..messages import Host
 
 
 class Busy:
-    """Tells of one long entry that is being applied, or one large transaction that is being sent. Any thread."""
+    """A view of the long entry being applied, or the large transaction being sent, if any. For any thread."""
 
     def __init__(self, host: Host, applier: Applier, leader_client: LeaderClient) -> None:
         self._host = host
@@ -16,7 +16,7 @@ class Busy:
         self._leader_client = leader_client
 
     def here(self) -> Applying | None:
-        """Return what this node is busy with."""
+        """Return the long operation in progress on this node, or None."""
         applying = self._applier.applying()
         if applying is None and (sending := self._leader_client.leader.long_commit()) is not None:
             seconds, who = sending
@@ -24,8 +24,8 @@ class Busy:
         return applying
 
     def anywhere(self) -> Applying | None:
-        """Return what a write of this node waits for: here, or on the leader."""
+        """Return the long operation, on this node or else on the leader, that this node's writes wait for."""
         here = self.here()
-        if here is None and (told := self._leader_client.leader_report("applying")) is not None:
-            here = Applying(**told)
+        if here is None and (reported := self._leader_client.leader_report("applying")) is not None:
+            here = Applying(**reported)
         return here

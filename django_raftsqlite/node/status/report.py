@@ -1,4 +1,4 @@
-"""What a node reports about itself: in its status, and to the other members."""
+"""A node's status, and the report that the node sends to the other members."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ from .busy import Busy
 QUEUE_SHOWN = 20
 RECENT_SECONDS = 2.0
 COPY_AFTER_SECONDS = 300.0
-"""Seconds after which a node that is stuck asks for a copy of a member that has applied what it cannot."""
+"""The time, in seconds, after which a stuck node requests a copy from a member that has applied the entry."""
 
 
 class Report:
-    """Collects what the parts of a node know, without changing anything. It is used by the loop thread."""
+    """The builder of this node's status and report, which only reads the node's components. Loop thread."""
 
     def __init__(
         self,
@@ -166,15 +166,15 @@ class Report:
         return None if oldest is None else round(monotonic() - oldest.since, 3)
 
     def at_work(self) -> str | None:
-        """Return the transaction that holds the write lease. Other members' reports are up to half a second old."""
+        """Describe the transaction that holds the write lease. Other members' reports are up to half a second old."""
         holder = self._leader_client.leader.sequencer.holder
         if self._lease_queue.holder is not None or holder is None or holder.source == self._config.address:
             return self._lease_queue.who()
-        told: str | None = self._leader_client.peers.get(holder.source, {}).get("turn")
-        return told
+        turn: str | None = self._leader_client.peers.get(holder.source, {}).get("turn")
+        return turn
 
     def _queue(self) -> list[str]:
-        """Return who waits for the write lease: this node's own transactions, and on the leader also other nodes."""
+        """Describe the local transactions that wait for the write lease and, on the leader, other nodes' claims."""
         others = [
             claim.who
             for claim in self._leader_client.leader.sequencer.waiting()
@@ -183,9 +183,9 @@ class Report:
         return [*self._lease_queue.waiting(), *others][:QUEUE_SHOWN]
 
     def _transactions_by_member(self) -> dict[str, list[tuple[Any, ...]]]:
-        """Return the transactions of each member that reports them."""
-        heard = self._leader_client.reports()
-        others = {peer: heard[peer]["transactions"] for peer in reporting_members(heard)}
+        """Return the transactions of this node and of each member that reports transactions."""
+        reports = self._leader_client.reports()
+        others = {peer: reports[peer]["transactions"] for peer in reporting_members(reports)}
         return {self._config.address: self._transactions.to_report(), **others}
 
     def _role(self, view: RaftView) -> str:
@@ -197,12 +197,12 @@ class Report:
         return view.role if me is None or me.role is Role.VOTER else me.role.value
 
     def _member(self, member: Member, view: RaftView) -> MemberStatus:
-        """Return a member as this node knows it. The member's own report is up to half a second old."""
+        """Return a member's status as seen from this node. The member's own report is up to half a second old."""
         address = member.address
         own = address == self._config.address
-        told = {**self.progress(), "heard": monotonic()} if own else self._leader_client.peers.get(address, {})
-        applied = told.get("applied")
-        space: Any = self._disk_space.of_member(address, told.get("space") or {})
+        report = {**self.progress(), "heard": monotonic()} if own else self._leader_client.peers.get(address, {})
+        applied = report.get("applied")
+        space: Any = self._disk_space.of_member(address, report.get("space") or {})
         role = "leader" if address == view.leader else "unknown" if view.leader is None else "follower"
         if member.role is not Role.VOTER:
             role = member.role.value
@@ -212,26 +212,26 @@ class Report:
             "reachable": own or address in view.connected,
             "round_trip": view.round_trips.get(address),
             "applied": applied,
-            "lag": None if applied is None else max(_commit_index(told, view) - applied, 0),
+            "lag": None if applied is None else max(_commit_index(report, view) - applied, 0),
             "catching_up": self._catching_up.of(address),
-            "version": told.get("version"),
-            "digest": told.get("digest"),
-            "failed": told.get("failed"),
-            "suspect": told.get("suspect"),
-            "stuck": told.get("stuck"),
-            "verified": _verification(told.get("verified")),
-            "reluctant": told.get("reluctant"),
-            "promotion_waits": member.role is Role.NEWCOMER and is_short_lived(told),
-            "priority": priority_of(told) if told else None,
-            "zone": told.get("zone") or None,
-            "applying": told.get("applying"),
-            "heard": round(monotonic() - told["heard"], 3) if told else None,
-            **self._measures.of_member(address, told),
+            "version": report.get("version"),
+            "digest": report.get("digest"),
+            "failed": report.get("failed"),
+            "suspect": report.get("suspect"),
+            "stuck": report.get("stuck"),
+            "verified": _verification(report.get("verified")),
+            "reluctant": report.get("reluctant"),
+            "promotion_waits": member.role is Role.NEWCOMER and is_short_lived(report),
+            "priority": priority_of(report) if report else None,
+            "zone": report.get("zone") or None,
+            "applying": report.get("applying"),
+            "heard": round(monotonic() - report["heard"], 3) if report else None,
+            **self._measures.of_member(address, report),
             "space": space,
         }
 
     def progress(self) -> Message:
-        """Return what this node reports to the others twice a second."""
+        """Return the report that this node sends to the other members twice a second."""
         state = self._applier.state
         return {
             "applied": self._applier.applied.index,
@@ -268,28 +268,28 @@ class Report:
         return None
 
 
-def _commit_index(told: Message, view: RaftView) -> int:
+def _commit_index(report: Message, view: RaftView) -> int:
     """Return the commit index at the time of a member's last report, or the current one if that report is old."""
-    lately = monotonic() - float(told["heard"]) < RECENT_SECONDS
-    return int(told["commit"]) if lately and "commit" in told else view.commit_index
+    lately = monotonic() - float(report["heard"]) < RECENT_SECONDS
+    return int(report["commit"]) if lately and "commit" in report else view.commit_index
 
 
 def _transaction(address: str, row: Sequence[Any]) -> TransactionStatus:
-    """Name the values that a member reports about a transaction. A newer release may append more."""
-    told = dict(zip(FIELDS, row, strict=False))
+    """Convert a reported transaction from a tuple to a dictionary. A newer release may append more fields."""
+    fields = dict(zip(FIELDS, row, strict=False))
     return {
         "node": address,
-        "id": told["id"],
-        "process": told["process"],
-        "thread": told["thread"],
-        "seconds": told["seconds"],
-        "state": told["state"],
-        "statement": told["statement"],
+        "id": fields["id"],
+        "process": fields["process"],
+        "thread": fields["thread"],
+        "seconds": fields["seconds"],
+        "state": fields["state"],
+        "statement": fields["statement"],
     }
 
 
 def _verification(verified: Any) -> VerificationStatus | None:
-    """Return the verification that a member reported, with its id and digest in hexadecimal."""
+    """Return the verification that a member reported, with the id and digest in hexadecimal."""
     if verified is None:
         return None
     status: VerificationStatus = verified.copy()
