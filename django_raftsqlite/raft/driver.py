@@ -81,7 +81,7 @@ class RaftDriver:
         self._timer: asyncio.TimerHandle | None = None
         self._due, self._stalled = 0.0, -inf
         self._delivery = Delivery(listener)
-        self._settle_wanted = self._request_sender = self._lingers = False
+        self._settle_wanted = self._settling = self._lingers = False
         self._stopping = False
         self._truncate_at = 0
         self.distance = 0.0
@@ -693,7 +693,7 @@ class RaftDriver:
     def _want_settle(self) -> None:
         if not self._settle_wanted:
             self._settle_wanted = True
-            if not (self._request_sender or self._thread.calling):  # Otherwise settle() follows anyway.
+            if not (self._settling or self._thread.calling):  # Otherwise settle() follows anyway.
                 self.loop.call_soon(self._settle_if_wanted)
 
     def _settle_if_wanted(self) -> None:
@@ -703,7 +703,7 @@ class RaftDriver:
     def settle(self) -> None:
         """Finish handling the latest events: sync the log, send messages, and deliver commits and read indexes."""
         transport = self._transport
-        self._request_sender = True
+        self._settling = True
         try:
             if transport is not None:
                 transport.cork()
@@ -730,7 +730,7 @@ class RaftDriver:
             if transport is not None:
                 transport.uncork()
         finally:
-            self._request_sender = False
+            self._settling = False
             if self._settle_wanted:
                 self.loop.call_soon(self._settle_if_wanted)
 

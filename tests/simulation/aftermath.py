@@ -79,7 +79,7 @@ class Aftermath:
         if simulation.scenario.archive:
             # A slow storage, and a few entries in each segment.
             simulation.wait(self._archived, 10 * HEALED, "all that was committed is archived")
-            simulation.request_sender = True
+            simulation.settling = True
             simulation.storage.check()
 
     def _operate(self) -> None:

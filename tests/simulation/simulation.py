@@ -101,7 +101,7 @@ class Simulation:
         self.restores = Restores(self, self.chance("lineages"))
         self.storage = Storage(self)
         self.archived = self.moments = 0
-        self.winding_down = self.request_sender = False
+        self.winding_down = self.settling = False
         self.ready = False
         self.busy: dict[Client, float] = {}
         self._shares: dict[Process, Share] = {}

@@ -105,7 +105,7 @@ class Storage:
         return "" if process is None else process.name
 
     def _call(self) -> None:
-        if self._simulation.request_sender:
+        if self._simulation.settling:
             return
         self._world.sleep(self._random.expovariate(1 / self._slow))
         if self.down or self._random.random() < FAILS:

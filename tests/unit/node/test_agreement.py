@@ -149,7 +149,7 @@ def test_two_names_of_one_time_zone_are_no_difference() -> None:
 
 
 def machine(*schema_uses: str) -> SimpleNamespace:
-    return SimpleNamespace(borrowed=frozenset(schema_uses), borrowed_by_writes=frozenset())
+    return SimpleNamespace(c_functions=frozenset(schema_uses), c_functions_of_writes=frozenset())
 
 
 def test_what_a_write_has_used_is_known_to_the_next_process(tmp_path: Path) -> None:

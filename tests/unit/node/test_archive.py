@@ -155,7 +155,7 @@ class Member:
         leader = SimpleNamespace(
             begin_archive=self.asked.append, leave_archive=lambda *asked: self.left.append(asked)
         )
-        core = SimpleNamespace(leader=leader, heard=lambda: self.heard, told_by_leader=lambda _key: self.said)
+        core = SimpleNamespace(leader=leader, reports=lambda: self.heard, leader_report=lambda _key: self.said)
         self.missing = EntryFetcher("me", self, core)
         self.archiver = Archiver(
             ArchiveConfig(lambda: store, 10.0, 1000), self, core, self, self.missing, name="test"

@@ -32,7 +32,7 @@ class Node:
         self.asked: list[Any] = []
 
         class Told(Events):
-            def tell(_self, event: object) -> None:
+            def emit(_self, event: object) -> None:
                 self.told.append(event)
 
         config = NodeConfig(name=tmp_path / "x.sqlite3", address="a", peers=("a", "b", "c"))
