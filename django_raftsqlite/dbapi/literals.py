@@ -42,7 +42,7 @@ def with_literals(sql: str, parameters: Sequence[Any]) -> tuple[str, Sequence[SQ
             remaining.append(value)
             return text
         surplus -= 1
-        return literal
+        return f" {literal} "  # Without the spaces, "10-?" would become "10--5", which begins a comment.
 
     if re.search(r"\?\d", sql) is not None:
         return sql, adapted

@@ -249,6 +249,12 @@ def test_long_lists_are_read_and_written(db: dbapi.Connection) -> None:
     assert db.execute("SELECT DISTINCT text, real, blob FROM tall").fetchall() == [tuple(values)]
 
 
+def test_an_inlined_parameter_does_not_merge_with_the_text_around_it(db: dbapi.Connection) -> None:
+    """Two minus signs would begin a comment."""
+    many = ", ".join("?" * 32_766)
+    assert db.execute(f"SELECT 10-?, 1 IS?\nWHERE 0 IN ({many})", [-5, None, *[0] * 32_766]).fetchall() == [(15, 0)]
+
+
 def test_of_too_many_parameters_that_are_no_literals_sqlite_speaks(db: dbapi.Connection) -> None:
     """Fractions may be another number when they are read again from a text."""
     with pytest.raises(OperationalError, match="too many SQL variables"):
