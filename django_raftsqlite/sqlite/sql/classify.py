@@ -9,7 +9,7 @@ import enum
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
-from itertools import islice, pairwise
+from itertools import dropwhile, islice, pairwise
 from typing import Final
 
 import apsw
@@ -220,7 +220,7 @@ def _vacuum(connection: apsw.Connection, sql: str, verb: str) -> Classified:
 def _pragma(connection: apsw.Connection, sql: str, verb: str) -> Classified:
     # A pragma is never prepared here, because many pragmas act during preparation (https://sqlite.org/pragma.html).
     words = list(tokens(sql))
-    if ";" in [word.text for word in words] and not is_blank(sql[sql.rindex(";") :]):
+    if any(before.text == ";" != word.text for before, word in pairwise(dropwhile(lambda w: w.text == ";", words))):
         _refuse_stacked()
     words = [word for word in words if word.text != ";"]
     schema, name, value = _pragma_parts(words)

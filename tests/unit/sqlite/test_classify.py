@@ -132,6 +132,8 @@ def test_select_for_update_is_a_read_with_a_marker(reader: Connection) -> None:
         "INSERT INTO t(a) VALUES (';'); DROP TABLE t",
         "DELETE FROM t; -- more\n DELETE FROM t",
         "PRAGMA user_version = 3; DROP TABLE t",
+        "PRAGMA cache_size = 1; PRAGMA case_sensitive_like = 1;",
+        "PRAGMA table_info(t); DROP TABLE t; -- done",
         "COMMIT; DROP TABLE t",
         "CREATE TRIGGER r AFTER INSERT ON t BEGIN SELECT 1; END; DROP TABLE t",
     ],
