@@ -1,4 +1,4 @@
-"""A site with a database, a cache and uploads on one machine, whose process does what a test sends it."""
+"""A single-machine site with a database, a cache and uploads, whose process runs the code that a test sends."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ def directory(path: Path) -> dict[str, Any]:
 
 
 class Site:
-    """The site in ``folder``, whose backups are in ``storage``. ``settings`` is added to the usual ones."""
+    """A running site in ``folder``, with backups in ``storage``. ``settings`` is appended to the default settings."""
 
     def __init__(self, folder: Path, storage: dict[str, Any], settings: str = "") -> None:
         self.folder = folder
@@ -127,7 +127,7 @@ class Site:
         )
 
     def __call__(self, *code: str) -> Any:
-        """Run statements, and return the value of the last one, which is an expression."""
+        """Run the statements in the site's process, and return the value of the last one, which is an expression."""
         assert self._process.stdin is not None and self._process.stdout is not None
         print(json.dumps(code), file=self._process.stdin, flush=True)
         worked, value = json.loads(self._process.stdout.readline())
@@ -135,7 +135,7 @@ class Site:
         return value
 
     def raft(self, line: str, status: int = 0) -> str:
-        """Run ``manage.py raft``, and return all that it says."""
+        """Run ``manage.py raft``, assert that the exit status is ``status``, and return the output."""
         ended, said = self(f"raft({line.split()!r})")
         print(f"$ raft {line}\n{said}")
         assert ended == status, said
@@ -145,6 +145,6 @@ class Site:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """The machine is lost: its process has no chance to finish anything."""
+        """Kill the process without any cleanup, as if the machine were lost."""
         self._process.kill()
         self._process.communicate(timeout=scaled(30))

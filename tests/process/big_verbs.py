@@ -1,4 +1,4 @@
-"""What takes long: large transactions and long statements, and a client that writes meanwhile."""
+"""Worker verbs for large transactions and long statements, and for a client that writes concurrently."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _writer: Writer | None = None
 
 
 class Writer:
-    """A thread that writes one row after the other until it is stopped."""
+    """A thread that inserts one row after another until :meth:`stop` is called."""
 
     def __init__(self, tag: str) -> None:
         self._tag = tag
@@ -30,7 +30,7 @@ class Writer:
         self._thread.start()
 
     def stop(self) -> dict[str, Any]:
-        """What became of the writes; ``slowest`` in seconds."""
+        """Stop the thread, and return the number of rows written, the errors, and the slowest write's seconds."""
         self._stop.set()
         self._thread.join()
         return {"written": self._written, "errors": self._errors, "slowest": round(self._slowest, 2)}
@@ -50,14 +50,14 @@ class Writer:
 
 
 def keep_writing(tag: str) -> None:
-    """Begin to write."""
+    """Start this process's background writer."""
     global _writer  # noqa: PLW0603 - one per process
     assert _writer is None
     _writer = Writer(tag)
 
 
 def stop_writing() -> dict[str, Any]:
-    """End it; see Writer.stop."""
+    """Stop the background writer, and return the result of :meth:`Writer.stop`."""
     global _writer
     writer, _writer = _writer, None
     assert writer is not None
@@ -65,13 +65,13 @@ def stop_writing() -> dict[str, Any]:
 
 
 def big_table() -> None:
-    """A table for BLOBs, with one row in it."""
+    """Create the empty table ``big`` for BLOBs."""
     with connection.cursor() as cursor:
         cursor.execute("CREATE TABLE big (id INTEGER PRIMARY KEY, tag TEXT, data BLOB)")
 
 
 def insert_blob(tag: str, size: int) -> float:
-    """One autocommit statement with a value of ``size`` bytes; the seconds it took."""
+    """Insert a value of ``size`` bytes in autocommit mode, and return the duration in seconds."""
     data = (tag.encode() + b" ") * (size // (len(tag) + 1) + 1)
     began = time.monotonic()
     with connection.cursor() as cursor:
@@ -80,7 +80,7 @@ def insert_blob(tag: str, size: int) -> float:
 
 
 def insert_blobs(tag: str, size: int, number: int) -> float:
-    """One transaction with that many rows of ``size`` bytes each; the seconds it took."""
+    """Insert ``number`` rows of ``size`` bytes each in one transaction, and return the duration in seconds."""
     began = time.monotonic()
     with transaction.atomic(), connection.cursor() as cursor:
         for _ in range(number):
@@ -89,7 +89,7 @@ def insert_blobs(tag: str, size: int, number: int) -> float:
 
 
 def bulk_create(tag: str, number: int) -> float:
-    """One atomic() that creates so many rows; the seconds it took."""
+    """Create ``number`` events in one atomic() block, and return the duration in seconds."""
     began = time.monotonic()
     with transaction.atomic():
         Event.objects.bulk_create(Event(text=f"{tag} {n}") for n in range(number))
@@ -97,7 +97,7 @@ def bulk_create(tag: str, number: int) -> float:
 
 
 def fill(tag: str, number: int) -> float:
-    """One statement that makes so many rows; the seconds it took."""
+    """Insert ``number`` events with one statement, and return the duration in seconds."""
     began = time.monotonic()
     with connection.cursor() as cursor:
         cursor.execute(
@@ -109,7 +109,7 @@ def fill(tag: str, number: int) -> float:
 
 
 def rewrite_table() -> float:
-    """A migration's alter_field(), for which SQLite's tables are rebuilt row by row; the seconds it took."""
+    """Run a migration's alter_field(), which rebuilds the table row by row, and return the duration in seconds."""
     old = Event._meta.get_field("text")
     new = old.clone()
     new.null = not old.null
@@ -122,7 +122,7 @@ def rewrite_table() -> float:
 
 
 def vacuum() -> float:
-    """VACUUM; the seconds it took."""
+    """Run VACUUM, and return the duration in seconds."""
     began = time.monotonic()
     with connection.cursor() as cursor:
         cursor.execute("VACUUM")
@@ -130,14 +130,14 @@ def vacuum() -> float:
 
 
 def peak_memory() -> float:
-    """The largest resident size of this process so far, in MiB."""
+    """Return the peak resident memory of this process, in MiB."""
     found = re.search(r"VmHWM:\s+(\d+) kB", Path("/proc/self/status").read_text())
     assert found is not None
     return int(found[1]) / 1024
 
 
 def finish() -> None:
-    """The process ends."""
+    """Stop the background writer, if any, and run the standard verbs' cleanup before the process exits."""
     if _writer is not None:
         stop_writing()
     verbs.finish()

@@ -1,4 +1,4 @@
-"""A worker (see there) that can be told to do what takes long, too."""
+"""A worker process (see :mod:`.worker`) that also offers the long-running verbs of :mod:`.big_verbs`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A process of a site with a cache, which evaluates the expressions that a test sends it, one on each line."""
+"""A process of a site with a cache. The process evaluates the expressions that a test sends, one per line."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ CACHE = {"BACKEND": "django_raftsqlite.cache.GroupCache"}
 
 
 class Client:
-    """The test's side. ``hosts`` are the aliases whose nodes the process opens at once."""
+    """The test's handle on the process. ``hosts`` are the aliases whose nodes the process opens at startup."""
 
     def __init__(self, settings: dict[str, Any], hosts: tuple[str, ...] = ()) -> None:
         command = [sys.executable, "-m", __name__, json.dumps(settings), *hosts]
@@ -29,7 +29,7 @@ class Client:
         print(code, file=self.process.stdin, flush=True)
 
     def receive(self) -> Any:
-        """Return the value of the expression, or "raised" and the name of its exception."""
+        """Return the value of the expression, or "raised" followed by the exception's class name."""
         assert self.process.stdout is not None
         return ast.literal_eval(self.process.stdout.readline())
 
@@ -53,7 +53,7 @@ def price() -> int:
 
 
 def throttled(address: str) -> int:
-    """Return the status of a request to a view that allows ten an hour."""
+    """Return the status code of a request to a view that allows ten requests per hour."""
     from django.test import RequestFactory
     from rest_framework.response import Response
     from rest_framework.throttling import AnonRateThrottle
@@ -85,7 +85,7 @@ def view(request: Any, verb: str) -> Any:
 
 
 def visit(verb: str, cookies: str = "") -> tuple[str, str]:
-    """Return the text of a page, and the cookies that it sets."""
+    """Request a page, and return the response's text and cookies."""
     from django.test import Client
 
     response = Client(HTTP_COOKIE=cookies).get(f"/{verb}")

@@ -1,4 +1,4 @@
-"""A node process with a channel layer, for tests and for the benchmark. With a ``port``, the layer is Redis'."""
+"""A node process with a channel layer, for tests and the benchmark. Verbs that are given a ``port`` use Redis."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def _run(work: Coroutine[Any, Any, Any]) -> Any:
 
 
 def listen(group: str, listeners: int, port: int | None = None, capacity: int = 100) -> None:
-    """Have so many consumers join a group, and read until a message says "end"."""
+    """Add ``listeners`` consumers to a Channels group. Each consumer reads until the value "end" arrives."""
     layer = _layer(port, capacity)
 
     async def read(channel: str) -> list[Any]:
@@ -67,7 +67,10 @@ def send(group: str, values: list[Any], pause: float = 0, port: int | None = Non
 
 
 def job(group: str, values: list[Any], *, atomic: bool) -> None:
-    """Send, with ``atomic`` behind a write of the same transaction, and end as a job of RQ does."""
+    """Send the values, and then exit without cleanup, as an RQ job does.
+
+    With ``atomic``, the values are sent inside a transaction that has already written.
+    """
     with transaction.atomic() if atomic else nullcontext():
         if atomic:
             connection.cursor().execute("CREATE TABLE IF NOT EXISTS job (id)")
@@ -77,7 +80,7 @@ def job(group: str, values: list[Any], *, atomic: bool) -> None:
 
 
 def heard(group: str) -> dict[str, Any]:
-    """Wait for the end: what each consumer has got, and the monotonic time."""
+    """Wait until the group's consumers have finished, and return each consumer's values and the monotonic time."""
 
     async def gather() -> list[list[Any]]:
         return await asyncio.gather(*_heard.pop(group))
@@ -90,7 +93,7 @@ def open_node() -> None:
 
 
 def finish() -> None:
-    """Nothing is left to end."""
+    """Do nothing, because this worker needs no cleanup."""
 
 
 VERBS = {"open": open_node, "listen": listen, "send": send, "heard": heard, "job": job}

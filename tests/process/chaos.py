@@ -1,4 +1,4 @@
-"""kill -9 of random nodes under load, and what the load's own records say afterwards."""
+"""Random faults, such as kill -9, for a cluster under load, and checks of the records that the load wrote."""
 
 from __future__ import annotations
 
@@ -21,14 +21,15 @@ DOWN_FOR = (0.0, 1.0)
 
 
 class Chaos:
-    """A load on every node of a cluster, restarted with its node.
+    """A load on every node of a cluster, and the faults to inject. A restarted process gets a new load.
 
-    ``kinds`` maps a kind of work (see workloads) to its threads per process, node by node. With ``guests`` each node
-    has a second process that attaches to the first, and takes the node over when that dies.
+    ``kinds`` maps each kind of work (see :mod:`.workloads`) to the number of threads per process, node by node. With
+    ``guests``, each node has a second process, which attaches to the first and takes over the node when the first
+    dies.
     """
 
     rest = 0.0
-    """Seconds that each thread of the load rests after an operation, on average."""
+    """The average pause, in seconds, that each thread of the load makes after an operation."""
 
     def __init__(
         self, cluster: Cluster, rng: random.Random, kinds: dict[str, tuple[int, ...]], *, guests: bool = False
@@ -48,7 +49,7 @@ class Chaos:
         self.began = time.monotonic_ns()
 
     def load(self, node: ClusterNode, worker: Worker | None = None) -> None:
-        """Start the load in the node's main process, or in another one."""
+        """Start the load in ``worker``, which defaults to the node's main process."""
         worker = worker or node.worker
         assert worker is not None
         self._starts += 1
@@ -68,7 +69,7 @@ class Chaos:
         return node.attach()
 
     def start(self) -> None:
-        """Load in all processes."""
+        """Start the load in all processes."""
         self.began = time.monotonic_ns()
         for node in self.cluster:
             self.load(node)
@@ -76,7 +77,7 @@ class Chaos:
             self.load(node, guest)
 
     def kill_at_random(self, seconds: float) -> None:
-        """Kill a random node every few seconds, the leader as often as both others, and start it again."""
+        """Kill and restart a random node every few seconds, choosing the leader half of the time."""
         end = time.monotonic() + seconds
         while time.monotonic() < end:
             time.sleep(self._rng.uniform(*KILL_EVERY))
@@ -91,9 +92,10 @@ class Chaos:
             self.load(victim)
 
     def disturb_at_random(self, network: Network | Namespaces, seconds: float) -> None:
-        """Kill, stop and cut off random nodes; a node that stands still or hears nothing is not dead.
+        """Kill, suspend and partition random nodes. A suspended or partitioned node stays alive and keeps running
+        later.
 
-        ``network`` is between all nodes. Afterwards all nodes run and hear each other.
+        ``network`` connects all nodes. On return, all nodes are running and connected.
         """
         end = time.monotonic() + seconds
         while time.monotonic() < end:
@@ -124,9 +126,9 @@ class Chaos:
                 victim.worker.signal(signal.SIGCONT)
 
     def disturb_processes_at_random(self, network: Network | Namespaces, seconds: float) -> None:
-        """Kill and stop hosts, attached processes and leaders, and cut links, one of them in the middle of another.
+        """Kill and suspend hosts, attached processes and leaders, and block links, sometimes two faults at a time.
 
-        Pauses are shorter or longer than an election takes. Afterwards all run and hear each other.
+        Some faults are shorter than an election, and others longer. On return, all nodes are running and connected.
         """
         end = time.monotonic() + seconds
         while time.monotonic() < end:
@@ -134,7 +136,11 @@ class Chaos:
             self._disturb(network)
 
     def _disturb(self, network: Network | Namespaces, within: ClusterNode | None = None) -> None:
-        """``within``: while a process of that node, which may be its host, stands still, or its links are cut."""
+        """Inject one random fault.
+
+        ``within`` is the node of an enclosing fault: a process of that node, possibly the host, is suspended, or the
+        node's links are blocked.
+        """
         leader = self.cluster.leader()
         of_leader = leader is not None and self._rng.random() < 0.4
         node = leader if leader is not None and of_leader else self._rng.choice(self.cluster.nodes)
@@ -142,7 +148,7 @@ class Chaos:
         kind = self._rng.choice(["kill", "kill", "stop", "stop", "isolate", "deafen", "mute", "part"])
         pause = self._rng.uniform(0.05, 0.35) if self._rng.random() < 0.5 else self._rng.uniform(1.0, 3.0)
         if kind == "kill" and node is within:
-            kind = "part"  # a process that is to take over would wait for one that stands still
+            kind = "part"  # the process that takes over would wait for the suspended process
         if kind == "kill":
             self.disturbed[f"kill {'leader' if node is leader and role == 'host' else role}"] += 1
             self._replace(node, worker)
@@ -166,7 +172,7 @@ class Chaos:
             worker.signal(signal.SIGCONT)
 
     def _process_of(self, node: ClusterNode, *, hosting: bool) -> tuple[Worker, str]:
-        """The process that hosts the node, or the one that does not."""
+        """Return the node's hosting process if ``hosting``, or else the other process, and the role's name."""
         assert node.worker is not None
         both = [node.worker, self._guests[node]]
         status = node.status()
@@ -175,7 +181,7 @@ class Chaos:
         return worker, "host" if hosting else "guest"
 
     def _replace(self, node: ClusterNode, worker: Worker) -> None:
-        """kill -9 of a process, and another one in its place."""
+        """Kill a process with SIGKILL, and start a replacement with a new load."""
         self.kills += 1
         worker.kill()
         time.sleep(self._rng.uniform(*DOWN_FOR))
@@ -187,7 +193,7 @@ class Chaos:
             self.load(node, self._guests[node])
 
     def _links(self, kind: str, victim: ClusterNode) -> list[tuple[ClusterNode, ClusterNode]]:
-        """The directions that are cut by a fault of this kind."""
+        """Return the directed links, as (source, target), that a fault of this kind blocks."""
         others = [node for node in self.cluster if node is not victim]
         cut: dict[str, list[tuple[ClusterNode, ClusterNode]]] = {
             "isolate": [(a, b) for o in others for a, b in ((victim, o), (o, victim))],
@@ -198,7 +204,7 @@ class Chaos:
         return cut.get(kind, [])
 
     def kill_all(self) -> None:
-        """kill -9 of all nodes at once, then start them again."""
+        """Kill all nodes simultaneously with SIGKILL, and then restart the cluster."""
         for node in self.cluster:
             assert node.worker is not None
             node.worker.signal(9)
@@ -208,27 +214,31 @@ class Chaos:
         self.cluster.start(migrate=False)
 
     def stop(self) -> None:
-        """End the load on all nodes that run it."""
+        """Stop the load in all processes."""
         for node in self.cluster:
             node.call("stop_load", wait=60)
         for guest in self._guests.values():
             guest.call("stop_load", wait=60)
 
     def record(self) -> Record:
-        """What all threads of all processes wrote down."""
+        """Return the outcomes that the threads of all processes logged."""
         return Record(self._protocols.iterdir())
 
     def processes(self) -> list[Worker]:
-        """All that run."""
+        """Return the main processes and the guests of all nodes."""
         return [*(node.worker for node in self.cluster if node.worker is not None), *self._guests.values()]
 
     def history(self) -> list[Operation]:
-        """What all threads of all processes recorded."""
+        """Return the operations that the threads of all processes recorded."""
         return load(self._histories.iterdir())
 
 
 class Record:
-    """The outcomes of all attempts: ``tried``, ``yes``, ``no`` map a kind to texts; ``wrong`` is what may not be."""
+    """The outcomes of all attempts of a load.
+
+    ``tried``, ``yes`` and ``no`` map each kind of work to the texts of the attempted, acknowledged and refused
+    writes. ``wrong`` lists the violations that the load observed.
+    """
 
     def __init__(self, paths: Iterable[Path]) -> None:
         self.tried: dict[str, set[str]] = {}
@@ -253,7 +263,7 @@ class Record:
                     self.unknown.append(f"{text}: {detail}")
 
     def check_rows(self, kind: str, texts: Iterable[str]) -> None:
-        """Acknowledged rows are there exactly once, refused ones not at all, the others at most once."""
+        """Assert that acknowledged rows exist exactly once, refused rows not at all, and other rows at most once."""
         found = Counter(texts)
         yes, no, tried = (part.get(kind, set()) for part in (self.yes, self.no, self.tried))
         assert yes, f"no {kind} was ever acknowledged: {self.reasons}"
@@ -264,7 +274,7 @@ class Record:
         assert not found.keys() - tried, f"never written by anybody: {_some(found.keys() - tried)}"
 
     def check_counter(self, kind: str, value: int) -> None:
-        """A counter lies between its acknowledged increments and those that were not surely refused."""
+        """Assert that a counter includes every acknowledged increment, and at most the increments not refused."""
         yes, no, tried = (len(part.get(kind, ())) for part in (self.yes, self.no, self.tried))
         assert yes <= value <= tried - no, f"{kind}: {value} is not between {yes} and {tried - no}"
 

@@ -1,4 +1,4 @@
-"""Real node processes of the test project on loopback ports, to be stopped, killed and started again."""
+"""Real node processes of the test project on loopback ports, which tests can stop, kill and restart."""
 
 from __future__ import annotations
 
@@ -33,11 +33,14 @@ LOG_TAIL = 60
 
 
 class ProcessEnded(Exception):
-    """The process ended before it answered."""
+    """The error raised when a worker process ends before replying."""
 
 
 class RemoteError(Exception):
-    """A verb raised in the process: ``kind`` is the exception's class name, ``reason`` Unavailable's."""
+    """An exception that a verb raised in a worker process.
+
+    ``kind`` is the exception's class name, and ``reason`` is the reason of an Unavailable.
+    """
 
     def __init__(self, kind: str, text: str, reason: str | None) -> None:
         super().__init__(f"{kind}: {text}")
@@ -47,8 +50,10 @@ class RemoteError(Exception):
 
 
 def wait_until(what: str, probe: Callable[[], T | None], timeout: float = 30.0, *, every: float = 0.02) -> T:
-    """The first truthy value of ``probe()``; AssertionError with the last one when the time is up. ``every``: seconds
-    between two looks."""
+    """Call ``probe`` every ``every`` seconds, and return the first truthy value.
+
+    Raise AssertionError, with the last value, when the timeout expires.
+    """
     timeout = scaled(timeout)
     deadline = time.monotonic() + timeout
     while True:
@@ -60,7 +65,7 @@ def wait_until(what: str, probe: Callable[[], T | None], timeout: float = 30.0, 
 
 
 def until_accepted(what: str, attempt: Callable[[], T], *refusals: str, timeout: float = 30.0) -> T:
-    """The value of what may be tried again and again, once it is not refused with an error of these kinds."""
+    """Return the value of ``attempt()``, retrying while the call raises a RemoteError of a kind in ``refusals``."""
 
     def accepted() -> list[T] | None:
         try:
@@ -73,10 +78,10 @@ def until_accepted(what: str, attempt: Callable[[], T], *refusals: str, timeout:
 
 
 class Worker:
-    """A running ``tests.process.worker``, or a ``module`` like it; one object per process, which ends with it.
+    """A handle on one process that runs ``tests.process.worker`` or a similar ``module``. A handle is never reused.
 
-    ``TEST_LAUNCHER`` in its environment is a command that starts it, and becomes it. A thread of the test reads the
-    answers; any thread may call.
+    ``TEST_LAUNCHER`` in ``environment`` is an optional command that must exec the worker. A thread in the test
+    process reads the replies. Any thread may call the methods.
     """
 
     def __init__(
@@ -108,15 +113,15 @@ class Worker:
 
     @property
     def alive(self) -> bool:
-        """Whether the process runs."""
+        """Whether the process is running."""
         return self._process.poll() is None
 
     def wait_ready(self) -> None:
-        """Return when it takes commands."""
+        """Wait until the process accepts commands."""
         self._greeting.result(scaled(START_TIMEOUT))
 
     def send(self, verb: str, session: str = "main", **args: Any) -> Future[Any]:
-        """Have a verb run in a session; the future raises RemoteError or ProcessEnded."""
+        """Submit a verb to a session, and return a future, which may raise RemoteError or ProcessEnded."""
         future: Future[Any] = Future()
         with self._mutex:
             if self._ended:
@@ -132,7 +137,7 @@ class Worker:
         return future
 
     def call(self, verb: str, session: str = "main", wait: float = 30.0, **args: Any) -> Any:
-        """Run a verb and return its value. Raises RemoteError, ProcessEnded, TimeoutError."""
+        """Run a verb and return the result. Raise RemoteError, ProcessEnded or TimeoutError on failure."""
         return self.send(verb, session, **args).result(scaled(wait))
 
     def signal(self, number: int) -> None:
@@ -141,26 +146,29 @@ class Worker:
             self._process.send_signal(number)
 
     def pause(self) -> None:
-        """SIGSTOP, and wait until all threads stand still: but for the first that is told they run on for a while."""
+        """Send SIGSTOP, and wait until all threads have stopped.
+
+        Only the thread that receives the signal stops immediately; the other threads keep running for a moment.
+        """
         self.signal(signal.SIGSTOP)
         changed = os.WSTOPPED | os.WEXITED | os.WNOHANG | os.WNOWAIT
         wait_until(f"process {self.pid} stands still", lambda: os.waitid(os.P_PID, self.pid, changed))
 
     def kill(self) -> None:
-        """kill -9, and wait for the end."""
+        """Kill the process with SIGKILL, and wait for the exit."""
         self.signal(signal.SIGCONT)
         self.signal(signal.SIGKILL)
         self._finish(10.0)
 
     def stop(self, timeout: float = 30.0) -> int:
-        """End it cleanly; the exit status."""
+        """Shut the process down cleanly, and return the exit status."""
         assert self._process.stdin is not None
         with self._mutex, contextlib.suppress(OSError):
             self._process.stdin.close()
         try:
             return self._finish(timeout)
         except subprocess.TimeoutExpired:
-            self.signal(signal.SIGUSR1)  # its threads' stacks go to the log
+            self.signal(signal.SIGUSR1)  # makes the worker write the stacks of all threads to the log
             time.sleep(0.5)
             self.kill()
             raise AssertionError(
@@ -181,7 +189,7 @@ class Worker:
         for line in self._process.stdout:
             try:
                 message = json.loads(line)
-            except ValueError:  # killed in the middle of a line
+            except ValueError:  # the process was killed in the middle of a line
                 continue
             with self._mutex:
                 future = self._open.pop(message["id"])
@@ -197,7 +205,7 @@ class Worker:
 
 
 def node_environment(settings: Mapping[str, Any], extra: Mapping[str, str] | None = None) -> dict[str, str]:
-    """The environment of a process of the test project that runs as the node with these settings."""
+    """Return the environment for a process of the test project that runs as the node with ``settings``."""
     return {
         **os.environ,
         "PYTHONPATH": f"{ROOT}:{TESTPROJECT}",
@@ -211,7 +219,7 @@ def node_environment(settings: Mapping[str, Any], extra: Mapping[str, str] | Non
 
 
 class ClusterNode:
-    """One member: its files outlive its processes. ``worker`` is the process that runs now, or None."""
+    """A cluster member, whose files persist across restarts. ``worker`` is the latest main process, or None."""
 
     def __init__(
         self,
@@ -243,18 +251,18 @@ class ClusterNode:
         return f"<node {self.index} {self.address}>"
 
     def keep_in(self, folder: Path) -> None:
-        """Have its database in another folder; before its first start."""
+        """Place the node's database in another folder. Call this method before the first start."""
         self.name = folder / "db.sqlite3"
         self.settings["NAME"] = str(self.name)
         self.config = replace(self.config, name=self.name)
 
     @property
     def running(self) -> bool:
-        """Whether its main process runs."""
+        """Whether the node's main process is running."""
         return self.worker is not None and self.worker.alive
 
     def start(self, *, wait: bool = True) -> Worker:
-        """Start its main process, which opens (and so hosts) the node at once."""
+        """Start the node's main process, which immediately opens, and therefore hosts, the node."""
         assert not self.running
         self.worker = Worker(self.settings, self.log, self.environment, self.module)
         self.worker.send("open")
@@ -263,13 +271,13 @@ class ClusterNode:
         return self.worker
 
     def wait_open(self) -> None:
-        """Return when the main process has its node open."""
+        """Wait until the main process has opened the node."""
         assert self.worker is not None
         self.worker.wait_ready()
         self.worker.call("open", wait=START_TIMEOUT)
 
     def attach(self, **options: Any) -> Worker:
-        """One more process on the same file; ``options`` change its OPTIONS."""
+        """Start an additional process on the same database file. ``options`` override the node's OPTIONS."""
         settings = {**self.settings, "OPTIONS": {**self.settings["OPTIONS"], **options}}
         worker = Worker(settings, self.folder / f"attached{len(self._extra)}.log", self.environment, self.module)
         self._extra.append(worker)
@@ -282,38 +290,38 @@ class ClusterNode:
         return self.worker.call(verb, session, wait, **args)
 
     def kill(self) -> None:
-        """kill -9 of the main process."""
+        """Kill the main process with SIGKILL."""
         if self.worker is not None:
             self.worker.kill()
 
     def stop(self) -> int:
-        """End the main process cleanly; its exit status."""
+        """Shut the main process down cleanly, and return the exit status."""
         assert self.worker is not None
         return self.worker.stop()
 
     def destroy(self) -> None:
-        """End all its processes, whatever state they are in."""
+        """Kill all processes of the node, in any state."""
         for worker in [*self._extra, *([self.worker] if self.worker is not None else [])]:
             worker.kill()
 
     def status(self) -> dict[str, Any] | None:
-        """What the node says of itself; None while nobody hosts it."""
+        """Return the node's status, or None if no process hosts the node or the request fails."""
         node = attach_node(self.config)
         if node is None:
             return None
         try:
             return node.status()
-        except Exception:  # it is being killed
+        except Exception:  # the host is being killed
             return None
         finally:
             node.close()
 
     def dump(self) -> str:
-        """``.dump`` of its file, by a process of its own: this one must not touch the file of a live node."""
+        """Return the database's ``.dump``, made in a subprocess because the test must not open a live node's file."""
         return inspect_file(self.name)[0]
 
     def tail(self) -> str:
-        """The end of its log files, for a failed test's report."""
+        """Return the last lines of the node's log files, for the report of a failed test."""
         parts = []
         for path in [self.log, *sorted(self.folder.glob("attached*.log"))]:
             if path.exists():
@@ -323,9 +331,9 @@ class ClusterNode:
 
 
 class Cluster:
-    """The members of one group under ``folder``. Whoever makes it calls :meth:`destroy`, whatever happens.
+    """The members of one cluster, with files under ``folder``. The creator must always call :meth:`destroy`.
 
-    ``hosts`` are the addresses where they listen, if not all do on 127.0.0.1. Their processes run ``module``.
+    ``hosts`` are the addresses on which the members listen, by default 127.0.0.1. The processes run ``module``.
     """
 
     def __init__(
@@ -341,7 +349,7 @@ class Cluster:
         ]
 
     def destroy(self) -> None:
-        """End all processes."""
+        """Kill all processes of all members."""
         for node in self.nodes:
             node.destroy()
 
@@ -352,7 +360,7 @@ class Cluster:
         return iter(self.nodes)
 
     def start(self, *, migrate: bool = True) -> None:
-        """Start all members; with ``migrate``, create the tables of the workloads and wait for them everywhere."""
+        """Start all members. With ``migrate``, create the workloads' tables and wait for all members to catch up."""
         for node in self.nodes:
             node.start(wait=False)
         for node in self.nodes:
@@ -363,18 +371,18 @@ class Cluster:
             self.converge()
 
     def by_address(self, address: str) -> ClusterNode:
-        """The member with that address."""
+        """Return the member with the given address."""
         return next(node for node in self.nodes if node.address == address)
 
     def leader(self) -> ClusterNode | None:
-        """The member that says that it leads, in the highest term; None while there is none."""
+        """Return the member that claims leadership in the highest term, or None if no member claims leadership."""
         leading = [
             (status["term"], node) for node in self.nodes if (status := node.status()) and status["role"] == "leader"
         ]
         return max(leading, key=lambda pair: pair[0])[1] if leading else None
 
     def wait_leader(self, timeout: float = 20.0) -> ClusterNode:
-        """The leader, once a majority of the members agrees on it."""
+        """Wait until a majority of the members agrees on a running leader, and return that leader."""
 
         def agreed() -> ClusterNode | None:
             said = [status["leader"] for node in self.nodes if (status := node.status())]
@@ -387,13 +395,13 @@ class Cluster:
         return wait_until("a leader that a majority knows", agreed, timeout)
 
     def agreed_leader(self) -> ClusterNode | None:
-        """The member that all who answer call their leader; None while they differ or know none."""
+        """Return the leader on which all responding members agree, or None if there is no such leader."""
         said = {status["leader"] for node in self.nodes if (status := node.status())}
         address = said.pop() if len(said) == 1 else None
         return None if address is None else self.by_address(address)
 
     def another_leads(self, former: ClusterNode) -> bool:
-        """All who answer agree on a leader other than ``former``."""
+        """Return whether all responding members agree on a leader other than ``former``."""
         return self.agreed_leader() not in (None, former)
 
     def make_leader(self, chosen: ClusterNode) -> None:
@@ -409,21 +417,21 @@ class Cluster:
         self.converge()
 
     def followers(self) -> list[ClusterNode]:
-        """The others, once there is a leader."""
+        """Wait for a leader, and return the other members."""
         leader = self.wait_leader()
         return [node for node in self.nodes if node is not leader]
 
     def converge(self, timeout: float = 30.0) -> dict[str, Any]:
-        """Wait until all members have applied the same: index, version, digest; and return these."""
+        """Wait until all members have the same indexes, version, digest and lineage, and return that state."""
         return converge(self.nodes, timeout)
 
     def tails(self) -> str:
-        """The ends of all logs."""
+        """Return the last lines of all members' logs."""
         return "\n".join(node.tail() for node in self.nodes)
 
 
 def converge(nodes: Sequence[ClusterNode], timeout: float = 30.0) -> dict[str, Any]:
-    """See :meth:`Cluster.converge`, for some of the members."""
+    """Wait until ``nodes`` have applied all committed entries and have the same state, and return that state."""
     seen: list[Any] = []
 
     def equal() -> dict[str, Any] | None:
@@ -459,9 +467,10 @@ sys.stdout.write("\\n".join(l for l in out.getvalue().splitlines() if not l.star
 
 
 def inspect_file(path: Path) -> tuple[str, str]:
-    """``.dump`` (without its comments, which tell path and time) and ``integrity_check`` of a database file.
+    """Return the ``.dump`` and the ``integrity_check`` result of a database file.
 
-    Done by a process of its own, read-only: closing any descriptor of the file here would drop SQLite's locks.
+    The dump omits comments, which contain the path and the time. A subprocess reads the file, in read-only mode,
+    because closing any descriptor of the file in this process would drop SQLite's locks.
     """
     done = subprocess.run(
         [sys.executable, "-c", _INSPECT, str(path)], capture_output=True, text=True, check=False, timeout=scaled(120)
@@ -471,7 +480,7 @@ def inspect_file(path: Path) -> tuple[str, str]:
 
 
 def check_files(nodes: Sequence[ClusterNode]) -> None:
-    """All members' files are sound and hold the same, down to the last row of every table."""
+    """Assert that the members' database files pass the integrity check and have identical dumps."""
     pictures = {node.address: inspect_file(node.name) for node in nodes}
     for address, (_, sound) in pictures.items():
         assert sound == "ok", f"{address}: {sound}"

@@ -1,4 +1,4 @@
-"""The loop that every application has somewhere, run by many threads at once without any code for retries."""
+"""A typical read-modify-write loop, run by many threads concurrently and without any retry code."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from ledger.models import Account
 
 
 def contend(names: list[str], rounds: int, *, locked: bool) -> dict[str, int]:
-    """One thread per name: get the account, add 1, save it, ``rounds`` times; how often each outcome was met.
+    """Run one thread per name that gets the account, adds 1 and saves, ``rounds`` times.
 
-    An outcome is ``"ok"``, or an error's class and text.
+    Return how often each outcome occurred. An outcome is ``"ok"``, or an error's class name and message.
     """
     outcomes: Counter[str] = Counter()
     mutex = threading.Lock()

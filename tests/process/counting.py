@@ -1,4 +1,4 @@
-"""Counts up in the database without waiting for an answer, and looks whether anybody sees a number go back."""
+"""A load that increments a counter without waiting for replies, and detects whether a reader sees a decrease."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from ledger.models import Account, Event
 from django_raftsqlite import CommitOutcomeUnknown, HostLost, LeaseTimeout, Unavailable, batches
 
 PATIENCE = 1.0
-"""Seconds after which a number that could not be sent is given up."""
+"""The timeout, in seconds, after which a number that could not be sent is dropped."""
 EVERY = 0.01
 TRIED = 7
-"""Each so many numbers, one is written by a statement that must be tried first, in a transaction of its own."""
+"""The interval, in numbers, between writes that need a trial on scratch, each in a separate transaction."""
 
 PLAIN = "UPDATE ledger_account SET balance = %s WHERE name = %s"
 SELECTING = "UPDATE ledger_account SET balance = (SELECT %s) WHERE name = %s"
@@ -23,7 +23,7 @@ EVENT = "INSERT INTO ledger_event(text, created) VALUES (%s, '')"
 
 
 class Counting:
-    """Writes 1, 2, 3, ... as the balance of an account, and an event for each, in one thread; another one reads."""
+    """A writer thread that sets an account's balance to 1, 2, 3, ... with an event for each, and a reader thread."""
 
     def __init__(self, name: str) -> None:
         self.went_back: list[tuple[int, int]] = []
@@ -37,7 +37,10 @@ class Counting:
             thread.start()
 
     def stop(self) -> dict[str, object]:
-        """End it with one more number, for which it waits."""
+        """Stop both threads, and write one more number synchronously.
+
+        Return that last number, the decreases that the reader saw, and how many changes the reader saw.
+        """
         self._stopped.set()
         self._threads[0].join()
         last = self._last + 1
@@ -72,6 +75,6 @@ class Counting:
 
 
 def events_of(name: str) -> list[int]:
-    """The numbers of an account's events, in the order in which they took effect."""
+    """Return the numbers of an account's events, in the order in which the events were applied."""
     texts = Event.objects.filter(text__startswith=f"{name} ").order_by("pk").values_list("text", flat=True)
     return [int(text.rpartition(" ")[2]) for text in texts]

@@ -1,7 +1,8 @@
-"""Hosts as in :mod:`.hosts`, on which nothing is replaced: Debian, with systemd as process 1, sshd, and pip.
+"""Hosts as in :mod:`.hosts`, but without stand-ins: real Debian, with systemd as process 1, sshd, and pip.
 
-Each host's root is an overlay on one directory from mmdebstrap. Its control groups lie below one that is created for
-it, and removed at the end. pip takes everything from /wheels, which also has a clone of this repository.
+Each host's root is an overlay on one directory that mmdebstrap built. The hosts' control groups are below a parent
+that is created for the test and removed at the end. pip installs only from /wheels, which also has a clone of this
+repository.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ exec env container=other setpriv --bounding-set=-sys_module,-sys_time,-sys_rawio
 
 
 def prepare(debian: Path) -> None:
-    """Create the Debian directory unless it exists, and the wheels of this checkout and of the tutorial."""
+    """Create the Debian directory if missing, and build the wheels of this checkout and of the tutorial."""
     debian.mkdir(exist_ok=True)
     if not (debian / "key").exists():
         subprocess.run(["rm", "-rf", debian / "root"], check=True)
@@ -71,7 +72,7 @@ def prepare(debian: Path) -> None:
 
 
 class DebianHosts(Hosts):
-    """``debian`` is a directory that :func:`prepare` has filled."""
+    """Hosts that run Debian. ``debian`` is a directory that :func:`prepare` has filled."""
 
     def __init__(self, folder: Path, debian: Path) -> None:
         self._debian = debian

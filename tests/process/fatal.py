@@ -1,4 +1,4 @@
-"""Ways for a node process to end, or to multiply, at the worst moment."""
+"""Helpers that make a node process die or fork at the worst moment."""
 
 from __future__ import annotations
 
@@ -19,14 +19,17 @@ from django_raftsqlite.sqlite.replay.machine import StateMachine
 
 
 def die() -> NoReturn:
-    """As kill -9 from outside: nothing is flushed, closed or said."""
+    """Kill this process with SIGKILL, so that nothing is flushed, closed or reported."""
     os.kill(os.getpid(), signal.SIGKILL)
     while True:
         time.sleep(1)
 
 
 class Trap:
-    """Ends its process when a transaction that holds ``marker`` comes by. Lives as long as the process."""
+    """A trap that kills this process when a transaction that contains ``marker`` reaches a chosen function.
+
+    The trap's patches stay in place until the process ends.
+    """
 
     def __init__(self, marker: bytes) -> None:
         self._marker = marker
@@ -46,11 +49,11 @@ class Trap:
         return isinstance(value, list | tuple) and any(map(self._carried_by, value))
 
     def before(self, owner: Any, name: str) -> None:
-        """Die in place of a call of ``owner.name`` with it."""
+        """Die instead of calling ``owner.name`` when the arguments contain the marker."""
         self._wrap(owner, name, lambda call, carried: die() if carried else call())
 
     def notice(self, owner: Any, name: str) -> None:
-        """Remember that ``owner.name`` has returned from a call with it."""
+        """Record when a call of ``owner.name`` whose arguments contain the marker has returned."""
 
         def around(call: Callable[[], Any], carried: bool) -> Any:
             answer = call()
@@ -60,11 +63,11 @@ class Trap:
         self._wrap(owner, name, around)
 
     def then_before(self, owner: Any, name: str) -> None:
-        """Once it was noticed, die in place of the next call of ``owner.name``."""
+        """Die instead of the next call of ``owner.name``, once :meth:`notice` has recorded the marker."""
         self._wrap(owner, name, lambda call, _: die() if self._seen else call())
 
     def then_after(self, owner: Any, name: str) -> None:
-        """Once it was noticed, die when the next call of ``owner.name`` has returned."""
+        """Die when the next call of ``owner.name`` returns, once :meth:`notice` has recorded the marker."""
 
         def around(call: Callable[[], Any], _: bool) -> Any:
             answer = call()
@@ -97,16 +100,19 @@ POINTS: dict[str, Callable[[Trap], None]] = {
     "after apply": _after_apply,
     "answering": _answering,
 }
-"""Where a guest's transaction can be when its host ends, in the order of its way."""
+"""The stages of a guest's transaction at which the host can be killed, in chronological order."""
 
 
 def arm(point: str, marker: str) -> None:
-    """Set the trap."""
+    """Make this process die when a transaction that contains ``marker`` reaches ``point``, a key of POINTS."""
     POINTS[point](Trap(marker.encode()))
 
 
 def fork_sleeper() -> int:
-    """Fork a child that keeps all it inherited, but for the test's pipes, and sleeps until it is killed; its pid."""
+    """Fork a child that sleeps until killed, and return the child's process id.
+
+    The child keeps all inherited descriptors except pipes, which include the pipes to the test.
+    """
     pid = os.fork()
     if pid:
         return pid

@@ -1,4 +1,4 @@
-"""A worker (see there) that fills the database "files" with rows or uploads, and frees it again."""
+"""A worker process (see :mod:`.worker`) that fills the database "files" with rows or uploads, and frees the space."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def import_rows(rows, size):
 
 
 def delete_rows(rows):
-    """Delete the oldest rows as Django's admin does, which first inserts a line into its own log."""
+    """Delete the oldest rows as Django's admin does, by first inserting a log row in the same transaction."""
     with transaction.atomic(using="files"):
         sql("INSERT INTO history VALUES ('deleted')")
         return sql("DELETE FROM note WHERE id IN (SELECT id FROM note ORDER BY id LIMIT %s)", [rows])

@@ -1,6 +1,6 @@
-"""Programs that fork while they use the database; ``python -m tests.process.forking NAME`` prints "well" at the end.
+"""Programs that fork while using the database. ``python -m tests.process.forking NAME`` prints "well" on success.
 
-Each is the body of a process of the test project, whose node it hosts, or which a process of the test hosts.
+Each program runs as a process of the test project. Either that process or another process of the test hosts the node.
 """
 
 from __future__ import annotations
@@ -38,8 +38,10 @@ def create(text: str) -> None:
 
 
 def threads_with_connections() -> None:
-    """Other threads are in the middle of a transaction, of a SELECT, or idle. The interpreter destroys their
-    thread-local objects in the child, and with them their connections."""
+    """Fork while other threads are inside a transaction, inside a SELECT, or idle.
+
+    In the child, the interpreter destroys the other threads' thread-local objects, including the connections.
+    """
     from django.db import connections, transaction
     from ledger.models import Event
 
@@ -105,7 +107,7 @@ def threads_with_connections() -> None:
 
 
 def in_a_transaction() -> None:
-    """The block's transaction is the parent's: the child's share of it fails, and then the child is on its own."""
+    """Fork inside atomic(). The transaction stays the parent's: the child's block fails, and later writes succeed."""
     from django.db import OperationalError, transaction
 
     def child_goes_on() -> None:
@@ -122,7 +124,7 @@ def in_a_transaction() -> None:
     block.__exit__(None, None, None)
     child.join()
 
-    # An error that is caught in the block, and the block's end.
+    # The child catches errors inside the inherited block, and then leaves the block.
     outer = transaction.atomic()
     outer.__enter__()
     create("parent again")
@@ -142,7 +144,7 @@ def in_a_transaction() -> None:
 
 
 def while_threads_write() -> None:
-    """Forked children and the parent's threads write at once: all of it is there, once."""
+    """Write from forked children and the parent's threads concurrently, and assert that each row exists once."""
     from django.db import connections, transaction
 
     rng = random.Random(choose_seed())
@@ -191,7 +193,10 @@ def while_threads_write() -> None:
 
 
 def children_that_end_by_themselves() -> None:
-    """The interpreter of a child, of a grandchild and of one that used nothing is torn down; the parent goes on."""
+    """Assert that the parent keeps working after a child, a grandchild and an idle child exit normally.
+
+    Unlike os._exit(), a normal exit tears down the interpreter.
+    """
     from django.db import transaction
 
     with transaction.atomic():
@@ -218,7 +223,7 @@ def _in_pool(number: int) -> list[str]:
 
 
 def multiprocessing_pools() -> None:
-    """Processes of every start method write through their parent, which had a connection before."""
+    """Assert that pool processes of every start method can write through a parent that is already connected."""
     create("parent")
     for method in ("fork", "forkserver", "spawn"):
         before = set(texts())
@@ -230,7 +235,7 @@ def multiprocessing_pools() -> None:
 
 
 def outlived_by_a_child() -> None:
-    """Dies by SIGKILL when the test says so, after it forked: its child sleeps, or goes on with the database."""
+    """Fork, and wait to be killed by the test with SIGKILL. The child either sleeps or keeps using the database."""
     create("parent")
     if Child(_outlive).pid:
         print("forked", flush=True)

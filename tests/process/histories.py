@@ -1,4 +1,4 @@
-"""The load whose every operation is recorded: lists that are appended to, and money, as applications would do it."""
+"""A load that records every operation: list appends and money transfers, in typical application code."""
 
 from __future__ import annotations
 
@@ -31,34 +31,35 @@ from .keys import NOTE, keys_at
 ATTEMPTS = 4
 PAUSE_AFTER_FAILURE = 0.05
 ABORTED, SLOW, RECONNECTED = 0.04, 0.004, 0.01
-"""Shares of the transactions that are rolled back at the end, that stand still for longer than the write lease lasts,
-and of the operations before which the connection is closed."""
+"""The shares of transactions that roll back at the end, of transactions that pause for longer than the write lease
+lasts, and of operations before which the connection is closed.
+"""
 
 SURELY_NOT = (TransactionConflict, Unavailable, LeaseTimeout, HostLost)
-"""Errors after which the documentation says that nothing was executed."""
+"""The errors that, according to the documentation, guarantee that nothing was executed."""
 
 Add = Callable[[str, str], None]
 
 
 class Undone(Exception):
-    """The application changed its mind."""
+    """The exception with which the load deliberately rolls back a transaction or savepoint."""
 
 
 def read_list(key: str) -> list[str]:
-    """The whole list."""
+    """Return all values of the list ``key``."""
     if key[0] == "t":
         return Series.objects.get(name=key).items.split(",")[:-1]
     return list(Entry.objects.filter(series=key).values_list("value", flat=True))
 
 
 def read_lists(keys: Iterable[str]) -> dict[str, list[str]]:
-    """Many lists, of one snapshot."""
+    """Return several lists, read from one snapshot."""
     with transaction.atomic():
         return {key: read_list(key) for key in keys}
 
 
 def balances() -> list[tuple[str, int]]:
-    """What all accounts hold."""
+    """Return the name and balance of every account."""
     return list(_accounts().values_list("name", "balance"))
 
 
@@ -67,9 +68,10 @@ def _accounts() -> Any:
 
 
 class Histories:
-    """The work of one process's threads. ``started`` is nanoseconds of the clock, and begins era 0.
+    """The recorded operations that the threads of one process run.
 
-    ``wrong`` is told of errors that the documentation does not allow; ``pause`` waits, but not beyond the end.
+    ``started`` is the monotonic time, in nanoseconds, at which era 0 begins. ``wrong`` is called with each error that
+    the documentation does not allow. ``pause`` sleeps, but not beyond the end of the load.
     """
 
     def __init__(
@@ -81,7 +83,10 @@ class Histories:
         self._pause = pause
 
     def work(self, text: str, rng: random.Random) -> None:
-        """One operation of the thread whose name begins ``text``; again, as a new one, after a conflict."""
+        """Run one random operation, and retry after a conflict, recording each attempt as a new operation.
+
+        ``text`` identifies the operation; the part after the first dot names the thread.
+        """
         if rng.random() < RECONNECTED:
             connection.close()
         if not self._connected(text):
@@ -93,12 +98,12 @@ class Histories:
             self._pause(rng.uniform(0, 0.01 * 2**attempt))
 
     def read(self, text: str, rng: random.Random) -> None:
-        """Run one operation that only reads. A thread that never writes goes on where the writers wait."""
+        """Run one read-only operation. A thread that never writes keeps running while the writers are blocked."""
         if self._connected(text):
             rng.choices([self._look, self._audit], [3, 1])[0](text, rng)
 
     def append(self, text: str, padding: int) -> bool:
-        """Append once, in a transaction with ``padding`` further bytes. Return whether that was acknowledged."""
+        """Append once, in a transaction with ``padding`` extra bytes. Return whether the commit was acknowledged."""
         (key,) = self._keys(random.Random(text), 1)
         acknowledged = False
 
@@ -114,7 +119,10 @@ class Histories:
         return acknowledged
 
     def _connected(self, text: str) -> bool:
-        """Connecting executes nothing; it fails with a plain OperationalError while the host stands still."""
+        """Connect if necessary, and return whether the connection is open.
+
+        Connecting executes nothing, and fails with a generic OperationalError while the host is suspended.
+        """
         if connection.connection is not None:
             return True
         name = self._recorder.invoke(text.split(".")[1], [], how="connect")
@@ -130,7 +138,10 @@ class Histories:
     def _run(
         self, text: str, steps: list[Step], action: Callable[[dict[int, Any]], None], *, stale: bool = False, how: str
     ) -> bool:
-        """Record ``action``, which puts its answers where it is told; whether it is worth another attempt."""
+        """Run and record ``action``, and return whether a conflict calls for another attempt.
+
+        ``action`` receives a dictionary in which to store the results of reads, by step index.
+        """
         answers: dict[int, Any] = {}
         outcome: Outcome = "failed"
         detail = ""
@@ -154,19 +165,22 @@ class Histories:
         return False
 
     def _keys(self, rng: random.Random, number: int) -> list[str]:
-        """Some that are in use now."""
+        """Return ``number`` random keys that are currently in use."""
         return rng.sample(keys_at((time.monotonic_ns() - self._started) / 1e9), number)
 
     # Kinds of work ----------------------------------------------------------------------------------------
 
     def _statement(self, text: str, rng: random.Random) -> bool:
-        """One append, outside of any transaction."""
+        """Append one value in autocommit mode."""
         (key,) = self._keys(rng, 1)
         value = f"{text}.0"
         return self._run(text, [Append(key, value)], lambda answers: _append(key, value), how="autocommit")
 
     def _transaction(self, text: str, rng: random.Random) -> bool:
-        """Reads and appends of several keys: locked, read and saved, or blindly; also behind undone savepoints."""
+        """Read and append to random keys in one transaction.
+
+        An append is a read-modify-write with or without a lock, a blind write, or a write in an undone savepoint.
+        """
         steps: list[Step] = []
         actions: list[Callable[[dict[int, Any]], None]] = []
         hows = []
@@ -217,7 +231,7 @@ class Histories:
         return self._run(text, steps, run, stale=stale, how=f"{atomic.__name__}: {', '.join(hows)}")
 
     def _look(self, text: str, rng: random.Random) -> bool:
-        """Read one list, or several of one snapshot, now or as they were a moment ago."""
+        """Read one list, or several lists from one snapshot, at a random and possibly stale read level."""
         keys = self._keys(rng, rng.choice([1, 1, 3, 6]))
         level: Level = rng.choice(LEVELS)
 
@@ -230,7 +244,7 @@ class Histories:
         return self._run(text, [Read(key) for key in keys], run, stale=level != "leader", how=f"reads {level}")
 
     def _move(self, text: str, rng: random.Random) -> bool:
-        """Money, with a note of it in the same transaction."""
+        """Transfer money, and record the transfer as an event in the same transaction."""
         source, target = (f"account {n}" for n in rng.sample(range(6), 2))
         amount = rng.randint(1, 30)
         fate = rng.random()
@@ -254,7 +268,7 @@ class Histories:
         return self._run(text, [Transfer(source, target, amount)], run, how=how)
 
     def _audit(self, text: str, rng: random.Random) -> bool:
-        """All balances, by one statement or by several of one snapshot."""
+        """Read all balances, with one statement or with several statements on one snapshot."""
         level: Level = rng.choice(LEVELS)
         at_once = rng.random() < 0.5
 
@@ -270,12 +284,15 @@ def _add(key: str, value: str) -> None:
 
 
 def _add_in_commit_order(key: str, value: str) -> None:
-    """A list is in the order of its ids. A concurrent transaction keeps that order for inserts that return no id."""
+    """Insert a list entry without returning the id.
+
+    A list is ordered by id, and a concurrent transaction keeps ids in commit order for inserts that return no id.
+    """
     Entry.objects.bulk_create([Entry(series=key, value=value)], ignore_conflicts=True)
 
 
 def _append(key: str, value: str, add: Add = _add) -> None:
-    """One statement that reads nothing."""
+    """Append a value with one statement that returns no rows."""
     if key[0] == "t":
         changed = Series.objects.filter(name=key).update(items=Concat(F("items"), Value(f"{value},")))
         assert changed == 1, f"{changed} rows of {key} were changed"
@@ -284,7 +301,7 @@ def _append(key: str, value: str, add: Add = _add) -> None:
 
 
 def _read_and_append(key: str, value: str, add: Add, *, locked: bool) -> list[str]:
-    """What every tutorial does: get, change, save."""
+    """Append a value with the usual get, change and save, and return the list's previous values."""
     rows = Series.objects.select_for_update() if locked else Series.objects
     series = rows.get(name=key)
     if key[0] == "r":

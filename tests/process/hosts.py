@@ -1,8 +1,9 @@
-"""Hosts with their own network, processes and file system, on which a manual's commands run as printed.
+"""Hosts with separate networks, processes and file systems, on which the manual's commands run as printed.
 
-All hosts lie inside one outer set of namespaces, which has no link to this machine's network and ends with the test.
-A host's root is a tmpfs. It sees this machine's programs, but can change nothing outside the test's folder.
-``systemctl`` is :mod:`.systemctl`, and ``ssh`` enters the other host's namespaces. :data:`STAND_INS` has the rest.
+All hosts are inside one outer set of namespaces, which has no link to this machine's network and ends with the test.
+A host's root is a tmpfs. A host sees this machine's programs, but can change nothing outside the test's folder.
+``systemctl`` is :mod:`.systemctl`, and ``ssh`` enters the other host's namespaces. :data:`STAND_INS` has the other
+replaced commands.
 """
 
 from __future__ import annotations
@@ -29,11 +30,11 @@ ENVIRONMENT = {"PATH": PATH, "HOME": "/root", "LANG": "C.UTF-8"}
 DEADLINE = 120.0
 COMMAND_DEADLINE = 900.0
 SHOWN = 60
-"""Lines of each command's output that a failed test's report has."""
+"""The number of lines of each command's output that the report of a failed test shows."""
 CLONE_NEWNET = 0x40000000
 WORKSTATION = "10.0.255.1"
 
-# Each of the two scripts prints its process id as its parent sees it, and lives until its standard input closes.
+# Both scripts print the shell's process id, as seen by the parent, and run until standard input closes.
 OUTER = f"""
 read -r pid _ </proc/self/stat
 mount -t proc proc /proc
@@ -80,7 +81,7 @@ exec nsenter --target "$pid" --mount --net --pid --uts sh -c "cd /root; $*"
 """
 STAND_INS = {
     "journalctl": '#!/bin/sh\ntail -n 25 "/hosts/$(hostname).log"\n',
-    # There is no package index, so every new virtualenv is the one that runs the tests, and its pip does nothing.
+    # There is no package index, so every new virtualenv links to the tests' virtualenv, and pip does nothing.
     "python3": f"""#!/bin/sh
 [ "$1 $2" = "-m venv" ] || exec {os.path.realpath(sys.executable)} "$@"
 mkdir -p "$3/bin"
@@ -92,11 +93,11 @@ ln -s /bin/true "$3/bin/pip"
 
 
 class Failed(Exception):
-    """A command has failed. The text has its output."""
+    """The error raised when a command fails. The message contains the command's output."""
 
 
 class Hosts:
-    """A workstation, and the hosts that :meth:`add` connects to it. Raises NotAllowed."""
+    """A workstation and the hosts that :meth:`add` connects. The constructor raises NotAllowed if the setup fails."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -118,7 +119,7 @@ class Hosts:
             raise NotAllowed(str(error)) from error
 
     def add(self, address: str) -> None:
-        """Switch on a new host."""
+        """Boot a new host, and connect the host to the network at ``address``."""
         self._boot(address, "--net", "--pid", "--fork")
         link = f"to{len(self._pids)}"
         wire = f"ip link add {link} type veth peer name wire netns {self._pids[address]}"
@@ -127,13 +128,13 @@ class Hosts:
         self.run(f"ip link set lo up; ip address add {address}/16 dev wire; ip link set wire up", on=address)
 
     def destroy(self, address: str) -> None:
-        """Take a host away for good. Its link goes first, so nobody is told that its connections have ended."""
+        """Remove a host permanently. The link goes down first, so that no peer sees the connections close."""
         self.run("ip link set wire down", on=address)
         (self._folder / "hosts" / f"{address}.pid").unlink()
         self._holders.pop(address).communicate(timeout=scaled(DEADLINE))
 
     def run(self, script: str, *, on: str = "workstation", answers: Mapping[str, str] | None = None) -> str:
-        """Run a script as root in a terminal, and return the output. ``answers`` are typed at their prompts."""
+        """Run a script as root in a terminal, and return the output. ``answers`` maps prompts to the text to type."""
         enter = ["nsenter", "--target", self._pids[on], "--mount", "--net", "--pid", "--uts"]
         print(time.strftime("%X"), f"{on}#", script)
         ours, theirs = pty.openpty()
@@ -162,7 +163,7 @@ class Hosts:
         self.run(f"printf %s {shlex.quote(text)} >>{shlex.quote(path)}", on=on)
 
     def enter_network(self) -> None:
-        """Move the calling thread to the workstation's network, for good."""
+        """Move the calling thread permanently into the workstation's network namespace."""
         with Path(f"/proc/{self._pids['outer']}/ns/net").open() as namespace:
             if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), CLONE_NEWNET):
                 raise OSError(ctypes.get_errno(), "setns")
@@ -173,7 +174,7 @@ class Hosts:
         return "\n".join(f"{path.stem}: {line}" for path in paths for line in path.read_text().splitlines()[-lines:])
 
     def close(self) -> None:
-        """End everything: the kernel kills all processes of a namespace when its first one ends."""
+        """Shut down all hosts. The kernel kills all processes of a PID namespace when the first process exits."""
         while self._holders:
             self._holders.popitem()[1].communicate(timeout=scaled(DEADLINE))
 
@@ -207,7 +208,7 @@ def _converse(terminal: int, answers: dict[str, str]) -> str:
         try:
             said += os.read(terminal, 65536).decode(errors="replace").replace("\r", "")
         except OSError as error:
-            if error.errno != errno.EIO:  # which means that nobody has the terminal open any more
+            if error.errno != errno.EIO:  # EIO means that no process has the terminal open any more
                 raise
             return said
         for prompt in [prompt for prompt in answers if prompt in said.rpartition("\n")[2]]:

@@ -1,4 +1,4 @@
-"""Tasks for the worker of django-tasks-db, each of which adds its number to a file."""
+"""Tasks for the worker of django-tasks-db. Many of the tasks record each run by appending a number to a file."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ else:
 
 @task()
 def note(number: int, place: str) -> None:
-    """One line, which is there as a whole when this returns."""
+    """Append ``number`` to the file ``place`` as one line, in a single unbuffered write."""
     descriptor = os.open(place, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
     try:
         os.write(descriptor, f"{number}\n".encode())
@@ -30,21 +30,24 @@ def note(number: int, place: str) -> None:
 
 
 def enqueue(count: int, place: str) -> None:
-    """So many tasks, with the commit of one transaction."""
+    """Enqueue ``count`` tasks in one transaction."""
     with transaction.atomic():
         for number in range(count):
             note.enqueue(number, place)
 
 
 def enqueue_and_tell(count: int, place: str, told: str) -> None:
-    """Ten with each commit, whoever dies meanwhile. The numbers of those that were acknowledged go to a file, too."""
+    """Enqueue ``count`` tasks, ten per transaction, and continue after errors that a dying node causes.
+
+    Append the numbers of the acknowledged tasks to the file ``told``.
+    """
     for first in range(0, count, 10):
         numbers = range(first, first + 10)
         try:
             with transaction.atomic():
                 for number in numbers:
                     note.enqueue(number, place)
-        except OperationalError:  # they may be there, or not
+        except OperationalError:  # the tasks may or may not have been committed
             continue
         for number in numbers:
             note.call(number, told)
@@ -52,13 +55,13 @@ def enqueue_and_tell(count: int, place: str, told: str) -> None:
 
 @task()
 def leave() -> None:
-    """What a command does that was not written for a worker."""
+    """Call sys.exit(), like a command that was not written to run in a worker."""
     sys.exit("done")
 
 
 @task()
 def note_twice(number: int, place: str, seconds: float) -> None:
-    """One line when it begins, and after a while another one."""
+    """Append ``number`` to the file, sleep for ``seconds``, and then append the negated number."""
     note.call(number, place)
     time.sleep(seconds)
     note.call(-number, place)
@@ -66,13 +69,13 @@ def note_twice(number: int, place: str, seconds: float) -> None:
 
 @task()
 def return_nan() -> float:
-    """Python writes it as JSON, but the column's constraint refuses it."""
+    """Return NaN, which Python serializes as JSON but the column's constraint rejects."""
     return float("nan")
 
 
 @task()
 def raise_surrogate() -> None:
-    """Like an error about a file whose name is not UTF-8."""
+    """Raise an error that contains a surrogate, like an error about a file whose name is not UTF-8."""
     raise ValueError("\udcff")
 
 
@@ -88,14 +91,17 @@ def crash() -> None:
 
 @task()
 def abandon_pool() -> None:
-    """Leaving the block terminates the pool's child, and waits for it."""
+    """Leave a pool's block while a child is busy, which terminates the child and waits for the exit."""
     with multiprocessing.get_context("fork").Pool(1) as pool:
         pool.apply_async(time.sleep, [3600])
 
 
 @task()
 def sleep_while_another_thread_gets_signals() -> None:
-    """The kernel may hand a signal to any thread, and then the main thread's sleep is not interrupted."""
+    """Sleep while another thread receives SIGQUIT and SIGTERM.
+
+    The kernel may deliver a signal to any thread, and then the main thread's sleep is not interrupted.
+    """
 
     def receive() -> None:
         for number in signal.SIGQUIT, signal.SIGTERM:
@@ -127,4 +133,4 @@ def fail_twice(place: str) -> None:
 
 @task()
 def tick() -> None:
-    """For a schedule."""
+    """Do nothing. This task exists to be scheduled."""

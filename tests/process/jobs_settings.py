@@ -1,11 +1,11 @@
-"""The test project with the queue of django-tasks-db, as docs/jobs.md sets it up."""
+"""Settings for the test project with the queue of django-tasks-db, configured as in docs/jobs.md."""
 
 from project.settings import *  # noqa: F403
 from project.settings import INSTALLED_APPS
 
 INSTALLED_APPS = [*INSTALLED_APPS, "django_tasks_db"]
 TASKS = {"default": {"BACKEND": "django_tasks_db.DatabaseBackend", "QUEUES": ["default", "mail", "slow"]}}
-# Its tables at once: `make third-party` runs its migrations.
+# Create the queue's tables without migrations; `make third-party` runs the migrations.
 MIGRATION_MODULES = {"django_tasks_database": None}
 LOGGING = {
     "version": 1,

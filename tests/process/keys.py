@@ -1,26 +1,26 @@
-"""The names of the lists that the recorded load appends to, and which of them are in use when.
+"""The keys of the lists to which the recorded load appends, and the period in which each key is in use.
 
-``t`` keys are a text in one row: a write from an old state takes other values away. ``r`` keys are rows in the order
-of their primary keys: a reader is hurt by a row that appears behind its back. Each key is used for ERA seconds, so
-that lists stay short enough to be read whole; the processes of a machine share the clock that says which.
+A ``t`` key names a text in one row, so a write based on an old state loses other values. An ``r`` key names rows in
+primary key order, so a phantom row shows in a reader's result. Each key is used for ERA seconds, so that lists stay
+short enough to be read whole. The processes of a machine share the clock that selects the current keys.
 """
 
 from __future__ import annotations
 
 ERA = 4.0
 TEXTS, ROWS = 3, 3
-"""How many keys of each shape are in use at a time."""
+"""The number of keys of each shape that are in use at a time."""
 
 NOTE = "moved "
-"""What the text of a transfer's event begins with."""
+"""The prefix of the text of a transfer's event."""
 
 
 def keys_at(seconds: float) -> list[str]:
-    """The keys in use so long after the start of the load."""
+    """Return the keys that are in use ``seconds`` after the start of the load."""
     era = int(seconds / ERA)
     return [f"t{era}.{n}" for n in range(TEXTS)] + [f"r{era}.{n}" for n in range(ROWS)]
 
 
 def keys_until(seconds: float) -> list[str]:
-    """All keys that are in use before."""
+    """Return all keys that are used in the first ``seconds`` of the load."""
     return [key for era in range(int(seconds / ERA) + 1) for key in keys_at(era * ERA)]

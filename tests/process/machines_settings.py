@@ -1,4 +1,4 @@
-"""A site with a cache. The test gives the options of the cache's database, or leaves that database out."""
+"""Settings for a site with a cache. CACHE_DATABASE configures the cache's database; an empty value omits both."""
 
 import json
 import os

@@ -30,13 +30,13 @@ PRICE = """migrations.CreateModel("Price", [
 
 
 def prices(count: int) -> str:
-    """Return the SQL that adds so many prices of 5."""
+    """Return the SQL that inserts ``count`` prices with an amount of 5."""
     numbers = f"WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {count})"
     return f"{numbers} INSERT INTO store_price (name, amount) SELECT 'price ' || i, 5 FROM n"
 
 
 class Project:
-    """The project's files in ``folder``, and the commands that run on them. :meth:`close` ends those."""
+    """The project's files in ``folder``, and the project's management commands, which :meth:`close` kills."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -77,7 +77,7 @@ class Project:
 
 
 def finish(process: subprocess.Popen[str], status: int = 0, timeout: float = 60.0) -> str:
-    """Wait for a command to end with that exit status, and return what it printed."""
+    """Wait for a command to exit, assert that the exit status is ``status``, and return the output."""
     text = process.communicate(timeout=scaled(timeout))[0]
     assert process.returncode == status, text
     return text
