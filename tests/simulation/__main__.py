@@ -1,4 +1,4 @@
-"""See command.py."""
+"""The entry point of ``python -m tests.simulation``; the command is implemented in :mod:`.command`."""
 
 import sys
 

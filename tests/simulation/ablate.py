@@ -13,7 +13,7 @@ from .simulation import run
 
 
 def first_failure(protection: Protection, seeds: range) -> tuple[int, str] | None:
-    """The first seed that fails without the protection, and how; None if none does."""
+    """Return the first seed that fails without the protection, with the violation, or None if all seeds pass."""
     for seed in seeds:
         scenario = scenarios.make(seed)
         if protection.needs is not None and all(fault.kind != protection.needs for fault in scenario.faults):

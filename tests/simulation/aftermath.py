@@ -1,4 +1,4 @@
-"""What must be so when all faults are over, and what is found then that chance has hidden."""
+"""The final checks of a run, which verify recovery from all faults and detect damage that went unnoticed."""
 
 from __future__ import annotations
 
@@ -23,17 +23,20 @@ VERIFIED = 20.0
 HEALED = 40.0
 CLOCKS_MEET = 2.0
 CLOCKS_APART = 250
-"""Milliseconds. A report takes its time, and the clocks run at different speeds until the next one."""
+"""The limit, in milliseconds, on the difference between the log times of two hosts.
+
+A report takes time to arrive, and the clocks drift apart until the next report.
+"""
 
 
 class Aftermath:
-    """The end of a run: each step raises Violation where the group is not what it must be."""
+    """The final phase of a run. Each step raises Violation if the cluster is not in the expected state."""
 
     def __init__(self, simulation: Simulation) -> None:
         self._simulation = simulation
 
     def run(self) -> None:
-        """All faults end; the group must be whole again within bounds, and agree."""
+        """End all faults, then check that the cluster recovers in bounded time and that all members agree."""
         simulation = self._simulation
         world = simulation.world
         world.note("all faults end")
@@ -77,15 +80,16 @@ class Aftermath:
         simulation.restores.check(rows)
         simulation.history.check(rows, counters, simulation.restores.erased)
         if simulation.scenario.archive:
-            # A slow storage, and a few entries in each segment.
+            # The wait is long because the storage is slow and each segment holds only a few entries.
             simulation.wait(self._archived, 10 * HEALED, "all that was committed is archived")
             simulation.settling = True
             simulation.storage.check()
 
     def _operate(self) -> None:
-        """Somebody fixes the cause on a stuck member if only learners have applied its entry, as they send no copies.
+        """Act as an operator who repairs a stuck member if only learners have applied the member's failing entry.
 
-        That happens when the voters that could apply it are removed.
+        Learners send no copies of the database. The case arises when the voters that could apply the entry are
+        removed.
         """
         simulation = self._simulation
         running = [machine for machine in simulation.there if machine.host is not None and machine.process.alive]
@@ -101,7 +105,7 @@ class Aftermath:
         return not any(machine.touched for machine in self._simulation.there)
 
     def _clocks_agree(self) -> bool:
-        """Otherwise a key that has expired on one member is alive on another."""
+        """Return whether the hosts' log times agree, so that a key expired on one member is not alive on another."""
         times = [
             machine.host._log_time._ahead + 1000 * machine.process.monotonic()
             for machine in self._simulation.there
@@ -114,11 +118,11 @@ class Aftermath:
         if leader is None or leader.host is None or leader.host._archiver is None:
             return False
         archived = leader.host._archiver.archived
-        # The last look at it is this leader's, so what it says is so.
+        # The position is reliable only if this leader was the last to inspect the archive.
         return leader.host._archiver._sure and archived is not None and archived >= leader.replica.commit_index
 
     def _upgrade_refused(self) -> None:
-        """A machine that came while the group had begun to use the new protocol is told what it lacks."""
+        """Upgrade each old machine that waits for admission after the cluster has switched to the new protocol."""
         hosts = [machine.host for machine in self._simulation.there if machine.host is not None]
         if all(host._protocol.used <= OLD[1] for host in hosts):
             return
@@ -127,7 +131,7 @@ class Aftermath:
                 machine.restart_upgraded()
 
     def _upgrade_stuck(self) -> None:
-        """The old protocol cannot abort a request, so a group that is stuck continues only after its upgrade."""
+        """Upgrade the old machines if all members are stuck, because the old protocol cannot abort a request."""
         there = self._simulation.there
         if all(machine.host is not None and machine.host._applier.stuck for machine in there):
             for machine in there:
@@ -135,9 +139,9 @@ class Aftermath:
                     machine.restart_upgraded()
 
     def _upgrade(self) -> None:
-        """The last machines are upgraded, one by one; then, and not before, the group uses the new protocol."""
+        """Upgrade the remaining machines one by one, and check that the cluster switches protocol only afterwards."""
         simulation = self._simulation
-        simulation.checks.spared = None  # leaders are stopped, too
+        simulation.checks.spared = None  # The upgrade restarts leaders, too.
         for machine in simulation.there:
             if machine.old:
                 found = {each.host._protocol.used for each in simulation.there if each.host is not None}
@@ -154,11 +158,11 @@ class Aftermath:
         simulation.wait(simulation.settled, HEALED, "all nodes have applied the same with the new protocol")
 
     def _damage(self) -> None:
-        """A byte of a follower's table changes on its disk, and nothing else tells of it: not even a time."""
+        """Corrupt one byte of a table on a follower's disk, leaving the file's timestamps unchanged."""
         simulation = self._simulation
         leader = simulation.leader()
         if leader is None or len(leader.replica.members.voters) < 3:
-            return  # of two nobody can tell which is wrong
+            return  # With fewer than three voters, no majority can identify the damaged member.
         for machine in simulation.there:
             path = machine.disk.folder / "db.sqlite3"
             at = path.read_bytes().find(SPARE.encode())
@@ -170,10 +174,10 @@ class Aftermath:
                     machine.touched = "touched"
                     simulation.world.note(f"-- a byte of {machine.address}'s table changes")
                     return
-            _overwrite(path, at, SPARE[:1].encode())  # the page is in the WAL, too
+            _overwrite(path, at, SPARE[:1].encode())  # Undo the change, which the WAL's copy of the page hides.
 
     def _verify(self) -> None:
-        """All members have the same content, row by row, or are found not to have, and healed."""
+        """Check that verification finds and heals every damaged member, leaving all members with equal content."""
         simulation = self._simulation
         damaged = [machine for machine in simulation.there if machine.touched]
         healed = simulation.checks.healed
@@ -189,7 +193,7 @@ class Aftermath:
             raise Violation(f"the content differs after it was healed: {latest}")
 
     def _verified(self) -> None:
-        """What `raft verify` does: an entry in the log, at which every member hashes its content."""
+        """Run the equivalent of `raft verify`, and wait until the members have hashed the content at that entry."""
         simulation = self._simulation
         leader = simulation.leader()
         assert leader is not None and leader.process is not None and leader.host is not None

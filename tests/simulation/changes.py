@@ -1,4 +1,4 @@
-"""Members that come and go while everything else happens, and disks that are lost."""
+"""Membership changes and disk losses that happen concurrently with the workload and the other faults."""
 
 from __future__ import annotations
 
@@ -17,13 +17,14 @@ if TYPE_CHECKING:
 
 
 PATIENCE = 2.0
-"""Seconds for which a moment is waited for at which a disk may be lost."""
+"""The longest wait, in seconds, for a moment at which a disk can be lost safely."""
 
 
 class Changes:
-    """``removed`` are the addresses whose removal was asked for: their nodes may stop themselves, and say why.
+    """The injector of joins, removals and disk losses.
 
-    ``lost`` counts the disks that were lost during an "election", and during a "change" of the members.
+    ``removed`` holds the addresses whose removal was requested. Such a node may stop and give the removal as the
+    reason. ``lost`` counts the disks that were lost during an "election" and during a membership "change".
     """
 
     def __init__(self, simulation: Simulation) -> None:
@@ -36,7 +37,7 @@ class Changes:
         self.removed: set[str] = set()
 
     def join(self, fault: Fault) -> None:
-        """A machine that is no part of the group, or not any more, joins it with an empty disk."""
+        """Make a machine that is outside the cluster, possibly a former member, join with an empty disk."""
         machine = next((each for each in self._simulation.machines if not each.part), None)
         if machine is None:
             return
@@ -47,7 +48,7 @@ class Changes:
         machine.boot()
 
     def remove(self, machine: Machine) -> None:
-        """Any node asks for a member to be removed; two voters remain at least."""
+        """Request the removal of a member through the leader, provided that at least two voters remain."""
         simulation = self._simulation
         leader = simulation.leader()
         if leader is None or leader.process is None or leader.host is None or self._asking:
@@ -63,17 +64,17 @@ class Changes:
             try:
                 host.change_members("remove", machine.address, learner=False, timeout=3.0)
             except (DatabaseError, HostLost):
-                pass  # It may come about all the same.
+                pass  # The removal may still take effect.
             finally:
                 self._asking -= 1
 
         simulation.world.spawn(leader.process, ask, "remove")
 
     def wipe(self, fault: Fault, machine: Machine) -> None:
-        """A machine loses its disk, if a quorum is left without it. ``amount`` chooses the moment.
+        """Wipe a machine's disk if a quorum remains without that disk. ``fault.amount`` selects the moment.
 
-        That may be the next vote, or the next change of the members, each of which is provoked. At the worst moment,
-        another member has missed what was committed last, and the leader is cut off meanwhile.
+        The moment may be the next vote or the next membership change, which this method then provokes. In the worst
+        case, another member has missed the latest commits, and the leader is isolated when the disk is lost.
         """
         simulation = self._simulation
         if fault.amount < 0.25:
@@ -86,14 +87,14 @@ class Changes:
             self._wipe_soon(machine, simulation.world.now + PATIENCE, worst=fault.amount > 0.7)
 
     def voted(self, voter: Machine) -> None:
-        """A vote is on its way. The disk that is lost is the voter's, or any other."""
+        """Handle a vote in transit: if a disk loss awaits an election, wipe the voter or a random machine."""
         if self._at_vote:
             self._at_vote = False
             machine = self._random.choice([voter, self._random.choice(self._simulation.there)])
             self._lose_in_a_moment(machine, "election")
 
     def changing(self) -> None:
-        """A leader has a configuration that is not committed yet."""
+        """Handle a leader's uncommitted configuration by triggering the disk loss that awaits a change, if any."""
         machine, self._at_change = self._at_change, None
         if machine is not None:
             self._lose_in_a_moment(machine if machine.part else self._random.choice(self._simulation.there), "change")
@@ -122,7 +123,7 @@ class Changes:
         self._lose(machine)
 
     def _isolate_but(self, machine: Machine, leader: Machine) -> None:
-        """Only a bare majority hears of what is committed now."""
+        """Isolate other members so that only a bare majority, with ``machine`` and ``leader``, gets new entries."""
         network = self._simulation.network
         others = [each for each in self._simulation.there if each not in (machine, leader)]
         for other in others[: (len(others) + 1) // 2]:
@@ -144,7 +145,7 @@ class Changes:
 
     def _lose(self, machine: Machine) -> None:
         machine.wipe()
-        if self._simulation.scenario.nodes == 1:  # cut off, a sole founder would begin an empty group (ADR 11)
+        if self._simulation.scenario.nodes == 1:  # An isolated sole founder would start an empty cluster (ADR 11).
             machine.joins = True
         self._simulation.world.after(0.01, lambda: machine.boot() if machine.process is None else None)
 
@@ -153,7 +154,7 @@ class Changes:
         return self._simulation.winding_down or self._simulation.faults.over
 
     def _may_lose(self, machine: Machine) -> bool:
-        """Whether a majority keeps its disks, in every configuration that is in force or may still come to be."""
+        """Return whether a majority would keep intact disks in the committed and every pending configuration."""
         there, committed = self._simulation.there, self._simulation.checks.members
         if not machine.part or any(each.touched for each in there):
             return False
@@ -167,7 +168,7 @@ class Changes:
         return True
 
     def stopped(self, machine: Machine, reason: str) -> bool:
-        """Whether a node stopped itself because it is no member any more; then it is not started again."""
+        """Return whether a node stopped because of a requested removal. If so, retire the machine."""
         if machine.address not in self.removed or not ("was removed" in reason or "no longer a member" in reason):
             return False
         if machine.part:
@@ -180,9 +181,10 @@ class Changes:
 
     @property
     def complete(self) -> bool:
-        """The leader's members are the machines that take part, and none of them is on its way.
+        """Whether the leader's configuration lists exactly the participating machines, with no promotion pending.
 
-        A newcomer that a short-lived process hosts has come as far as it may.
+        A newcomer that a short-lived process hosts cannot advance further, and so does not count as
+        pending.
         """
         leader = self._simulation.leader()
         if leader is None:

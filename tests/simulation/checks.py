@@ -1,4 +1,4 @@
-"""What must hold after every step (Raft paper, figure 3, and this project's own promises)."""
+"""The invariants that are checked after every step: figure 3 of the Raft paper, and this project's guarantees."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ if TYPE_CHECKING:
 
 
 class Applied(NamedTuple):
-    """The state after an entry. ``rows`` are read only where restores are watched, and nobody has applied it yet."""
+    """The state of a node after applying an entry.
+
+    ``rows`` is read only if restores are watched and no node has applied the entry before.
+    """
 
     index: int
     digest: bytes
@@ -31,14 +34,18 @@ class Applied(NamedTuple):
 
 
 class Checks:
-    """What the whole run has shown so far.
+    """The invariant checker, with the record of all observations of the run so far.
 
-    ``leaders`` by term; ``entries`` are what is committed, by index: term and hash of the payload, which is in
-    ``payloads``; ``states`` are the digest and version after an index; ``decided`` the index and status of each
-    request that was decided; ``votes`` whom a member voted for in a term; ``copies`` the indexes of the copies that
-    members took. ``spared`` is the leader that no fault comes near, and its term; ``healed`` how often a member took
-    another's content because its own was not to be relied on, and ``stuck`` how often an entry could not be applied.
-    ``members`` is the newest configuration that is committed.
+    - ``leaders`` maps each term to the leader's address.
+    - ``entries`` maps each committed index to the term and the payload's hash; ``payloads`` holds the payloads.
+    - ``states`` maps an index to the digest and the version after that entry.
+    - ``decided`` maps each decided request to the index and the status of the decision.
+    - ``votes`` maps a member and a term to the candidate that got the vote.
+    - ``copies`` holds the indexes of the database copies that members installed.
+    - ``spared`` is the leader that is exempt from all faults, with that leader's term.
+    - ``healed`` counts how often a member's unreliable content was replaced by the content of another member.
+    - ``stuck`` counts the failed attempts to apply an entry.
+    - ``members`` is the newest committed configuration.
     """
 
     def __init__(self, simulation: Simulation) -> None:
@@ -62,12 +69,12 @@ class Checks:
         self.spared: tuple[Machine, int] | None = None
 
     def log(self) -> list[tuple[int, int, bytes]]:
-        """The committed entries from the first one on, up to one that no host lived to tell of."""
+        """Return the committed entries from index 1 up to the first entry that no host reported before dying."""
         known = takewhile(self.entries.__contains__, count(1))
         return [(index, self.entries[index][0], self.payloads[index]) for index in known]
 
     def look(self, machine: Machine) -> None:
-        """After each step of a machine's host."""
+        """Check the invariants of a machine's host. The simulation calls this method after each step of the host."""
         host = machine.host
         if host is None:
             return
@@ -113,7 +120,7 @@ class Checks:
             raise Violation(f"{other} and {machine.address} lead in term {replica.term}")
         self.elections += 1
         assert machine.log is not None
-        # Leader completeness: all that was committed in lower terms.
+        # Leader completeness: a leader has every entry that was committed in a lower term.
         for index in range(self.last_committed, 0, -1):
             if self.committed_terms[index] >= replica.term:
                 continue
@@ -126,7 +133,7 @@ class Checks:
             break
 
     def _depose(self, machine: Machine, replica: Any) -> None:
-        """PreVote: who was away does not disturb a leader that a majority hears (Raft thesis, 9.6)."""
+        """Check PreVote: a returning member must not depose a leader that reaches a majority (Raft thesis, 9.6)."""
         assert self.spared is not None
         leader, term = self.spared
         if replica.term > term or machine is leader:
@@ -136,7 +143,7 @@ class Checks:
             )
 
     def entries_term(self, index: int) -> int:
-        """The term of a committed entry."""
+        """Return the term of a committed entry."""
         return self.entries[index][0]
 
     def _commit(self, machine: Machine, replica: Any) -> None:
@@ -175,20 +182,20 @@ class Checks:
             )
 
     def _enough(self, machine: Machine, index: int, holders: set[str]) -> bool:
-        """Whether these are a majority of a configuration that was in force at an entry, or came after it."""
+        """Return whether ``holders`` is a quorum of the configuration in force at ``index``, or of a later one."""
         assert machine.log is not None
         at = machine.log.members_at(index).index
         known = [members for members in machine.log._configurations if members.index >= at]
         return any(members.quorum(holders) for members in known)
 
     def dropped(self, machine: Machine, terms: dict[int, int], first: int) -> None:
-        """A log drops its entries from an index on: none of them may be a committed one."""
+        """Check that a log that is truncated from index ``first`` onwards loses no committed entry."""
         for index, term in terms.items():
             if index >= first and index in self.entries and self.entries[index][0] == term:
                 raise Violation(f"{machine.address} drops entry {index} of term {term}, which is committed")
 
     def committed(self, machine: Machine, index: int, term: int, payload: bytes) -> None:
-        """A node is handed a committed entry."""
+        """Record a committed entry that is delivered to a node, and check that all nodes get the same entry."""
         if machine.replica is not None:
             self.look(machine)
         known = self.entries.get(index)
@@ -198,14 +205,14 @@ class Checks:
             raise Violation(f"entry {index} is another one on {machine.address} than where it was committed first")
 
     def after(self, state: Any, index: int, outcomes: list[tuple[RequestId, Outcome]]) -> Applied:
-        """Return what a state machine holds that has just executed an entry."""
+        """Return the state of a state machine that has just executed the entry at ``index``."""
         restores, latest = self.simulation.restores, state.latest
         wanted = restores.watched and self.simulation.ready and index not in self.states
         rows = restores.read(state) if wanted else None
         return Applied(index, latest.digest, latest.version, latest.lineage, rows, outcomes)
 
     def applied(self, machine: Machine, applied: Applied) -> None:
-        """A node has applied an entry."""
+        """Record that a node has applied an entry, and compare the state and the outcomes with earlier records."""
         index, outcomes, found = applied.index, applied.outcomes, (applied.digest, applied.version)
         if applied.rows is not None and index > max(self.states, default=0):
             self.simulation.restores.applied(applied.lineage, applied.rows, index)
@@ -226,7 +233,7 @@ class Checks:
                 )
 
     def installed(self, machine: Machine, state: Any) -> None:
-        """A node has taken over another's state."""
+        """Record that a node has installed a copy, and check the copy against the known state at the same index."""
         found, index = (state.digest, state.base.version), state.applied_index
         if self.states.get(index, found) != found:
             raise Violation(f"the copy that {machine.address} took has not the state of index {index}")
@@ -237,7 +244,7 @@ class Checks:
         machine.world.note(f"{machine.address} takes a copy at {index}: {found[1]} {found[0].hex()[:8]}")
 
     def voted(self, address: str, term: int, candidate: str) -> None:
-        """A member's vote leaves it."""
+        """Record a vote that a member sends, and check that the member votes for only one candidate per term."""
         machine = self.simulation.machine_at(address)
         self.simulation.changes.voted(machine)
         known = self.votes.setdefault((f"{address} disk {machine.disks}", term), candidate)
@@ -246,5 +253,5 @@ class Checks:
 
 
 def hash_payload(payload: bytes) -> bytes:
-    """By which entries are compared."""
+    """Return the hash by which the payloads of entries are compared."""
     return hashlib.blake2b(payload, digest_size=8).digest()

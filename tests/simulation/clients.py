@@ -1,4 +1,4 @@
-"""Clients: autocommit writes, interactive transactions and reads through the real DB-API, and what they were told."""
+"""Simulated clients, which run writes, transactions and reads through the real DB-API and record the outcomes."""
 
 from __future__ import annotations
 
@@ -37,26 +37,27 @@ if TYPE_CHECKING:
     from .simulation import Simulation
 
 SCHEMA = (
-    # In ``plain`` are the operations that count without the trigger, for which a write is tried first.
+    # The column ``plain`` lists the operations that count by direct write. A write that fires the trigger needs a
+    # trial.
     "CREATE TABLE counter (k INTEGER PRIMARY KEY, n INTEGER NOT NULL, plain TEXT NOT NULL)",
     "CREATE TABLE done (op INTEGER NOT NULL, k INTEGER NOT NULL, n INTEGER NOT NULL, at TEXT, r, filler TEXT)",
     "CREATE TABLE account (id INTEGER PRIMARY KEY, balance INTEGER NOT NULL CHECK (balance >= 0))",
     "CREATE TABLE only (name TEXT UNIQUE)",
     "CREATE TABLE created (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT)",
-    # Which only another program, and a damaged disk, ever change.
+    # Only another program or a damaged disk ever changes this table.
     "CREATE TABLE spare (id INTEGER PRIMARY KEY, text TEXT)",
 )
 ACCOUNTS, MONEY = 4, 100
 SPARE = "what nobody writes to"
 LEASE = 300
-"""Milliseconds of a lock, which nobody renews."""
+"""The lease of a lock, in milliseconds. Clients never renew a lease."""
 CLOCKS_DIFFER = 1.08
-"""By how much two processes' seconds differ at most; see Process."""
+"""The largest ratio between the clock rates of two processes; see Process."""
 EXPECTED = (Unavailable, HostLost, LeaseTimeout, TransactionConflict, CommitOutcomeUnknown, LockLost, WriteAborted)
 
 
 class Client:
-    """One thread of a process, with one connection to its machine's node."""
+    """A client thread of a process, with one connection to the node on the same machine."""
 
     def __init__(self, simulation: Simulation, machine: Machine, process: Process, share: Share, number: int) -> None:
         self.simulation = simulation
@@ -68,7 +69,7 @@ class Client:
         self._share = share
 
     def run(self) -> None:
-        """Until the workload ends."""
+        """Connect, then perform random actions until the workload ends."""
         while True:
             try:
                 connection = Connection(
@@ -121,16 +122,16 @@ class Client:
 
     @staticmethod
     def expect(error: OperationalError) -> None:
-        """Raise what no fault explains."""
+        """Raise ``error`` unless an injected fault can explain the error."""
         if not isinstance(error, EXPECTED):
             raise error
 
     def new_share(self) -> ProcessNode:
-        """Return another share of the node, with origins of its own."""
+        """Return another ProcessNode for the same node, with separate origins."""
         return ProcessNode(self._share.config, self._share._backends)
 
     def _attempt(self, operation: int, what: str, act: Callable[[], Any]) -> Any:
-        """Do it, and remember how it ended."""
+        """Call ``act`` and record the outcome in the history. Return the result, or None after an expected error."""
         history = self.simulation.history
         self.note(f"{operation} {what}")
         try:
@@ -161,10 +162,10 @@ class Client:
     def _filler(self) -> str:
         return "x" * self.random.randrange(self.simulation.scenario.payload)
 
-    # What they do
+    # Actions
 
     def _plain(self, connection: Connection) -> None:
-        """One statement that goes into the log untried."""
+        """Increment a counter with a direct write, which enters the log without a trial."""
         self._count(
             connection,
             "UPDATE counter SET n = n + 1, "
@@ -173,7 +174,7 @@ class Client:
         )
 
     def _create(self, connection: Connection) -> None:
-        """What the ORM's create() sends, which the loop may apply itself."""
+        """Insert a row as the ORM's create() does, and read the row back. The loop thread may apply such a write."""
         name = self.random.randbytes(8).hex()
         try:
             rows = connection.execute('INSERT INTO "created" ("name") VALUES (?) RETURNING "id"', (name,)).fetchall()
@@ -187,7 +188,7 @@ class Client:
             raise Violation(f"{self.name} created the row {rows}, and finds {found}")
 
     def _bulk(self, connection: Connection) -> None:
-        """Insert a large row or, less often, delete all of them."""
+        """Insert a large row or, less often, delete all large rows."""
         try:
             if self.random.random() < 0.05:
                 connection.execute("DELETE FROM bulk")
@@ -200,7 +201,7 @@ class Client:
             self.expect(error)
 
     def _autocommit(self, connection: Connection) -> None:
-        """One statement that reads, counts and writes, and is tried first."""
+        """Increment a counter with one autocommit statement that reads and writes, and so needs a trial first."""
         self._count(
             connection,
             "INSERT INTO done SELECT ?, k, n, CURRENT_TIMESTAMP, random(), ? FROM counter WHERE k = ? RETURNING n",
@@ -208,7 +209,7 @@ class Client:
         )
 
     def _count(self, connection: Connection, sql: str, *others: str) -> None:
-        """Count with one statement, which takes the operation and the key, and gives what the counter was."""
+        """Increment a counter with ``sql``, which takes the operation and the key and returns the previous value."""
         key = self.key()
         operation = self.simulation.history.begin(key)
 
@@ -223,7 +224,7 @@ class Client:
             self.learn(operation, key, value + 1)
 
     def _transaction(self, connection: Connection) -> None:
-        """Read, think, write."""
+        """Read a counter, sometimes pause, and increment the counter, all in one interactive transaction."""
         key = self.key()
         operation = self.simulation.history.begin(key)
         chance = self.random
@@ -259,7 +260,7 @@ class Client:
             self.learn(operation, key, value + 1)
 
     def _concurrent(self, connection: Connection) -> None:
-        """Create rows, wait for another service, and count. The rows keep the ids that they were given."""
+        """Create rows, pause as if calling a service, and increment a counter. Check that the row ids are kept."""
         key, chance, world = self.key(), self.random, self.simulation.world
         operation = self.simulation.history.begin(key)
         given: dict[str, int] = {}
@@ -330,7 +331,7 @@ class Client:
             raise Violation(f"{self.name} sees {balances}: money was lost or made")
 
     def _read(self, connection: Connection) -> None:
-        """A local read never goes back on its machine, whatever happened to that and its processes."""
+        """Check that a local read never goes back in time on one machine, even across crashes and restarts."""
         counters: dict[int, Counter] = {}
         shown = dict(self.machine.shown)
         if not self.unless_unavailable("read", lambda: counters.update(self._counters(connection))):
@@ -346,7 +347,10 @@ class Client:
         self.simulation.history.reads += 1
 
     def _check_start(self, counters: dict[int, Counter]) -> None:
-        """A member that answers before it would give up on a leader has all that was committed when it started."""
+        """Check that a read soon after a start sees every write that clients had seen committed before the start.
+
+        The guarantee holds only until the member's wait for a leader could have timed out.
+        """
         machine = self.machine
         soon = self.simulation.world.now - machine.booted < self.simulation.scenario.timeout / CLOCKS_DIFFER
         soon = soon and self.simulation.world.now - machine.booted < LEAST_SECONDS / CLOCKS_DIFFER
@@ -356,19 +360,19 @@ class Client:
                     raise Violation(f"{self.name} has just started, and reads {counters.get(key)}, not {value}")
 
     def _leader_read(self, connection: Connection) -> None:
-        """It sees all that anybody knew to be committed when it began."""
+        """Check that a leader read sees every write that any client had seen committed when the read began."""
         history = self.simulation.history
         known = dict(history.known)
         self._demanding_read(connection, Freshness("leader"), known)
 
     def _bounded_read(self, connection: Connection) -> None:
-        """It sees all that anybody knew to be committed so many seconds before it began."""
+        """Check that a bounded read sees every write that any client had seen committed ``limit`` seconds earlier."""
         limit = self.random.choice([0.05, 0.3, 1.0, 3.0])
         known = self.simulation.history.known_at(self.simulation.world.now - limit * CLOCKS_DIFFER)
         self._demanding_read(connection, Freshness("bounded", limit), known)
 
     def _session_read(self, connection: Connection) -> None:
-        """It sees all that somebody has read on whatever machine, who says so."""
+        """Check that a session read sees at least the state in a token from an earlier read on any machine."""
         tokens = self.simulation.history.tokens
         if not tokens:
             self._demanding_read(connection, Freshness("session"), {})
@@ -410,7 +414,7 @@ class Client:
         return True
 
     def _lock(self, connection: Connection) -> None:
-        """Who gets a lock later has a higher token, and nobody writes with a lower one after that."""
+        """Take a lock and write under the lock. Check that tokens increase and that stale tokens are fenced off."""
         history, owner = self.simulation.history, self.random.randbytes(16)
         known, tokens = history.locked, [0]
 
@@ -422,7 +426,7 @@ class Client:
         try:
             self.unless_unavailable("lock", lambda: ask(LockAction.TRY))
         except NotSupportedError as error:
-            # A cluster has locks once all members are upgraded, and its leader has heard so (docs/upgrading.md).
+            # Locks work once all members are upgraded and the leader has learned of that (docs/upgrading.md).
             if "at most" in str(error) and not upgrading:
                 raise
         token = tokens[-1]
@@ -463,7 +467,7 @@ class Client:
         return {key: (self.simulation.restores.era(lineage), value) for key, value, lineage in rows}
 
     def _duplicate(self, connection: Connection) -> None:
-        """An error of SQL is the same for its author wherever it is applied."""
+        """Check that a duplicate insert raises IntegrityError in the client, whichever node applies the write."""
 
         def act() -> None:
             try:
@@ -476,7 +480,7 @@ class Client:
         self.unless_unavailable("duplicate", act)
 
     def _large(self, connection: Connection) -> None:
-        """A transaction that goes through the log in parts, where parts are small."""
+        """Run a transaction that is large enough to be split across log entries in scenarios with small parts."""
         key = self.key()
         operation = self.simulation.history.begin(key)
 
@@ -506,18 +510,18 @@ class Client:
 
 
 def leave_to_the_dead(connection: Connection) -> None:
-    """Nobody closes what a killed process had open."""
+    """Mark the connection as unusable so that cleanup is skipped, as for a connection of a killed process."""
     connection.unusable = connection.unusable or Error("its process is dead")
 
 
 def set_up(connection: Connection, keys: int, *, services: bool) -> None:
-    """Make the tables; again and again, until it is sure that they are there."""
+    """Create and fill the tables in one transaction."""
     cursor = connection.cursor()
     cursor.execute("BEGIN IMMEDIATE")
     try:
         for sql in [*SCHEMA, *(TABLES if services else ())]:
             cursor.execute(sql)
-        # The counter counts what is done, whoever does it.
+        # The trigger increments the counter for every operation that any client inserts into ``done``.
         cursor.execute(
             "CREATE TRIGGER counting AFTER INSERT ON done WHEN new.op >= 0 BEGIN "
             "UPDATE counter SET n = n + 1 WHERE k = new.k; END"

@@ -16,7 +16,7 @@ from .shrink import shrink
 from .simulation import Report, run
 
 SHOWN = 200
-"""Lines of a failing seed's trace that are printed without --trace: the last ones."""
+"""The number of lines that are printed from the end of a failing seed's trace without --trace."""
 
 
 _COUNTED = (
@@ -42,14 +42,14 @@ _COUNTED = (
 
 def _run(seed: int) -> tuple[Report, float]:
     began = time.process_time()
-    gc.freeze()  # the collection after each run need not go through the modules again
+    gc.freeze()  # The garbage collection after each run can then skip the loaded modules.
     report = run(scenarios.make(seed))
     report.trace, report.log = [], []
     return report, time.process_time() - began
 
 
 def reports(seeds: range, jobs: int) -> Iterator[tuple[Report, float]]:
-    """The reports of seeds, in their order, and the CPU seconds that each took."""
+    """Run the seeds, and yield each report in seed order with the CPU seconds that the run took."""
     if jobs == 1:
         yield from map(_run, seeds)
         return
@@ -58,7 +58,7 @@ def reports(seeds: range, jobs: int) -> Iterator[tuple[Report, float]]:
 
 
 def explain(scenario: Scenario, report: Report, *, lines: int = SHOWN, shrinking: bool = True) -> str:
-    """What to read about a seed that fails: the smallest scenario found, and the end of its trace."""
+    """Describe a failing seed by the smallest failing scenario found and the end of that scenario's trace."""
     parts = [f"seed {scenario.seed}: {report.violation}"]
     smallest = scenario
     if shrinking and report.violation is not None:
@@ -73,9 +73,9 @@ def explain(scenario: Scenario, report: Report, *, lines: int = SHOWN, shrinking
 
 
 def main() -> int:
-    """Returns the exit status."""
+    """Run the command and return the exit status."""
     if os.environ.get("PYTHONHASHSEED") != "0":
-        # The order of sets of strings is part of a run.
+        # A run depends on the iteration order of sets of strings.
         os.environ["PYTHONHASHSEED"] = "0"
         os.execv(sys.executable, [sys.executable, "-m", "tests.simulation", *sys.argv[1:]])
     parser = argparse.ArgumentParser(prog="python -m tests.simulation", description=__doc__)

@@ -1,7 +1,7 @@
-"""A disk under SQLite, as a VFS: what was not synced may be lost or torn when the power fails, and writes may fail.
+"""A simulated disk, as a SQLite VFS. Writes may fail, and a power failure may lose or tear unsynced writes.
 
-Files are real ones of the default VFS (on a memory file system, if there is one), so that locks and shared memory are
-SQLite's own; this module only remembers what was written to each file since it was last synced.
+The files are real files of the default VFS (on a memory file system, if available), so that locks and shared memory
+are SQLite's own. This module only records the writes to each file since the file's last sync.
 """
 
 from __future__ import annotations
@@ -37,16 +37,16 @@ class _Change:
     def __init__(self, offset: int, before: bytes, after: bytes | None, size_before: int) -> None:
         self.offset = offset
         self.before = before
-        self.after = after  # None: truncated to offset
+        self.after = after  # None means that the file was truncated to offset.
         self.size_before = size_before
 
 
 class Disk:
-    """One machine's disk: the files below ``folder``.
+    """One machine's disk, which holds the files below ``folder``.
 
-    ``broken`` makes writes of files whose name contains it fail with an I/O error, ``full`` those that make a file
-    grow. With a ``capacity``, writes fail once the files would exceed that many bytes together.
-    A new file may be lost with its name until its folder was synced.
+    If ``broken`` is set, writes to files whose path contains that string fail with an I/O error. If ``full`` is set,
+    writes that grow a file fail. With a ``capacity``, writes fail once the total size would exceed that many bytes.
+    A power failure may remove a new file until the file's folder has been synced.
     """
 
     def __init__(self, world: World, folder: Path) -> None:
@@ -56,10 +56,10 @@ class Disk:
         self.full = False
         self.capacity: int | None = None
         self.was_crowded = False
-        self.cramped = False  # only the WAL of the database cannot grow
+        self.cramped = False  # If set, only the WAL of the database cannot grow.
         self.failures = 0
-        self._unsynced: dict[int, list[_Change]] = {}  # by inode: another file may be put at a path
-        self._unnamed: dict[int, Path] = {}  # new files that their folder may not name yet
+        self._unsynced: dict[int, list[_Change]] = {}  # Keyed by inode, because a path may get another file.
+        self._unnamed: dict[int, Path] = {}  # New files whose folder has not been synced yet.
         folder.mkdir()
 
     def used(self) -> int:
@@ -73,7 +73,7 @@ class Disk:
         return Usage(self.capacity, 0 if self.full else max(self.capacity - self.used(), 0))
 
     def unsynced(self, path: str | Path) -> bool:
-        """Whether a power failure could change the file, or take it away."""
+        """Return whether a power failure could change or remove the file."""
         try:
             inode = os.stat(path).st_ino  # noqa: PTH116
         except FileNotFoundError:
@@ -81,7 +81,10 @@ class Disk:
         return bool(self._unsynced.get(inode)) or inode in self._unnamed
 
     def lose_power(self, chance: random.Random) -> None:
-        """Write to the files what survived. Their inodes are new ones: the dead processes keep theirs."""
+        """Simulate a power failure by rewriting each file with only the changes that survive.
+
+        The files get new inodes, while the dead processes keep the old inodes.
+        """
         for path in sorted(self.folder.rglob("*")):
             if path.is_file():
                 if self._unnamed.get(path.stat().st_ino) == path and chance.random() < 0.5:
@@ -92,14 +95,14 @@ class Disk:
         self._unnamed.clear()
 
     def wipe(self) -> None:
-        """Another disk is put in its place."""
+        """Delete all files, as if the disk had been replaced by an empty one."""
         for path in sorted(self.folder.rglob("*"), reverse=True):
             path.rmdir() if path.is_dir() else path.unlink()
         self._unsynced.clear()
         self._unnamed.clear()
 
     def fill(self, image: Mapping[str, bytes]) -> None:
-        """An image is put on it, or single files are: all of that is on the disk."""
+        """Write a disk image, or single files, to the disk. The written files count as synced."""
         for name, content in image.items():
             path = self.folder / name
             path.parent.mkdir(exist_ok=True)
@@ -132,7 +135,7 @@ class Disk:
             os.utime(replacement, ns=(before.st_atime_ns, before.st_mtime_ns))
         replacement.rename(path)
 
-    # What files call
+    # Hooks for the simulated files
 
     def changing(self, path: str, inode: int, file: apsw.VFSFile, offset: int, data: bytes) -> None:
         size = file.xFileSize()
@@ -147,7 +150,7 @@ class Disk:
         self.remember(inode, _Change(to, before, None, size))
 
     def remember(self, inode: int, change: _Change) -> None:
-        """It may be lost before the next sync."""
+        """Record a change that a power failure may lose until the next sync."""
         self._unsynced.setdefault(inode, []).append(change)
 
     def synced(self, path: str, inode: int) -> None:
@@ -155,16 +158,16 @@ class Disk:
         self._unsynced.pop(inode, None)
 
     def made(self, path: str, inode: int) -> None:
-        """A file that was not there before: its number may have been another's."""
+        """Record a new file, and forget the changes of any earlier file with the same inode number."""
         self._unsynced.pop(inode, None)
         self._unnamed[inode] = Path(path)
 
     def named(self, folder: Path) -> None:
-        """The folder is synced, and with it the names of its files."""
+        """Record that a folder was synced, which makes the names of the files in the folder durable."""
         self._unnamed = {inode: path for inode, path in self._unnamed.items() if path.parent != folder}
 
     def check(self, path: str, growth: int = 0) -> None:
-        """Raise what the disk says to a write that makes a file ``growth`` bytes longer."""
+        """Raise the simulated disk error, if any, for a write that makes a file ``growth`` bytes longer."""
         if path.endswith("-shm"):
             return
         if self.broken is not None and self.broken in path:
@@ -202,7 +205,7 @@ def _redo(content: bytearray, change: _Change, torn: random.Random | None) -> No
 
 
 class _File(apsw.VFSFile):
-    """A file of one process on one disk."""
+    """A file that one simulated process has open on one simulated disk."""
 
     def __init__(self, disk: Disk, process: Process, path: str, name: object, flags: list[int]) -> None:
         there = os.path.exists(path)  # noqa: PTH110
@@ -233,13 +236,13 @@ class _File(apsw.VFSFile):
     def xSync(self, flags: int) -> None:
         self._enter()
         self._disk.synced(self._path, self._inode)
-        if self._names_it:  # SQLite syncs the folder with the first sync of a journal or WAL that it made
+        if self._names_it:  # SQLite syncs the folder with the first sync of a newly created journal or WAL.
             self._names_it = False
             self._disk.named(Path(self._path).parent)
 
 
 class Calls:
-    """What stands in for ``os`` where the product writes files without SQLite."""
+    """A substitute for the ``os`` module where the product writes files without SQLite."""
 
     def __init__(self, world: World, disks: list[Disk]) -> None:
         self._world = world
@@ -311,7 +314,10 @@ class Calls:
 
 
 class DiskVFS(apsw.VFS):
-    """The VFS over all disks of a world; files are their folder's disk's. ``now_ms`` is the clock of statements."""
+    """The VFS for all disks of a world. A file belongs to the disk whose folder contains the file.
+
+    ``now_ms`` supplies the current time for SQL statements.
+    """
 
     def __init__(self, world: World, now_ms: object) -> None:
         super().__init__(VFS_NAME, "")
@@ -323,7 +329,7 @@ class DiskVFS(apsw.VFS):
         return next(disk for disk in self.disks if path.startswith(f"{disk.folder}{os.sep}"))
 
     def usage(self, folder: Path) -> Usage:
-        """Stand in for ``shutil.disk_usage``. A real node of another test may ask, too, and gets the real answer."""
+        """Replace ``shutil.disk_usage``. Return the real usage for other folders, as used by another test's node."""
         disk = next((disk for disk in self.disks if disk.folder in (folder, *folder.parents)), None)
         return shutil.disk_usage(folder) if disk is None else disk.usage()
 

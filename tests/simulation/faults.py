@@ -1,4 +1,4 @@
-"""What goes wrong, kind by kind."""
+"""Fault injection, with one method for each kind of fault."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ TRIES = 50
 
 
 class Faults:
-    """Makes the scenario's faults happen, and ends them."""
+    """The injector that starts and ends the faults of a scenario."""
 
     def __init__(self, simulation: Simulation) -> None:
         self._simulation = simulation
@@ -29,7 +29,7 @@ class Faults:
         self.over = False
 
     def happen(self, fault: Fault) -> None:
-        """A fault's time has come. One that needs a leader, or a running node, and finds none does nothing."""
+        """Inject a fault that is due. Do nothing if the fault needs a leader or a running node and there is none."""
         if self.over:
             return
         machine = self._machine(fault.who)
@@ -39,7 +39,7 @@ class Faults:
         getattr(self, f"_{fault.kind}")(fault, machine)
 
     def end(self) -> None:
-        """All that can be ended ends."""
+        """End all reversible faults, and inject no further faults."""
         self.over = True
         simulation = self._simulation
         simulation.network.heal()
@@ -58,9 +58,9 @@ class Faults:
             machine.excused = False
 
     def _unnoticed(self, machine: Machine, kind: str) -> bool:
-        """Whether a member would be killed that has not seen yet what another program did to its file.
+        """Return whether the fault would kill a member that has not yet detected a write by another program.
 
-        Such a write may stay unnoticed (docs/design.md, edge cases), so it is not for chance.
+        Such a write may then stay undetected (docs/design.md, edge cases), so random scenarios avoid the case.
         """
         members = self._simulation.machines if kind in {"blink_all", "relapse", "cramp", "crowd"} else [machine]
         return any(each.touched and (each.host is None or each.host.suspect is None) for each in members)
@@ -84,7 +84,7 @@ class Faults:
             if machine.process is None:
                 machine.boot()
 
-        # Some are back before anybody noticed.
+        # Some machines restart before the other members notice the outage.
         self._world.after(0.005 if fault.amount < 0.2 else fault.lasts, lambda: None if self.over else boot())
 
     # Members
@@ -135,12 +135,12 @@ class Faults:
             machine.process.calls_left = None
 
     def _blink_all(self, fault: Fault, machine: Machine) -> None:
-        """The power of the whole group fails."""
+        """Cut the power of all machines in the cluster."""
         for each in self._simulation.machines:
             self._power(fault, each)
 
     def _restart(self, fault: Fault, machine: Machine) -> None:
-        """What failed or is down is started again."""
+        """Restart every node that has failed or is down."""
         for each in self._simulation.machines:
             if each.process is None:
                 each.boot()
@@ -150,7 +150,7 @@ class Faults:
                 each.boot()
 
     def _stall(self, fault: Fault, machine: Machine) -> None:
-        """SIGSTOP, or a hypervisor that looks elsewhere."""
+        """Pause the host process, as SIGSTOP or a busy hypervisor would."""
         if machine.process is not None:
             machine.process.stalled_until = self._world.now + 2 * fault.lasts
 
@@ -170,34 +170,34 @@ class Faults:
         self._later(fault, lambda: setattr(machine, "slow_apply", 0.0))
 
     def _hinder(self, fault: Fault, machine: Machine) -> None:
-        """It has no room for what it is to apply, or the whole group has none."""
+        """Make one member, or all members, temporarily fail to apply entries as if disk space were lacking."""
         hindered = [machine] if fault.amount < 0.7 else self._simulation.machines
         for each in hindered:
             each.hindered = True
-            # Not all at the same moment: who is first past the entry may be anybody.
+            # The members recover at different times, so that any member may be the first to apply the entry.
             lasts = fault.lasts * self._simulation.world.random.uniform(0.5, 1.0)
             self._world.after(lasts, lambda each=each: setattr(each, "hindered", False))
 
     def _dread(self, _fault: Fault, machine: Machine) -> None:
-        """The next entry is one that it can never apply, and all others can."""
+        """Make the member permanently unable to apply the next entry, which the other members can apply."""
         machine.dreads = True
 
     def _poison(self, fault: Fault, _machine: Machine) -> None:
         self._simulation.poisons.add(fault)
 
     def _relapse(self, fault: Fault, machine: Machine) -> None:
-        """The power of the whole group fails, and for a while nobody can apply again what was acknowledged last."""
+        """Cut the power of all machines, and make reapplying the last acknowledged write fail for a while."""
         self._simulation.poisons.add_applied(fault)
         self._blink_all(replace(fault, amount=0.0), machine)
 
     def _cramp(self, fault: Fault, machine: Machine) -> None:
-        """The WAL of a member's database cannot be written, or that of all members. Their logs have room."""
+        """Prevent the database's WAL from growing on one member or on all members. The Raft logs can still grow."""
         for each in [machine] if fault.amount < 0.4 else self._simulation.machines:
             each.disk.cramped = each.excused = True
             self._later(fault, lambda each=each: (setattr(each.disk, "cramped", False), self._mend(each)))
 
     def _transfer(self, fault: Fault, machine: Machine) -> None:
-        """The leader hands over."""
+        """Make the leader hand leadership over to a voter that is ready."""
         host = machine.host
         if host is not None and machine.replica is not None:
             host._driver.call(host._driver._with_replica, lambda replica: replica.handover.to_whoever_is_ready())
@@ -219,13 +219,13 @@ class Faults:
         self._later(fault, lambda: self._mend(machine))
 
     def _crowd(self, fault: Fault, machine: Machine) -> None:
-        """One disk, or all of them, have at most 3 MB left from now on. Ordinary writes do the rest."""
+        """Limit one disk, or all disks, to at most 3 MB of free space, which ordinary writes then use up."""
         for each in [machine] if fault.other else self._simulation.machines:
             each.excused = each.disk.was_crowded = True
             each.disk.capacity = each.disk.used() + int(fault.amount * 3_000_000)
 
     def _mend(self, machine: Machine) -> None:
-        """The disk works again; the node that stopped is started again."""
+        """Repair the disk, and restart the node if the node has stopped."""
         machine.disk.broken, machine.disk.full = None, False
         if machine.process is not None and (machine.host is None or machine.host.failed is not None):
             machine.kill()
@@ -233,7 +233,7 @@ class Faults:
             machine.boot()
 
     def _foreign(self, fault: Fault, machine: Machine) -> None:
-        """Another program writes to the file of a running node, while all others are sound."""
+        """Make another program write to the database file of a running node, unless a member is damaged already."""
         machines = self._simulation.machines
         ready = machine.host is not None and machine.host.suspect is None and not machine.disk.full
         calls_left = machine.process is not None and machine.process.calls_left is not None
@@ -255,7 +255,7 @@ class Faults:
                 except apsw.BusyError:
                     self._world.sleep(0.003)
                     continue
-                except apsw.SQLError:  # the node begins at an old state, without the table
+                except apsw.SQLError:  # The node started from an old state, without the table.
                     pass
                 break
             if not done:
@@ -265,7 +265,10 @@ class Faults:
         self._world.spawn(program, write, "another program")
 
     def _held_by_others(self, machine: Machine) -> bool:
-        """Whether what is committed is on another disk as well: with one that was lost, it may not be any more."""
+        """Return whether the last committed entry is also on another machine's disk, or no other machine exists.
+
+        After the loss of a disk, the entry may have no other copy.
+        """
         checks, others = self._simulation.checks, [each for each in self._simulation.there if each is not machine]
         index = checks.last_committed
         return not others or any(each.holds(index, checks.entries_term(index)) for each in others)
@@ -285,7 +288,7 @@ class Faults:
         self._later(fault, self._simulation.network.heal)
 
     def _halves(self, fault: Fault, machine: Machine) -> None:
-        """Two sides, of which one may have a majority."""
+        """Partition the network into two sides, one of which may have a majority."""
         machines = self._simulation.machines
         first = {(machine.number + step) % len(machines) for step in range(1 + int(fault.amount * len(machines) / 2))}
         for a in machines:
@@ -295,14 +298,14 @@ class Faults:
         self._later(fault, self._simulation.network.heal)
 
     def _block(self, fault: Fault, machine: Machine) -> None:
-        """One way between two members."""
+        """Block the traffic between two members in one direction."""
         other = self._simulation.machines[fault.other % len(self._simulation.machines)]
         if other is not machine:
             self._simulation.network.block(machine.address, other.address)
             self._later(fault, self._simulation.network.heal)
 
     def _block_isolate(self, fault: Fault, machine: Machine) -> None:
-        """A member that hears and is not heard, or the other way round, or neither; nobody is told."""
+        """Block a member's outgoing traffic, incoming traffic or both, without notifying either end."""
         for other in self._simulation.machines:
             if other is not machine:
                 if fault.amount < 0.67:
@@ -317,7 +320,7 @@ class Faults:
             self._simulation.network.reset(machine.address, other.address)
 
     def _congest(self, fault: Fault, machine: Machine) -> None:
-        """The links to a member, or those from it, carry 10 kB a second."""
+        """Limit either the incoming or the outgoing links of a member to 10 kB per second."""
         rates = self._simulation.network.rates
         for other in self._simulation.machines:
             link = (other.address, machine.address) if fault.amount < 0.5 else (machine.address, other.address)

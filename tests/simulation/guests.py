@@ -1,4 +1,4 @@
-"""The processes beside a machine's host: as attached ones, without the socket."""
+"""Guests: simulated processes that attach to the host on the same machine, without a real socket."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ ATTEMPT = 0.05
 
 
 class GuestBackend:
-    """As :class:`django_raftsqlite.node.attach.client.AttachedNode`, without the socket."""
+    """A substitute for :class:`django_raftsqlite.node.attach.client.AttachedNode` that needs no socket."""
 
     def __init__(self, machine: Machine, guest: Process) -> None:
         assert machine.host is not None
@@ -106,7 +106,7 @@ class GuestBackend:
 
 
 class GuestSession:
-    """As AttachedSession: one thread of the host serves it, and rolls it back when its guest has gone."""
+    """A substitute for AttachedSession. A host thread serves the session and rolls back when the guest is gone."""
 
     def __init__(self, machine: Machine, backend: GuestBackend, guest: Process, session: Any) -> None:
         self._machine = machine
@@ -138,7 +138,7 @@ class GuestSession:
             self._session.rollback()
 
     def drop(self) -> None:
-        """The connection is closed: its thread in the host rolls back when it is done with what it does."""
+        """Simulate a closed connection: the host rolls the session back as soon as no call is in progress."""
         self._guest.sessions.pop(self, None)
         if self._dropped:
             return
@@ -199,14 +199,14 @@ class GuestSession:
 
 
 def _copy(request: Any) -> Any:
-    """What the other side of a socket has."""
+    """Return a copy of the request, as the other end of a socket would receive."""
     return type(request)(
         request.id, request.payload, solo=request.solo, lease=request.lease, sent=request.sent, kind=request.kind
     )
 
 
 class Share(ProcessNode):
-    """A process's share of its machine's node: hosted in it, or attached."""
+    """The ProcessNode of a simulated process, which either hosts the machine's node or attaches to the host."""
 
     def __init__(self, machine: Machine, process: Process) -> None:
         super().__init__(machine.config, _Backends(machine, process))

@@ -15,7 +15,7 @@ _COUNTED = ("acknowledged", "served", "told", "destroyed")
 
 
 def reports(seeds: range, jobs: int) -> Iterator[Report]:
-    """The reports of seeds, in their order."""
+    """Run the seeds and yield the reports in seed order."""
     if jobs == 1:
         yield from map(run, seeds)
         return
@@ -24,15 +24,15 @@ def reports(seeds: range, jobs: int) -> Iterator[Report]:
 
 
 def explain(report: Report) -> str:
-    """What was done and said in a history, a line each."""
+    """Describe the operators' steps and the nodes' messages in a history, one per line."""
     lines = [f"seed {report.seed}: {report.violation or 'no violation'}", *report.verbs]
     return "\n  ".join([*lines, *(f"{address} says: {text}" for address, text in report.said.items() if text)])
 
 
 def main() -> int:
-    """Returns the exit status."""
+    """Run the command and return the exit status."""
     if os.environ.get("PYTHONHASHSEED") != "0":
-        # The order of sets of strings is part of a run.
+        # A run depends on the iteration order of sets of strings.
         os.environ["PYTHONHASHSEED"] = "0"
         os.execv(sys.executable, [sys.executable, "-m", "tests.simulation.histories", *sys.argv[1:]])
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.histories", description=__doc__)

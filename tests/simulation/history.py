@@ -1,4 +1,4 @@
-"""What the clients did and were told, and what follows from it."""
+"""The record of the clients' operations and outcomes, and the consistency checks on that record."""
 
 from __future__ import annotations
 
@@ -10,17 +10,22 @@ from .world import Violation
 
 TOKENS = 8
 Counter = tuple[int, int]
-"""An era, and a counter's value in it."""
+"""A pair of an era and the value of a counter in that era."""
 NOTHING = (0, 0)
 OPEN, DONE, FAILED, UNKNOWN = "open", "done", "failed", "unknown"
 
 
 class History:
-    """``operations``: by number, the key and what became of it. ``known`` is, by key, the highest counter that any
-    client knows to be committed, with the era that it is of (see Restores), which counts first; ``learned`` when
-    that was, in order. ``tokens`` are states that clients have read: lineage, version, and the counters in them.
-    ``locked`` and ``written`` are the highest tokens with which somebody got a lock, and wrote. ``stamped`` is the
-    highest log time of an acknowledged write, and ``replaced`` says how often each version of a key was replaced.
+    """The record of all client operations and observations in a run.
+
+    - ``operations`` holds the key and the outcome of each operation, indexed by the operation's number.
+    - ``known`` maps each key to the highest counter that any client has seen committed. Counters are ordered first by
+      era (see Restores), then by value.
+    - ``learned`` lists the updates of ``known`` in order, each with a timestamp.
+    - ``tokens`` holds states that clients have read, each as lineage, version and counters.
+    - ``locked`` is the highest token of a granted lock, and ``written`` the highest token used for a write.
+    - ``stamped`` is the highest log time of an acknowledged write.
+    - ``replaced`` counts how often each version of a key was replaced.
     """
 
     def __init__(self, now: Callable[[], float]) -> None:
@@ -44,7 +49,7 @@ class History:
         self.operations[operation][1] = how
 
     def queued(self, queue: str, operations: list[int], *, atomic: bool) -> None:
-        """Note a batch. Its operations have one key."""
+        """Record a batch of queued operations, which all have the same key."""
         self._batches.append((queue, operations, atomic))
 
     def learn(self, key: int, value: Counter) -> None:
@@ -53,7 +58,7 @@ class History:
             self.learned.append((self._now(), key, value))
 
     def known_at(self, moment: float) -> dict[int, Counter]:
-        """What was known then."""
+        """Return the highest counter of each key that clients had seen committed at ``moment``."""
         known: dict[int, Counter] = {}
         for at, key, value in self.learned:
             if at > moment:
@@ -65,8 +70,11 @@ class History:
         return sum(1 for _, found in self.operations if found == how)
 
     def check(self, rows: list[tuple[int, int, int]], counters: dict[int, int], erased: Collection[int] = ()) -> None:
-        """``rows`` are (operation, key, counter) as they are in the table in the end; restores took away what was
-        ``erased``."""
+        """Check the final database content against the recorded outcomes, and raise Violation on a mismatch.
+
+        ``rows`` holds the final rows as (operation, key, counter). ``erased`` holds the operations that restores
+        undid.
+        """
         times: dict[int, int] = {}
         seen: dict[int, set[int]] = {}
         for operation, key, value in rows:
@@ -88,7 +96,7 @@ class History:
         self._check_batches({operation: value for operation, _, value in rows})
 
     def _check_batches(self, values: dict[int, int]) -> None:
-        """Queued writes take effect in their order, and an atomic batch as a whole."""
+        """Check that queued writes took effect in order, and that no atomic batch took effect only in part."""
         last: dict[tuple[str, int], int] = {}
         for queue, operations, atomic in self._batches:
             executed = [operation for operation in operations if operation in values]

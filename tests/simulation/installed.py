@@ -1,4 +1,4 @@
-"""The world in place of the machine: time, threads, queues, randomness, files and sockets of the product."""
+"""The patches that replace the product's time, threads, queues, randomness, files and sockets by simulated ones."""
 
 from __future__ import annotations
 
@@ -48,13 +48,13 @@ _OUTSIDE = (
     "sqlite.forking",
     "node.start.facts",
 )
-"""Modules that are replaced as a whole, are not used, or belong to the process that simulates."""
+"""The modules that are not patched, because each is replaced entirely, is unused, or serves the real process."""
 
 assert process, "the modules of the node are loaded"
 
 
 class Substitute:
-    """A module with some of its names replaced."""
+    """A proxy for a module that overrides some of the module's names."""
 
     def __init__(self, module: object, **names: Any) -> None:
         self._module = module
@@ -65,9 +65,9 @@ class Substitute:
 
 
 class Log(raft_log.RaftLog):
-    """The real log; it knows by itself what the disk really holds, and may be slow.
+    """The real Raft log, extended with slow syncs and an independent record of which entries are durable.
 
-    ``terms`` are those of its entries; up to ``proven_index`` no power failure can take them away.
+    ``terms`` maps each index to the entry's term. Entries up to ``proven_index`` survive any power failure.
     """
 
     simulation: Any
@@ -80,7 +80,7 @@ class Log(raft_log.RaftLog):
         super().__init__(path, **{**arguments, "tail_entries": self.simulation.scenario.tail_entries})
         rows: Any = self._execute("SELECT idx, term FROM entry")
         self.terms = dict(rows)
-        # What a killed process wrote and did not sync is found, and is not on the disk yet.
+        # Unsynced writes of a killed process are readable, but are not durable yet.
         self.proven_index = 0 if machine.disk.unsynced(f"{self.path}-wal") else self.last_index
         machine.opened(self)
 
@@ -109,7 +109,8 @@ class Log(raft_log.RaftLog):
         if seconds:
             machine.world.sleep(first)
         super().sync()
-        # Pages that SQLite spilled into the WAL ahead of their commit do not matter to a record of the flat file.
+        # Uncommitted pages that SQLite spilled into the WAL do not affect the durability of a record in the flat
+        # file.
         holder = "flat" if self._flat is not None and self._flat._end else "wal"
         if not self.dirty and not machine.disk.unsynced(f"{self.path}-{holder}"):
             self.proven_index = self.last_index
@@ -125,7 +126,7 @@ def _modules() -> list[ModuleType]:
 
 
 def _files_on(system: disk.Calls) -> Substitute:
-    """Return the module ``files``, with its functions that create and sync working on the disks of the world."""
+    """Return a proxy for the module ``files`` whose create and sync functions work on the simulated disks."""
     scope = {**vars(files), "os": system, "_FULL_SYNC": None}
     names = ("create", "sync", "sync_descriptor")
     for name in names:
@@ -136,7 +137,7 @@ def _files_on(system: disk.Calls) -> Substitute:
 
 @contextmanager
 def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.DiskVFS]:
-    """Everything that the product does in this thread belongs to the world, until the block ends."""
+    """Patch the product to run inside the simulated world in this thread until the block ends. Yield the VFS."""
     threads = Threads(world)
     vfs = disk.DiskVFS(world, clock.now_ms)
     chance = random.Random(f"product {world.seed}")
@@ -176,7 +177,7 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
         put(archive, "os", Substitute(archive.os, urandom=chance.randbytes))
         put(process, "os", Substitute(process.os, urandom=simulation.restores.urandom))
         put(note, "boot", lambda: str(simulation.machine_of_process(world.process).power_failures))
-        put(clock_file, "boot", str)  # simulated processes share no monotonic clock
+        put(clock_file, "boot", str)  # Simulated processes share no monotonic clock.
         system = disk.Calls(world, vfs.disks)
         for each in (snapshot_source, snapshot_target, copying, wal, raft_log, flatfile):
             put(each, "os", system)
@@ -187,13 +188,13 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
             put(each, "shutil", Substitute(each.shutil, disk_usage=vfs.usage))
         put(library, "monotonicTime", threads.time.monotonic)
         put(library, "random", chance)
-        # Sets of members are gone through in the order of their hashes, which must not be addresses in memory.
+        # Sets of members are iterated in hash order, so the hashes must not depend on memory addresses.
         put(pinned.MemberNode, "__hash__", lambda member: zlib.crc32(member.id.encode()))
         put(driver, "LoopThread", partial(LoopThread, world))
         put(driver, "Transport", partial(Transport, network))
         put(driver, "RaftLog", BoundLog)
         put(driver, "lower_switch_interval", lambda: None)
-        put(priority.Priority, "begin_work", lambda _: None)  # greenlets do not compete for the interpreter lock
+        put(priority.Priority, "begin_work", lambda _: None)  # Greenlets do not compete for the interpreter lock.
         put(priority.Priority, "expect_writes", lambda _: None)
         put(replay_vfs, "NAME", disk.VFS_NAME)
         put(clock, "_system_random", chance)

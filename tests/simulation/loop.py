@@ -1,4 +1,4 @@
-"""What stands in for the thread with the asyncio loop: one task that runs callbacks and timers in virtual time."""
+"""A substitute for the asyncio loop thread: one simulated task that runs callbacks and timers in virtual time."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class _Handle:
 
 
 class _Coroutine:
-    """A coroutine that never has to wait for anything; run at once, or when it is awaited."""
+    """A wrapper for a coroutine that never suspends. The coroutine runs once, when scheduled or when awaited."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, None]) -> None:
         self._coroutine: Coroutine[Any, Any, None] | None = coroutine
@@ -31,7 +31,7 @@ class _Coroutine:
             finish(coroutine)
 
     def close(self) -> None:
-        """It is not run any more."""
+        """Discard the coroutine if the coroutine has not run yet."""
         coroutine, self._coroutine = self._coroutine, None
         if coroutine is not None:
             coroutine.close()
@@ -43,7 +43,7 @@ class _Coroutine:
 
 
 def finish(awaitable: Awaitable[None]) -> None:
-    """Run a coroutine that waits for nothing to its end."""
+    """Run a coroutine to completion. Raise AssertionError if the coroutine suspends."""
     try:
         next(awaitable.__await__())
     except StopIteration:
@@ -52,7 +52,7 @@ def finish(awaitable: Awaitable[None]) -> None:
 
 
 class Loop:
-    """The part of an asyncio loop that the driver and the node use. Belongs to one process."""
+    """The subset of an asyncio loop that the driver and the node use. Each loop belongs to one process."""
 
     def __init__(self, world: World) -> None:
         assert world.process is not None
@@ -64,7 +64,7 @@ class Loop:
         self.stopped = False
 
     def time(self) -> float:
-        """The monotonic clock of the process."""
+        """Return the time on the monotonic clock of the process."""
         return self._process.monotonic()
 
     def is_closed(self) -> bool:
@@ -98,12 +98,12 @@ class Loop:
         return task
 
     def close(self) -> None:
-        """The process died, or the thread has ended: what was not begun is not run."""
+        """Discard the tasks that have not started, because the process has died or the thread has ended."""
         for task in self._tasks:
             task.close()
 
     def run(self) -> None:
-        """Run what is due until :meth:`stop`."""
+        """Run callbacks as each becomes due, until :meth:`stop` is called."""
         while not self.stopped:
             while self._ready:
                 callback, arguments = self._ready.popleft()
@@ -117,7 +117,7 @@ class Loop:
 
 
 class LoopThread:
-    """As :class:`django_raftsqlite.raft.thread.LoopThread`, on a task."""
+    """A substitute for :class:`django_raftsqlite.raft.thread.LoopThread` that runs as a simulated task."""
 
     def __init__(self, world: World, name: str, owner: Owner) -> None:
         self._owner = owner

@@ -1,4 +1,4 @@
-"""One machine of the group: its disk, the process that hosts its node, and the processes that are attached to it."""
+"""A simulated machine of the cluster, with a disk, the process that hosts the node, and attached processes."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 OLD, NEW = (1, 1), (1, 4)
-"""The versions of the protocol that the old and the new version of the program speak."""
+"""The ranges of protocol versions that the old and the new release of the program support."""
 
 
 class _FolderLock:
@@ -38,7 +38,7 @@ class _FolderLock:
 
 
 class Host(HostedNode):
-    """The real host; what it commits is compared with what all others have committed."""
+    """The real host, extended to compare each committed entry with the entries that other nodes committed."""
 
     machine: Machine
 
@@ -48,7 +48,7 @@ class Host(HostedNode):
 
 
 class Applying(StateMachine):
-    """The real state machine; it may be slow, and what it applies is compared."""
+    """The real state machine, extended with injected delays and faults, and with a check of each applied entry."""
 
     machine: Machine
 
@@ -60,7 +60,7 @@ class Applying(StateMachine):
 
     def open(self) -> None:
         super().open()
-        if self.machine.simulation.scenario.small_cache:  # every transaction is a large one, which SQLite spills
+        if self.machine.simulation.scenario.small_cache:  # With a tiny cache, SQLite spills every transaction.
             self._connection.pragma("cache_size", 2)
         begin, commit = self._runner.begin, self._runner.commit
 
@@ -88,7 +88,7 @@ class Applying(StateMachine):
 
     @contextmanager
     def group(self, *, brief: bool = False) -> Iterator[None]:
-        """The entries of a group count as applied when it is committed: until then, they may be aborted."""
+        """Record a batch's entries as applied only after the commit, because the batch may still be aborted."""
         self._uncommitted = []
         with super().group(brief=brief):
             yield
@@ -97,7 +97,7 @@ class Applying(StateMachine):
 
     def apply(self, index: int, term: int, data: bytes, **options: Any) -> Any:
         seconds = 0 if self._brief else self.machine.apply_seconds()
-        if seconds and not self._connection.in_transaction:  # no simulated program can wait for SQLite's lock
+        if seconds and not self._connection.in_transaction:  # No simulated program can wait for SQLite's lock.
             self.machine.world.sleep(seconds)
         before = self.applied_index
         if before < index:
@@ -114,7 +114,7 @@ class Applying(StateMachine):
 
 
 class Replacing(Replacer):
-    """The real replacer; what it installs is compared."""
+    """The real replacer, extended to check each installed copy against the known state at the same index."""
 
     _machine: Applying
 
@@ -132,8 +132,11 @@ class Replacing(Replacer):
 
 
 class Machine:
-    """``process`` hosts the node while there is one; ``host`` is set while it does. ``shown`` are the highest
-    counters that anybody has read of it, or that it has acknowledged, since it has its disk.
+    """A simulated machine that runs one node.
+
+    ``process`` is the process that hosts the node, and ``host`` is the hosted node; both are None while the node is
+    down. ``shown`` holds the highest counters that clients have read from the machine, or that the machine has
+    acknowledged, since the disk was last wiped.
     """
 
     def __init__(self, simulation: Simulation, number: int, address: str) -> None:
@@ -148,7 +151,7 @@ class Machine:
         self.guests: list[Process] = []
         self.boots = 0
         self.booted = 0.0
-        self.could_always_apply = True  # since it booted
+        self.could_always_apply = True  # Covers the time since the last boot.
         self.power_failures = 0
         self.reluctant = False
         self.old = simulation.scenario.upgrade
@@ -159,7 +162,7 @@ class Machine:
         self.dreads = False
         self.never: set[int] = set()
         self.excused = False
-        self.touched: str | None = None  # by another program: "touched", then "replaced" by a sound member's content
+        self.touched: str | None = None  # "touched" after outside damage, "replaced" after a healthy copy arrives.
         self.commit_seen = 0
         self.applied_seen = 0
         self.shown: dict[int, Counter] = {}
@@ -201,13 +204,13 @@ class Machine:
 
     @property
     def replica(self) -> Any:
-        """The member, None while there is none that works."""
+        """The node's Raft replica, or None if the node is down or the Raft driver has failed."""
         driver = None if self.host is None else self.host._driver
         return None if driver is None or driver._failed is not None else driver._replica
 
     @property
     def members(self) -> Members:
-        """The newest configuration in its log, also while it is down."""
+        """The newest configuration in the machine's log, which is also available while the machine is down."""
         return self._members if self.log is None else self.log.members
 
     def sync_seconds(self) -> float:
@@ -218,7 +221,10 @@ class Machine:
         return self.world.random.expovariate(1 / self.slow_apply) if self.slow_apply else 0.0
 
     def check_able(self, index: int) -> None:
-        """Raises NodeFault for an entry that it cannot apply: for a while, or never, where another voter can."""
+        """Raise NodeFault if an injected fault prevents the machine from applying the entry at ``index``.
+
+        The fault is either temporary, or permanent for an entry that another voter can apply.
+        """
         others = [machine for machine in self.simulation.there if machine is not self and not machine.learner]
         if self.dreads and others and not any(index in machine.never for machine in others):
             self.world.note(f"{self.address} will never apply {index}")
@@ -228,10 +234,10 @@ class Machine:
             self.simulation.checks.stuck += 1
             raise NodeFault("there is no room")
 
-    # Its life
+    # Lifecycle
 
     def boot(self) -> None:
-        """Begin to host, if it takes part."""
+        """Start a process that hosts the node, unless the machine is outside the cluster."""
         assert self.process is None
         if not self.part:
             return
@@ -239,7 +245,7 @@ class Machine:
         self.booted, self.could_always_apply = self.world.now, True
         if self.old and self.boots > 1 and self.world.random.random() < 0.5:
             self.upgrade()
-        # Each time another process hosts it.
+        # Each boot starts a new host process, which may be of a different kind.
         self.reluctant = self.simulation.scenario.reluctant and self.world.random.random() < 0.5
         self.process = process = Process(self.world, f"{self.address}.{self.boots}")
         process.wall = self.wall
@@ -264,25 +270,25 @@ class Machine:
             self.world.note(f"{self.address} cannot start: {type(error).__name__}")
             self.world.remark(repr(error))
             self.world.soon(lambda: self.kill(process))
-            if not self.excused:  # the faults ended during this start, so nobody else starts it again
+            if not self.excused:  # The faults ended during this start, so no other restart is scheduled.
                 self.world.after(0.01, self.boot)
             return
         self.world.note(f"{self.address} hosts")
         self.simulation.hosting(self, process, host)
 
     def upgrade(self) -> None:
-        """From the next start on it runs the new version of the program."""
+        """Make the machine run the new release of the program from the next start."""
         self.old = False
         self.world.note(f"{self.address} is upgraded")
 
     def restart_upgraded(self) -> None:
-        """End its process, and start the new version of the program."""
+        """Kill the host process, and start the new release of the program."""
         self.kill()
         self.upgrade()
         self.boot()
 
     def opened(self, log: Log) -> None:
-        """What it promised before it died must be there."""
+        """Adopt a newly opened log, after checking that no durable entry or configuration was lost in the restart."""
         if self._before is not None:
             proven, terms, _ = self._before
             for index in range(1, proven + 1):
@@ -297,7 +303,7 @@ class Machine:
         self.log, self.member_id = log, log.member_id
 
     def kill(self, process: Process | None = None, *, power: bool = False) -> None:
-        """Its process is killed; or, with all others, by a power failure."""
+        """Kill the host process. With ``power``, simulate a power failure, which also kills the guests."""
         if power:
             for guest in list(self.guests):
                 self.kill_guest(guest)
@@ -327,12 +333,12 @@ class Machine:
         self.simulation.ended(process)
 
     def show(self, counters: dict[int, Counter]) -> None:
-        """Somebody has read them here."""
+        """Record counters that a client has read from this machine or has had acknowledged by this machine."""
         for key, value in counters.items():
             self.shown[key] = max(value, self.shown.get(key, NOTHING))
 
     def wipe(self) -> None:
-        """It loses its disk, and with that all its processes."""
+        """Kill all processes of the machine and erase the disk."""
         self.world.note(f"{self.address} loses its disk")
         for guest in list(self.guests):
             self.kill_guest(guest)
@@ -345,7 +351,7 @@ class Machine:
         self.member_id = b""
 
     def kill_guest(self, guest: Process) -> None:
-        """An attached process is killed."""
+        """Kill an attached process and drop that process's sessions."""
         if not guest.alive:
             return
         self.world.note(f"{guest.name} dies")
@@ -357,18 +363,21 @@ class Machine:
         self.simulation.ended(guest)
 
     def holds(self, index: int, term: int) -> bool:
-        """Whether the entry is on the disk, whatever happens to the machine."""
+        """Return whether the entry is durable on this machine's disk, even across a crash or a power failure."""
         if self.log is not None:
             proven, terms, first = self.log.proven_index, self.log.terms, self.log.first_index
         elif self._before is not None:
             proven, terms, first = self._before
         else:
             return False
-        # What was cut off the log is in the database, which was synced before.
+        # Entries that were truncated from the start of the log are in the database, which was synced first.
         return index < first or (index <= proven and terms.get(index) == term)
 
     def acknowledged(self, index: int, term: int) -> bool:
-        """Whether the entry is, or was, on a disk of the machine: it may be lost while its word is on its way."""
+        """Return whether the entry is or was durable on this machine.
+
+        A disk may be lost while the acknowledgement of the entry is still in transit.
+        """
         lost = any(
             index < first or (index <= proven and terms.get(index) == term) for proven, terms, first in self._lost
         )
@@ -377,7 +386,10 @@ class Machine:
     # Guests
 
     def serve(self, guest: Process, call: Callable[[], T], after: Callable[[], None] | None = None) -> T:
-        """Run ``call`` in a thread of the host, for a task of a guest, which waits. Raises HostLost."""
+        """Run ``call`` in a thread of the host while the guest's task waits, and return the result.
+
+        Raise HostLost if the host is down, or if the host or the link fails during the call.
+        """
         process, world = self.process, self.world
         if process is None or self.host is None:
             raise HostLost("nobody hosts it")
@@ -442,7 +454,7 @@ def _close_files(process: Process) -> None:
 
 
 def state_machines(simulation: Simulation) -> Callable[..., StateMachine]:
-    """What a host is to make state machines with."""
+    """Return the factory with which a host creates state machines that are bound to the simulated machine."""
 
     def make(*arguments: Any, **keywords: Any) -> StateMachine:
         process = simulation.world.process

@@ -1,4 +1,4 @@
-"""A network of sessions: in order and at most once within a session, anything goes between two of them."""
+"""A simulated network. Within a session, messages arrive in order and at most once; across sessions, in any order."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ from .world import Process, Violation, World
 
 Pair = tuple[str, str]
 UNASKED = 2.0
-"""The longest that the real transport waits before it dials out of turn."""
+"""The longest time, in seconds, that the real transport waits before dialling a peer that should have dialled."""
 
 
 class Network:
-    """Who can reach whom, and how fast.
+    """The reachability and the speed of the links between members.
 
-    ``delay`` (least, most) are seconds one way. A direction in ``blocked`` holds what is sent, as TCP does, until it
-    is free again or an end gives up; ``down`` pairs cannot begin a session. A direction in ``rates`` carries so
-    many bytes a second, and one in ``extra_delays`` takes so many seconds longer.
+    ``delay`` is the (minimum, maximum) one-way latency in seconds. A direction in ``blocked`` holds sent data back,
+    as TCP does, until the direction is unblocked or one end times out. Pairs in ``down`` cannot start a session.
+    ``rates`` limits a direction to a number of bytes per second, and ``extra_delays`` adds seconds to a direction.
     """
 
     def __init__(self, world: World) -> None:
@@ -49,21 +49,21 @@ class Network:
         return self.random.uniform(*self.delay)
 
     def cut(self, a: str, b: str) -> None:
-        """The link breaks: its session ends, what was under way is lost, and there is no other."""
+        """Take the link down: end the session, lose the data in transit, and prevent new sessions."""
         self.down.add(frozenset((a, b)))
         session = self.sessions.get(frozenset((a, b)))
         if session is not None:
             session.break_off()
 
     def block(self, a: str, b: str) -> None:
-        """Nothing gets from ``a`` to ``b`` any more."""
+        """Block all traffic from ``a`` to ``b``."""
         self.blocked.add((a, b))
         session = self.sessions.get(frozenset((a, b)))
         if session is not None:
             session.blocked(b)
 
     def heal(self) -> None:
-        """All links are good."""
+        """Restore all links that are down, blocked or limited in rate."""
         self.down.clear()
         self.rates.clear()
         held, self.blocked = self.blocked, set()
@@ -73,13 +73,13 @@ class Network:
                 session.freed(b)
 
     def reset(self, a: str, b: str) -> None:
-        """The session breaks, the link is good."""
+        """Break the session between two members, but leave the link up."""
         session = self.sessions.get(frozenset((a, b)))
         if session is not None:
             session.break_off()
 
     def dial(self, transport: Transport, peer: str) -> None:
-        """One attempt of a member to reach another, and the next one later."""
+        """Make one attempt to connect a member to ``peer``, and schedule the next attempt."""
         if transport.closed or not transport.process.alive:
             return
         if peer not in transport.identity.others:
@@ -102,7 +102,7 @@ class Network:
         session.open()
 
     def agree(self, dialler: Transport, listener: Transport) -> bool:
-        """Whether two members that reach each other begin a session; who does not want the other says so."""
+        """Return whether the handshake of two members succeeds. Report a fatal difference to both members."""
         mine, theirs = dialler.identity, listener.identity
         if mine.cluster != theirs.cluster and mine.fresh == theirs.fresh:
             return False
@@ -110,7 +110,7 @@ class Network:
             return False
         if dialler.address in theirs.others and mine.cluster and not dials(dialler.address, listener.address):
             return False
-        # The one that is dialled compares first, and says so.
+        # The listener compares first, so a difference that the listener finds is the one reported.
         hello, answer = mine.hello(listener.address), theirs.hello(dialler.address)
         differences = chain(theirs.compare(answer, hello), mine.compare(hello, answer))
         unfit = next((each.text for each in differences if each.fatal), None)
@@ -125,20 +125,20 @@ class _End:
 
     def __init__(self, transport: Transport, peer: str) -> None:
         self.transport = transport
-        self.identity = transport.identity  # as it was when the session began
+        self.identity = transport.identity  # The identity at the start of the session.
         self.peer = peer
         self.open = False
         self.over = False
         self.inbox: deque[bytes] = deque()
         self.held: list[bytes] = []
         self.last_arrival = 0.0
-        self.transfers: deque[tuple[float, float]] = deque()  # when a frame's first and last byte arrive
+        self.transfers: deque[tuple[float, float]] = deque()  # Arrival times of each frame's first and last byte.
         self.reading = False
         self.decoder = FrameDecoder(MAX_FRAME)
 
 
 class Session:
-    """A connection of two members; each end learns of its beginning and of its end by itself."""
+    """A connection between two members. Each end notices the opening and the closing independently."""
 
     def __init__(self, network: Network, dialler: Transport, listener: Transport) -> None:
         self._network = network
@@ -150,12 +150,12 @@ class Session:
         dialler.begun[self] = listener.begun[self] = None
 
     def open(self) -> None:
-        """The handshake is done: both ends open, one a moment after the other."""
+        """Open both ends after a completed handshake, each end with a separate delay."""
         for end in self._ends.values():
             self._world.after(self._network.latency(), lambda end=end: self._call(end, self._opened))
 
     def newest(self, address: str) -> int:
-        """Return the newest protocol that one end speaks."""
+        """Return the newest protocol version that the end at ``address`` supports."""
         return self._ends[address].identity.protocols[1]
 
     def _call(self, end: _End, callback: Callable[..., None], *arguments: Any) -> None:
@@ -181,7 +181,7 @@ class Session:
             self._world.after(self._network.latency(), lambda: self._call(end, self._end))
 
     def send(self, source: str, frame: bytes) -> None:
-        """Put a frame on its way."""
+        """Send a frame from ``source`` to the other end, or hold the frame back if that direction is blocked."""
         (end,) = (end for address, end in self._ends.items() if address != source)
         if (source, end.transport.address) in self._network.blocked:
             end.held.append(frame)
@@ -194,7 +194,7 @@ class Session:
         self._world.at(arrival, lambda: self._arrive(source, end, frame))
 
     def receiving(self, source: str, address: str) -> bool:
-        """Whether a frame is arriving at one end, byte by byte."""
+        """Return whether the end at ``address`` is in the middle of receiving a frame."""
         transfers, now = self._ends[address].transfers, self._world.now
         while transfers and transfers[0][1] <= now:
             transfers.popleft()
@@ -214,7 +214,7 @@ class Session:
             self._call(end, self._read)
 
     def _read(self, end: _End) -> None:
-        """One read of the socket."""
+        """Simulate one read of the socket by delivering all frames that have arrived."""
         end.reading = False
         transport = end.transport
         try:
@@ -233,7 +233,7 @@ class Session:
             transport.receiver.settle()
 
     def close(self, address: str) -> None:
-        """One end closes; the other learns of it if the network lets it. On the loop of that end."""
+        """Close the end at ``address``, on that end's loop, and notify the other end if the network allows."""
         end = self._ends[address]
         if end.over:
             return
@@ -244,7 +244,7 @@ class Session:
         self._silent(other)
 
     def _silent(self, end: _End) -> None:
-        """An end that is not told that the other is over hears nothing, and gives up."""
+        """Schedule the silence timeout that closes ``end`` if no notice of the other end's closing arrives."""
         self._world.after(end.transport.silence, lambda: self._call(end, self._end))
 
     def _end(self, end: _End) -> None:
@@ -260,22 +260,22 @@ class Session:
                 transport.receiver.on_disconnected(end.peer)
 
     def died(self, address: str) -> None:
-        """The process at one end ended: the kernel of its machine closes its sockets."""
+        """Handle the death of the process at one end, whose sockets the kernel then closes."""
         self._ends[address].over = True
         (other,) = (end for end in self._ends.values() if end.transport.address != address)
         if (address, other.transport.address) not in self._network.blocked:
-            # What it sent before may still arrive.
+            # Data that the process sent before dying may still arrive.
             self._world.after(0.02 * self._network.random.random(), lambda: self._call(other, self._end))
         self._silent(other)
 
     def break_off(self) -> None:
-        """Both ends learn of the end, each in its time."""
+        """Discard unread frames and close both ends, each end with a separate delay."""
         for end in self._ends.values():
             end.inbox.clear()
             self._world.after(self._network.latency(), lambda end=end: self._call(end, self._end))
 
     def blocked(self, to: str) -> None:
-        """An end hears nothing from now on, and gives up in the end, as the transport does."""
+        """Close the end at ``to`` later if still blocked after the silence timeout, as the real transport does."""
         end = self._ends[to]
 
         def give_up() -> None:
@@ -285,7 +285,7 @@ class Session:
         self._world.after(end.transport.silence, give_up)
 
     def freed(self, to: str) -> None:
-        """TCP sends again what was lost."""
+        """Resend the frames that were held back for the end at ``to``, as TCP would, and propagate a missed close."""
         end = self._ends[to]
         held, end.held = end.held, []
         for frame in held:
@@ -299,7 +299,7 @@ class Session:
 
 
 class Transport:
-    """As :class:`django_raftsqlite.raft.net.transport.Transport`, on the simulated network."""
+    """A substitute for :class:`django_raftsqlite.raft.net.transport.Transport` on the simulated network."""
 
     tls_server = None
 
@@ -311,7 +311,7 @@ class Transport:
         self.address: str = config.address
         self.silence = max(1.0, 6 * config.election_timeout)
         self.sessions: dict[str, Session] = {}
-        self.begun: dict[Session, None] = {}  # open or about to be
+        self.begun: dict[Session, None] = {}  # Sessions that are open or about to open.
         self.closed = False
         self.receiver = receiver
         self.loop: Any = process.loop
@@ -323,9 +323,10 @@ class Transport:
         self._unsent: list[tuple[Session, bytes]] = []
 
     def require_protocol(self, protocol: int) -> None:
-        """Nobody is let in any more who does not speak it. A member stays, so that a wrong choice shows.
+        """Refuse new sessions with nodes that do not support ``protocol``.
 
-        An older node that still asks to be admitted loses its session, as with the real transport.
+        Members stay connected, so that a wrong choice of protocol becomes visible. An older node that is still
+        requesting admission is disconnected, as with the real transport.
         """
         self.identity = replace(self.identity, protocols=(protocol, self.identity.protocols[1]))
         for peer, session in list(self.sessions.items()):
@@ -349,7 +350,7 @@ class Transport:
             session.close(self.address)
 
     def dials(self, peer: str) -> bool:
-        """Whether it is this one that dials; the other one does after a long silence."""
+        """Return whether this member should dial ``peer``. After a long disconnection, both members dial."""
         now = self.network.world.now
         if peer in self.sessions:
             self.missing[peer] = now
@@ -395,7 +396,7 @@ class Transport:
         return True
 
     def hear(self, peer: str, message: dict[str, Any]) -> None:
-        """A line of the trace."""
+        """Write a received message to the trace."""
         kind = message["type"]
         known = {key: message[key] for key in _SHOWN if key in message}
         if "entries" in message:
@@ -404,7 +405,7 @@ class Transport:
         self.network.world.note(f"{self.address} <- {peer} {kind} {shown}")
 
     def died(self) -> None:
-        """Its process ended."""
+        """Handle the death of the transport's process: stop listening and end all sessions."""
         if self.network.listening.get(self.address) is self:
             del self.network.listening[self.address]
         for session in list(self.begun):
