@@ -1,1 +1,1 @@
-"""Django's own test suite as our conformance test: ``python -m tests.django_suite --help``."""
+"""Django's own test suite as a conformance test of this backend: see ``python -m tests.django_suite --help``."""

@@ -31,7 +31,7 @@ def main() -> int:
         passed = _judge(report)
         if options.ratio:
             theirs = _run(options, SQLITE3)
-            # The processor's time is the fairer one on a machine that does other things as well.
+            # Processor time is the fairer measure on a machine that also runs other work.
             for key, what in (("seconds", "s"), ("processor", "s of processor time")):
                 here, there = report[key], theirs[key]
                 print(f"{here:g} {what} here, {there:g} on sqlite3: {here / there:.2f} times")

@@ -1,4 +1,4 @@
-"""``python -m tests.django_suite.django_redis``: django-redis's own tests of its everyday API, on GroupCache."""
+"""``python -m tests.django_suite.django_redis``: run django-redis's own tests of the common API on GroupCache."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ LEFT_OUT = {
     "the client objects of django-redis": "test_close primary_replica empty_pipeline custom_count scan_count",
     "incr_version() gives the default timeout, as in Django": "test_ttl_incr_version_no_timeout",
 }
-"""Parts of the names of tests that are not run, by what they are about."""
+"""Substrings of the names of the tests to leave out, separated by spaces. Each key gives the topic or reason."""
 
 CONFTEST = """
 import django, pytest

@@ -1,6 +1,7 @@
-"""What a run needs: an interpreter, a source distribution with its tests, and a virtual environment with our package.
+"""The interpreter, source distribution and virtual environment that a run of another project's tests needs.
 
-All of it lives in the git-ignored ``.cache/django-suite/`` and is made once; a warm cache needs no network.
+Source distributions and environments are created once, in the git-ignored ``.cache/django-suite/``. With a warm
+cache, a run needs no network.
 """
 
 from __future__ import annotations
@@ -22,23 +23,23 @@ ROOT = Path(__file__).resolve().parents[2]
 CACHE = ROOT / ".cache" / "django-suite"
 
 SERIES = ("5.2", "6.0", "6.1")
-"""The series of Django that this package supports; their newest patch releases are what is run."""
+"""The series of Django that this package supports. The suite runs on a recent patch release of each."""
 
-# Requirements of Django's suite that need a compiler or a browser, or are only about the looks of generated code.
+# These requirements of Django's suite need a compiler or a browser, or only affect the formatting of generated code.
 LEFT_OUT = frozenset({"pylibmc", "pywatchman", "selenium", "black", "geoip2", "colorama"})
 
 
 class Missing(Exception):
-    """Something that this machine does not have; the text says what was looked for."""
+    """A prerequisite of the run is unavailable on this machine. The message names the prerequisite."""
 
 
 class NoInterpreter(Missing):
-    """None of the versions of Python that would do is there."""
+    """No suitable version of Python is installed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Interpreter:
-    """A Python that runs: ``version`` is (major, minor)."""
+    """A working Python interpreter. ``version`` is (major, minor)."""
 
     path: Path
     version: tuple[int, int]
@@ -49,14 +50,15 @@ class Interpreter:
 
 
 def default_python(django: str) -> tuple[int, int]:
-    """The oldest Python of our own that the version of Django supports."""
+    """Return the oldest version of Python that both this package and the given version of Django support."""
     return (3, 11) if django.startswith("5.") else (3, 12)
 
 
 def find_interpreter(wanted: str | None, django: str) -> Interpreter:
-    """Python ``wanted`` ("3.12"), or one that fits ``django``. Raises NoInterpreter.
+    """Return the Python of version ``wanted`` ("3.12"), or else one that suits ``django``. Raise NoInterpreter.
 
-    Looks on PATH and into pyenv's folder, and runs what it finds: pyenv's shims exist for versions that are off.
+    The search covers PATH and pyenv's folder. Each candidate is run, because pyenv also has shims for inactive
+    versions.
     """
     if wanted:
         versions = [tuple(map(int, wanted.split(".")))[:2]]
@@ -84,7 +86,7 @@ def _version(path: Path) -> tuple[int, ...] | None:
 
 
 def run(*command: str | Path) -> None:
-    """Run a command; raises Missing with the end of what it printed when it fails."""
+    """Run a command. If the command fails, raise Missing with the end of the output."""
     done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
     if done.returncode:
         raise Missing(f"{' '.join(map(str, command))} failed:\n{done.stdout[-2000:]}")
@@ -99,7 +101,7 @@ class Environment:
         self.python = self.folder / "bin" / "python"
 
     def make(self) -> None:
-        """Make it, if need be, with what building our package takes."""
+        """Create the environment, unless already done, and install the tools that build this package."""
         if not (self.folder / ".made").exists():
             shutil.rmtree(self.folder, ignore_errors=True)
             run(self.interpreter.path, "-m", "venv", self.folder)
@@ -110,9 +112,10 @@ class Environment:
         run(self.python, "-m", "pip", verb, "--quiet", "--disable-pip-version-check", *arguments)
 
     def sdist(self, project: str, version: str, *, refresh: bool = False, name: str = "") -> Path:
-        """The unpacked source distribution of a version; for "6.1.*" the newest in the cache or, else, on PyPI.
+        """Return the folder of a version's unpacked source distribution, downloading from PyPI if the cache has none.
 
-        ``refresh``: look on PyPI in any case. ``name``: what the archive is called in place of the project.
+        A pattern such as "6.1.*" selects the newest match. ``refresh`` forces the download. ``name`` is the archive's
+        name, if that differs from the project's.
         """
         folder = CACHE / "sdists"
         name = f"{name or project.lower()}-{version}"
@@ -133,8 +136,10 @@ class Environment:
         return found
 
     def install(self, requirements: Iterable[str]) -> None:
-        """Install from PyPI, unless that was done before: the releases of ``constraints.txt``, but for what the
-        requirements pin themselves."""
+        """Install the requirements from PyPI, unless the same list is already installed.
+
+        ``constraints.txt`` sets the version of every package that the requirements do not pin.
+        """
         wanted = list(requirements)
         pinned = {canonicalize_name(each.name) for each in map(Requirement, wanted) if "==" in str(each.specifier)}
         constraints = self.folder / "constraints.txt"
@@ -147,7 +152,7 @@ class Environment:
             stamp.write_text(told)
 
     def install_package(self) -> None:
-        """Install our package as users do, not as a link: what lies beside it must not be importable."""
+        """Install a copy of this package, as users do. An editable install would expose the other folders too."""
         digest = hashlib.sha256()
         files = [ROOT / "pyproject.toml", *sorted((ROOT / "django_raftsqlite").rglob("*"))]
         for path in files:
@@ -168,14 +173,14 @@ def _unpacked(folder: Path, name: str) -> Path | None:
 
 
 def requirements_of(source: Path) -> list[str]:
-    """What Django's suite can use, without what :data:`LEFT_OUT` names."""
+    """Return the requirements of Django's suite, except the packages in :data:`LEFT_OUT`."""
     lines = (source / "tests" / "requirements" / "py3.txt").read_text().splitlines()
     wanted = [line for line in lines if line and not line.startswith("#")]
     return [line for line in wanted if re.split(r"[ ;<>=!]", line)[0] not in LEFT_OUT]
 
 
 def django_environment(django: str, python: str | None, *, refresh: bool = False) -> tuple[Environment, Path, str]:
-    """Everything for one version of Django: the environment, the unpacked source, and the exact version."""
+    """Prepare a version of Django, and return the environment, the unpacked source and the exact version."""
     numbers = django.split(".")
     environment = Environment(find_interpreter(python, django), f"django{'.'.join(numbers[:2])}")
     environment.make()
@@ -188,12 +193,12 @@ def django_environment(django: str, python: str | None, *, refresh: bool = False
 
 
 def locked() -> list[Requirement]:
-    """The lines of ``constraints.txt``."""
+    """Return the requirements in ``constraints.txt``."""
     lines = (ROOT / "constraints.txt").read_text().splitlines()
     return [Requirement(line) for line in lines if not line.startswith("#")]
 
 
 def own_dependencies() -> list[str]:
-    """What our package needs, but for Django itself."""
+    """Return this package's dependencies, except Django."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     return [line for line in project["dependencies"] if not line.lower().startswith("django")]

@@ -1,4 +1,7 @@
-"""django-ox on three nodes, set up as in docs/jobs.md. `make third-party` runs this, since it needs Python 3.12."""
+"""A test of django-ox on three nodes, set up as in docs/jobs.md.
+
+`make third-party` runs this test, because django-ox needs Python 3.12.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from django.conf import settings
 from tests.process.cluster import Cluster, wait_until
 from tests.process.test_jobs import Processes, numbers
 
-settings.configure(DATABASES={"default": {}})  # for the report of the run
+settings.configure(DATABASES={"default": {}})  # The report of the run reads this setting.
 
 TASKS = 60
 OUTAGE = 8.0
@@ -31,7 +34,7 @@ assert b"fail_twice" in client.get(reverse("admin:django_ox_oxtask_changelist"),
 def test_retries_schedules_and_the_admin_work_and_an_outage_loses_no_task(tmp_path: Path) -> None:
     done, tries = tmp_path / "done", tmp_path / "tries"
     with ExitStack() as stack:
-        # The workers only attach, so a node is gone when its host is killed.
+        # The workers only attach, so killing a host process takes that node down.
         cluster, processes = Cluster(tmp_path / "group", 3, election_timeout=2), Processes("ox_settings", host=False)
         stack.callback(cluster.destroy)
         stack.callback(processes.close)
@@ -47,7 +50,7 @@ def test_retries_schedules_and_the_admin_work_and_an_outage_loses_no_task(tmp_pa
         wait_until("tasks are running", lambda: len(numbers(done)) > 10, 60)
         cluster[1].kill()
         cluster[2].kill()
-        time.sleep(OUTAGE)  # longer than the timeout of a write
+        time.sleep(OUTAGE)  # The outage lasts longer than the timeout of a write.
         cluster[1].start()
         cluster[2].start()
 

@@ -1,6 +1,6 @@
-"""What migrations leave in a database: ``python schema_picture.py ENGINE FOLDER APP...`` migrates, and prints JSON.
+"""``python schema_picture.py ENGINE FOLDER APP...``: migrate the apps, and print the resulting schema as JSON.
 
-It imports only Django, so that it runs in any environment.
+The script imports only Django, so that it runs in any environment.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any
 
 
 def picture(connection: Any, table: str) -> dict[str, Any]:
-    """Return a table's columns, keys, indexes and checks, without their order and the length of a varchar."""
+    """Return a table's columns, keys, indexes and checks, ignoring their order and the length of a varchar."""
     with connection.cursor() as cursor:
 
         def pragma(name: str, of: str) -> list[Any]:
@@ -21,7 +21,7 @@ def picture(connection: Any, table: str) -> dict[str, Any]:
         columns = {
             name: [re.sub(r"^varchar\(\d+\)", "varchar", kind.lower()), *rest]
             for _, name, kind, *rest in pragma("table_xinfo", table)
-            if rest[-1] != 1  # the hidden columns of a virtual table differ between releases of SQLite
+            if rest[-1] != 1  # The hidden columns of a virtual table differ between releases of SQLite.
         }
         indexes = [
             [name if origin == "c" else origin, unique, partial, [row[2:] for row in pragma("index_xinfo", name)]]

@@ -1,6 +1,7 @@
-"""``python -m tests.django_suite.schemas``: Wagtail's and contrib's migrations, here and on the built-in backend.
+"""``python -m tests.django_suite.schemas``: run Wagtail's and contrib's migrations on this and the built-in backend.
 
-They must leave the same columns, indexes and keys, with at most a quarter of the table rebuilds.
+Both backends must end with the same columns, indexes and keys. This backend may need at most a quarter as many table
+rebuilds.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ WAGTAIL = [
 
 
 def migrate_both(python: Path | str, apps: Sequence[str]) -> list[dict[str, Any]]:
-    """Return what :mod:`.schema_picture` prints for this backend, and for the built-in one."""
+    """Return the output of :mod:`.schema_picture` for this backend and for the built-in one, in that order."""
     found = []
     for engine in ("django_raftsqlite", "django.db.backends.sqlite3"):
         with tempfile.TemporaryDirectory(prefix="schemas-") as folder:

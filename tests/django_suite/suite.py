@@ -1,4 +1,4 @@
-"""One run of a test suite in a process of its own, on one engine, one of three ways."""
+"""Functions that run a test suite in a separate process, with a given engine and arrangement of nodes."""
 
 from __future__ import annotations
 
@@ -18,8 +18,11 @@ OVERLAY = Path(__file__).resolve().parent / "overlay"
 
 @dataclass(frozen=True, slots=True)
 class Way:
-    """How the database is run: the ``engine`` ("ours" or "sqlite3"); ours on one node, with the tests on a follower
-    of a group of ``nodes``, or ``attached`` to a host process."""
+    """The database setup of a run.
+
+    ``engine`` is "ours" or "sqlite3". With "ours", the tests run on a single node, on a follower in a cluster of
+    ``nodes`` members, or ``attached`` to a host process.
+    """
 
     engine: str = "ours"
     nodes: int = 1
@@ -33,7 +36,7 @@ class Way:
         return "one node" if self.nodes == 1 else f"on a follower of {self.nodes} nodes"
 
     def environment(self, folder: Path) -> dict[str, str]:
-        """What the overlay's modules read."""
+        """Return the environment variables that configure the overlay's modules."""
         real = self.engine == "ours" and (self.attached or self.nodes > 1)
         return {
             "RAFTSUITE_ENGINE": "group" if real else self.engine,
@@ -59,17 +62,17 @@ def run_tests(
     output: Path | None = None,
     path: Sequence[Path] = (),
 ) -> Report:
-    """Run ``command`` with the environment's Python in ``cwd``, and return what the overlay's runner reported.
+    """Run ``command`` with the environment's Python in ``cwd``, and return the report of the overlay's runner.
 
-    ``output``: a file for what it prints, in place of the terminal. ``path``: more folders to import from. Raises
-    Missing when there is no report.
+    ``output`` is a file that receives the command's output instead of the terminal. ``path`` lists more folders to
+    import from. Raise Missing if the command writes no report.
     """
     with tempfile.TemporaryDirectory(prefix="raftsuite-") as name:
         folder = Path(name)
         variables = {
             **{key: value for key, value in os.environ.items() if not key.startswith(("DJANGO_", "RAFTSQLITE_"))},
             **way.environment(folder),
-            # Where test databases go: the suite leaves none behind, however it ends.
+            # Test databases are created here, so none is left behind, however the suite ends.
             "TMPDIR": str(folder),
             "PYTHONPATH": os.pathsep.join(map(str, (OVERLAY, *path))),
         }
@@ -99,7 +102,7 @@ def run_django(
     refresh: bool = False,
     output: Path | None = None,
 ) -> Report:
-    """Run Django's suite, or the part that ``labels`` name. Raises Missing when this machine lacks something."""
+    """Run Django's suite, or the part that ``labels`` name. Raise Missing if a prerequisite is unavailable."""
     environment, source, _ = django_environment(django, python, refresh=refresh)
     command = ["runtests.py", "--settings=raftsuite.settings", f"--parallel={parallel}", "--noinput", "-v0", *labels]
     return run_tests(environment, command, source / "tests", way, output=output)

@@ -21,11 +21,11 @@ PYTEST = ("-m", "pytest", "-q", "-p", "raftsuite.pytest_plugin", "-p", "no:cache
 
 @dataclass(frozen=True, slots=True)
 class Package:
-    """A package at a version, what its tests need, and the command that runs them.
+    """A release of a third-party package, with the requirements of its tests and the command that runs the tests.
 
-    ``lacking`` is a folder with the modules that its tests import and its source distribution does not have.
-    ``django`` is the oldest series that both it and this backend support. Without ``compared``, the tests run
-    on our engine alone.
+    ``lacking`` is a folder with modules that the tests import but the source distribution omits. ``django`` is the
+    oldest series that both the package and this backend support. If ``compared`` is false, the tests run only on our
+    engine.
     """
 
     project: str
@@ -91,7 +91,7 @@ PACKAGES = {
             "raftsuite.django_q2_plugin",
             "--ds=raftsuite.django_q2_settings",
             "--timeout=120",
-            "--config-file=pyproject.toml",  # it has no section for pytest, which would find ours
+            "--config-file=pyproject.toml",  # This file has no section for pytest, which would find ours.
             "django_q",
         ),
     ),
@@ -110,7 +110,7 @@ PACKAGES = {
         (*PYTEST, "-p", "raftsuite.channels_redis_plugin", "--config-file=setup.cfg", "tests/test_core.py"),
         compared=False,
     ),
-    # Its source distribution has no tests, so these are ours.
+    # The source distribution of django-ox has no tests, so our own test runs instead.
     "django-ox": Package(
         "django-ox",
         "django_ox",
@@ -153,7 +153,7 @@ def _run(package: Package, django: str | None, python: str | None) -> bool:
     environment.install([f"Django=={django}.*", *own_dependencies(), *package.requirements, "tblib"])
     environment.install_package()
     print(f"{package.project} {package.version}", flush=True)
-    # The tests import their own package from beside them, not one that is installed.
+    # The tests import the package from the source distribution, not from an installed copy.
     path = [source, *([package.lacking] if package.lacking else [])]
     if not package.compared:
         report = run_tests(environment, package.command, source, ONE_NODE, path=path)

@@ -56,7 +56,7 @@ EXPLAINED = {
         test_base_url MemoryStorageIOTests.test_url
     """,
 }
-"""Reasons, and the ends of the names of the tests that they explain."""
+"""The accepted reasons for a failure, each with patterns for the ends of the affected tests' names."""
 
 
 def main() -> int:
@@ -74,7 +74,7 @@ def main() -> int:
             passed &= _compare(environment, ["runtests.py", *OPTIONS, *of_django], source / "tests")
         if of_wagtail:
             environment = wagtail_environment(options.django)
-            # Some tests open their pictures by a path that begins with "wagtail/".
+            # Some tests open images by a relative path that begins with "wagtail/".
             packages = environment.folder / f"lib/python{environment.interpreter.name}/site-packages"
             passed &= _compare(environment, ["-m", "django", "test", "--keepdb", *OPTIONS, *of_wagtail], packages)
     except Missing as error:
@@ -83,7 +83,10 @@ def main() -> int:
 
 
 def wagtail_environment(django: str) -> Environment:
-    """Install Wagtail, whose wheel contains its tests, and what those import; then migrate its test site."""
+    """Return an environment with Wagtail and its tests' requirements, after migrating Wagtail's test site.
+
+    Wagtail's wheel contains the tests.
+    """
     environment = Environment(find_interpreter(None, django), f"wagtail-django{django}")
     environment.make()
     needed = [f"wagtail=={WAGTAIL}", "factory-boy", "freezegun", "Jinja2", "python-dateutil", "tblib"]

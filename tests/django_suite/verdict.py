@@ -1,4 +1,4 @@
-"""What a run on our engine shows that the built-in SQLite backend does not."""
+"""The comparison of a test run on our engine with a run on the built-in SQLite backend."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ FOLDER = Path(__file__).resolve().parent / "baseline"
 
 Report = dict[str, Any]
 
-# Reasons that tests of Django's give themselves, and which say what this backend is, not what it lacks.
+# Django's own tests give these reasons for a skip. Each reflects this backend's design, not a missing feature.
 OWN_SKIPS = frozenset(
     {
-        # Tests of the error that an older SQLite gives: APSW carries a newer one than a standard library may have.
+        # These tests expect an older SQLite's error. APSW bundles a newer SQLite than the standard library may have.
         "Database has feature(s) supports_aggregate_order_by_clause",
-        # Tests of a lock around a connection that threads share; here each thread has its own, to a file.
+        # These tests cover the lock on a connection that threads share. Here each thread has a connection to a file.
         "Only connections to in-memory SQLite databases are passed to the server thread.",
     }
 )
@@ -24,8 +24,11 @@ OWN_SKIPS = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Baseline:
-    """A whole run on ``django.db.backends.sqlite3``: the names of what failed (errors too), was skipped, or was
-    expected to fail. ``about`` says what ran where."""
+    """The results of a complete run on ``django.db.backends.sqlite3``.
+
+    The three sets name the tests that failed (errors included), were skipped, or were expected to fail. ``about``
+    holds the versions, the number of tests and the duration.
+    """
 
     about: dict[str, Any]
     failing: frozenset[str]
@@ -44,7 +47,7 @@ class Baseline:
 
     @classmethod
     def read(cls, name: str) -> Baseline:
-        """The committed one. Raises FileNotFoundError."""
+        """Load the committed baseline called ``name``. Raise FileNotFoundError if there is none."""
         data = json.loads((FOLDER / f"{name}.json").read_text())
         return cls(data["about"], *(_flat(data[key]) for key in ("failing", "skipped", "expected")))
 
@@ -62,7 +65,7 @@ class Baseline:
 
 
 def tested_version(django: str) -> str:
-    """The patch release that the baseline of a series was made with; what is not a series with a baseline stays."""
+    """Return the patch release that a series' baseline was made with, or ``django`` if there is no such baseline."""
     try:
         return str(Baseline.read(django).about["django"])
     except FileNotFoundError:
@@ -70,7 +73,7 @@ def tested_version(django: str) -> str:
 
 
 def _nested(names: frozenset[str]) -> dict[str, str]:
-    """Names by their class, to keep the files small; the tests of a class stand in one line."""
+    """Group test names by class, with one tab-separated string for each class, to keep the files small."""
     nested: dict[str, list[str]] = {}
     for name in sorted(names):
         plain, space, parameters = name.partition(" ")
@@ -87,8 +90,11 @@ def _flat(nested: dict[str, str]) -> frozenset[str]:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The differences, by what kind they are; ``listed`` are the skips that have a reason of our own: one of
-    ``features.py``, or one of :data:`OWN_SKIPS`."""
+    """The result of comparing a run with a baseline.
+
+    ``differences`` names the tests that differ, by kind of difference. ``listed`` names the tests that were skipped
+    for an accepted reason, by reason. The accepted reasons come from ``features.py`` and :data:`OWN_SKIPS`.
+    """
 
     differences: dict[str, list[str]] = field(default_factory=dict)
     listed: dict[str, list[str]] = field(default_factory=dict)
@@ -99,7 +105,7 @@ class Verdict:
 
 
 def compare(report: Report, baseline: Baseline) -> Verdict:
-    """Judge a run of all tests, or of some."""
+    """Compare a complete or partial run with the baseline, and return the verdict."""
     skipped: dict[str, str] = report["skipped"]
     own = OWN_SKIPS | set(report["own_reasons"])
     listed: dict[str, list[str]] = {}
@@ -124,7 +130,7 @@ def compare(report: Report, baseline: Baseline) -> Verdict:
 
 
 def describe(report: Report, baseline: Baseline, verdict: Verdict) -> str:
-    """The run and its verdict, for people."""
+    """Return a readable summary of the run and the verdict."""
     lines = [
         f"{report['engine']}: Django {report['django']}, Python {report['python']}, SQLite {report['sqlite']}: "
         f"{report['tests']} tests in {report['seconds']:g} s; {len(report['failures'])} failures, "

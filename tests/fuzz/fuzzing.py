@@ -1,4 +1,4 @@
-"""Examples for as long as there is time, and values that nobody foresaw."""
+"""Helpers for fuzz tests: a time-limited Hypothesis runner, and generators of unexpected values."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from tests.support.seeds import choose_seed
 
 SECONDS = float(os.environ.get("RAFTSQLITE_FUZZ_SECONDS") or os.environ.get("RAFTSQLITE_SOAK_SECONDS") or "1.5")
-"""How long each test tries new examples; .ci/run has it ten seconds."""
+"""The time for which each test tries new examples. .ci/run sets five seconds."""
 
 values = st.recursive(
     st.none()
@@ -26,7 +26,7 @@ values = st.recursive(
     lambda inner: st.lists(inner, max_size=4) | st.dictionaries(st.text(max_size=6), inner, max_size=4),
     max_leaves=12,
 )
-"""Whatever msgpack or JSON can carry."""
+"""A strategy for the values that msgpack or JSON can carry."""
 
 JUNK: tuple[Any, ...] = (
     None,
@@ -49,11 +49,11 @@ JUNK: tuple[Any, ...] = (
     {},
     {"x": {}},
 )
-"""What stands where something else should."""
+"""The values that :func:`damaged` puts into a message."""
 
 
 def fuzz(strategy: st.SearchStrategy[Any], check: Callable[[Any], object]) -> int:
-    """Check examples of ``strategy`` for SECONDS; how many there were. A failure prints the smallest example."""
+    """Check examples of ``strategy`` for SECONDS, and return the count. A failure prints the smallest example."""
     count, end = 0, time.monotonic() + SECONDS
     chance = random.Random(choose_seed())
     while time.monotonic() < end:
@@ -84,7 +84,7 @@ def fuzz(strategy: st.SearchStrategy[Any], check: Callable[[Any], object]) -> in
 
 
 def damaged(chance: random.Random, value: Any) -> Any:
-    """A copy of a message in which one thing, somewhere, is missing, more, or something else."""
+    """Return a copy of a message in which one random element, at any depth, is removed, added or replaced."""
     if isinstance(value, dict) and value and chance.random() < 0.9:
         copy = dict(value)
         name = chance.choice(list(copy))
@@ -113,7 +113,7 @@ def damaged(chance: random.Random, value: Any) -> Any:
 
 
 def damage_bytes(data: bytes) -> st.SearchStrategy[bytes]:
-    """The bytes with some of them changed, cut out, or put in."""
+    """Return a strategy for copies of ``data`` in which a few bytes are changed, removed or inserted."""
 
     def apply(edits: list[tuple[int, int, bytes]]) -> bytes:
         made = bytearray(data)

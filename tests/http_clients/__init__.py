@@ -1,1 +1,1 @@
-"""The test suites of rqlite's clients, as far as PyPI has them, against the HTTP API of a group of three."""
+"""A run of the test suites of rqlite's clients, taken from PyPI, against a three-node cluster's HTTP API."""

@@ -1,6 +1,6 @@
-"""``make http-clients``: runs the suites, and compares what fails with what is known to fail.
+"""``make http-clients``: run the test suites of rqlite's clients, and compare the failures with the known ones.
 
-Exit status 1 if anything else failed.
+The exit status is 1 if any other test failed.
 """
 
 from __future__ import annotations
@@ -24,10 +24,11 @@ CACHE = HERE.parents[1] / ".cache" / "http-clients"
 
 @dataclass(frozen=True, slots=True)
 class Suite:
-    """The tests in the source release of a client. ``fail`` are the tests that do, with the reason.
+    """The tests in the source release of a client.
 
-    ``without``: files whose names hold one of these words are for other servers. ``adds`` are files that the release
-    lacks, by their names in its folder of tests. ``needs`` are other packages.
+    ``fail`` maps each test that is known to fail to the reason. Files whose names contain a word of ``without`` test
+    other servers, and are left out. ``adds`` holds the files that the release lacks, by name in the folder of tests.
+    ``needs`` lists other required packages.
     """
 
     name: str
@@ -86,7 +87,7 @@ SUITES = (
 
 
 def fetch(suite: Suite) -> Path:
-    """The folder of its tests, from PyPI, with what they lack."""
+    """Download the suite from PyPI unless cached, add the missing files, and return the folder of tests."""
     source = CACHE / f"{suite.name}-{suite.version}"
     if not source.exists():
         CACHE.mkdir(parents=True, exist_ok=True)
@@ -106,7 +107,7 @@ def fetch(suite: Suite) -> Path:
 
 
 def environment() -> Path:
-    """The Python of an environment with the clients."""
+    """Create a virtual environment with the clients, unless one is up to date, and return the path of its Python."""
     folder = CACHE / "venv"
     python = folder / "bin" / "python"
     releases = [each for suite in SUITES for each in (f"{suite.name}=={suite.version}", *suite.needs)]
@@ -122,7 +123,7 @@ def environment() -> Path:
 
 
 def run(suite: Suite, python: Path, tests: Path) -> bool:
-    """Run its tests; whether those fail that are to."""
+    """Run the suite's tests, and return whether only known failures occurred."""
     files = [path for path in sorted(tests.glob("test_*.py")) if not any(word in path.name for word in suite.without)]
     options = ["-q", "-rfE", "--tb=short", "--disable-warnings", "-p", "no:cacheprovider", "-c", os.devnull]
     done = subprocess.run(

@@ -1,4 +1,4 @@
-"""Three nodes of the test project, with an HTTP API on each, at the addresses that clients' tests ask."""
+"""Three nodes of the test project, each serving the HTTP API at an address that the clients' tests use."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from tests.support.http_server import HTTPServer
 
 PORTS = (4001, 4003, 4005)
 DOWN = 1234
-"""Where rqdb's tests expect that nobody answers: the port is taken here, and nobody listens."""
+"""The port on which rqdb's tests expect no server. :func:`serving` binds the port but does not listen."""
 
 
 @contextmanager
 def serving(folder: Path) -> Iterator[None]:
-    """All of them serve; the first port is a follower's."""
+    """Run three nodes, each with an HTTP server, for the duration of the block. The first port is a follower's."""
     cluster = Cluster(folder)
     with ExitStack() as stack:
         stack.callback(cluster.destroy)

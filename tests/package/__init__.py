@@ -1,1 +1,4 @@
-"""What ``python -m build`` made, used as a user does: ``python -m tests.package dist`` (``make package``)."""
+"""A test that uses the output of ``python -m build`` as a user would.
+
+Run ``python -m tests.package dist``, or ``make package``.
+"""

@@ -1,6 +1,6 @@
-"""The wheel in an empty environment: startproject, the ENGINE line, migrate, runserver, a login to the admin.
+"""A test of the wheel in an empty environment: startproject, the ENGINE line, migrate, runserver and an admin login.
 
-Whatever goes wrong is an exception, and exit status 1.
+Any failure raises an exception, so the exit status is 1.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ IN_WHEEL = (
 
 
 def main(dist: Path) -> None:
-    """Look into both files, then use the wheel."""
+    """Check the contents of the wheel and the source distribution, and then install and use the wheel."""
     (wheel,) = dist.glob("*.whl")
     (sdist,) = dist.glob("*.tar.gz")
     look_into(wheel, sdist)
@@ -50,7 +50,7 @@ def main(dist: Path) -> None:
 
 
 def look_into(wheel: Path, sdist: Path) -> None:
-    """What belongs there is there, and nothing else."""
+    """Assert that both archives contain the required files and no unwanted ones."""
     with tarfile.open(sdist) as archive:
         in_sdist = {member.partition("/")[2] for member in archive.getnames()}
     with zipfile.ZipFile(wheel) as archive:
@@ -68,7 +68,7 @@ def look_into(wheel: Path, sdist: Path) -> None:
 
 
 def use(wheel: Path, folder: Path) -> None:
-    """Everything that the README's first steps say, in an environment that has nothing."""
+    """Follow the first steps of the README in an empty virtual environment."""
     environment = {
         key: value
         for key, value in os.environ.items()
@@ -106,7 +106,7 @@ def use(wheel: Path, folder: Path) -> None:
 
 @contextlib.contextmanager
 def serving(python: str, site: Path, environment: dict[str, str]) -> Iterator[str]:
-    """``manage.py runserver`` on a free port; its address. It ends with the block, and its reloader with it."""
+    """Run ``manage.py runserver`` on a free port and yield the address. Stop the server and its reloader on exit."""
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         port = probe.getsockname()[1]
@@ -137,7 +137,7 @@ def serving(python: str, site: Path, environment: dict[str, str]) -> Iterator[st
 
 
 def wait_for(url: str, server: subprocess.Popen[bytes]) -> None:
-    """Until it answers."""
+    """Wait until ``url`` responds. Fail on an HTTP error, if the server exits, or after ``DEADLINE`` seconds."""
     deadline = time.monotonic() + DEADLINE
     while True:
         try:
@@ -152,7 +152,7 @@ def wait_for(url: str, server: subprocess.Popen[bytes]) -> None:
 
 
 def log_in(address: str) -> None:
-    """Through the form, to the admin's index: it reads and writes users and sessions."""
+    """Log in through the form and check the admin's index page. This reads and writes users and sessions."""
     opener = urllib.request.build_opener(urllib.request.HTTPCookieProcessor(http.cookiejar.CookieJar()))
     with opener.open(f"{address}/admin/login/?next=/admin/", timeout=DEADLINE) as answer:
         form = answer.read().decode()
@@ -167,6 +167,6 @@ def log_in(address: str) -> None:
 
 
 if __name__ == "__main__":
-    # A shell starts background jobs with SIGINT ignored, and all their children: here it ends the server.
+    # A shell's background jobs and all child processes inherit an ignored SIGINT, but SIGINT must stop the server.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     main(Path(sys.argv[1]))

@@ -1,1 +1,1 @@
-"""Our unit tests with the oldest and with the newest releases of APSW and Django that ``pyproject.toml`` admits."""
+"""A run of the unit tests with the oldest and newest releases of APSW and Django that ``pyproject.toml`` allows."""

@@ -1,4 +1,7 @@
-"""``python -m tests.versions [ARGUMENTS OF PYTEST]``: all unit tests, or those that are named, with each pair."""
+"""``python -m tests.versions [ARGUMENTS OF PYTEST]``: run the named tests, or all unit tests, with each pair.
+
+A pair is a release of APSW and a release of Django.
+"""
 
 from __future__ import annotations
 

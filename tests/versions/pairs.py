@@ -1,4 +1,4 @@
-"""An environment for each pair of releases, and a run of our tests in it."""
+"""The pairs of APSW and Django releases to test, and a function that runs tests in a pair's environment."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.django_suite.environment import ROOT, Environment, find_interpreter, 
 
 @dataclass(frozen=True, slots=True)
 class Pair:
-    """A release of APSW and one of Django; without ``python``, on the oldest Python that is there for them."""
+    """A release of APSW and a release of Django. Without ``python``, the oldest suitable installed Python is used."""
 
     name: str
     apsw: str
@@ -29,26 +29,26 @@ class Pair:
 
 
 def admitted(project: str) -> Requirement:
-    """What ``pyproject.toml`` says of a dependency."""
+    """Return the requirement for ``project`` in ``pyproject.toml``."""
     dependencies = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
     (found,) = (each for each in map(Requirement, dependencies) if each.name.lower() == project)
     return found
 
 
 def oldest(project: str) -> str:
-    """The lower bound."""
+    """Return the lower bound that ``pyproject.toml`` sets for the version of ``project``."""
     (bound,) = (each.version for each in admitted(project).specifier if each.operator == ">=")
     return bound
 
 
 def newest(project: str) -> str:
-    """The newest release that ``constraints.txt`` has for any Python."""
+    """Return the newest release of ``project`` that ``constraints.txt`` pins for any version of Python."""
     pins = [str(line.specifier).removeprefix("==") for line in locked() if line.name == project]
     return max(pins, key=Version)
 
 
 def newest_python() -> str:
-    """The last version of Python that the classifiers name."""
+    """Return the newest version of Python that the classifiers in ``pyproject.toml`` name."""
     classifiers = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["classifiers"]
     return max((line.rpartition(" ")[2] for line in classifiers if "Python :: 3." in line), key=Version)
 
@@ -58,14 +58,17 @@ NEWEST = Pair("newest", newest("apsw"), newest("django"))
 
 
 def run_tests(pair: Pair, arguments: Sequence[str], *, output: IO[str] | None = None) -> int:
-    """Run pytest with the pair and return its exit status; ``output``: a file for what it prints, in place of the
-    terminal. Raises Missing when there is no Python for it."""
+    """Run pytest with the pair's releases, and return the exit status.
+
+    ``output`` is a file that receives pytest's output instead of the terminal. Raise Missing if no suitable Python is
+    installed.
+    """
     environment = Environment(find_interpreter(pair.python, pair.django), f"{pair.name}-versions")
     environment.make()
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
     others = [line for line in own_dependencies() if Requirement(line).name != "apsw"]
     environment.install([f"apsw=={pair.apsw}", f"Django=={pair.django}", *others, *extras["test-quick"]])
-    # Not those of a pytest that this is a part of.
+    # Do not pass on the variables of an enclosing pytest run.
     variables = {key: value for key, value in os.environ.items() if not key.startswith(("DJANGO_", "PYTEST_"))}
     return subprocess.run(
         [environment.python, "-m", "pytest", "-p", "no:cacheprovider", *arguments],

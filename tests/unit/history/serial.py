@@ -1,7 +1,7 @@
-"""Histories of a database that is correct, and of one that has a certain fault, by chance.
+"""A generator of random histories, either of a correct database or of a database with a given fault.
 
-Every operation takes effect at one instant between its invocation and its end; stale reads are of what the node had
-applied, which lags behind. A fault strikes once, where a client can notice it.
+Every operation takes effect at one instant between invocation and completion. A stale read sees the state that the
+node has applied, which may lag behind. A fault occurs once, at a place where a client can notice it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ Lists = dict[str, Values]
 def generate(
     seed: int, *, operations: int = 60, processes: int = 6, keys: int = 3, fault: str | None = None
 ) -> list[Operation]:
-    """A history; with ``fault``, one that has it exactly once."""
+    """Return a random history. If ``fault`` is given, the history contains that fault exactly once."""
     rng = random.Random(seed)
     made = _Serial(rng, processes, [f"k{n}" for n in range(keys)]).run(operations)
     return made if fault is None else plant(fault, made, rng)
@@ -44,7 +44,7 @@ class _Serial:
         for n in range(number):
             self._now += self._rng.randrange(1, 10)
             found.append(self._operation(f"t{n}"))
-        # Somebody looks at everything in the end, without which much could stay unnoticed.
+        # A final operation reads every key, because many faults could otherwise go unnoticed.
         end = max([self._now, *self._free.values()]) + 100
         final = tuple(Read(key, self._lists[key]) for key in self._keys)
         return [*found, Operation("final", "main", "n0", end, end + 10, "ok", final)]
@@ -58,7 +58,7 @@ class _Serial:
         self._free[process] = completed
         outcome = self._rng.choices(["ok", "failed", "unknown"], [8, 1, 1])[0]
         happens = outcome == "ok" or (outcome == "unknown" and self._rng.random() < 0.5)
-        # What the node answers from has all that it acknowledged; it may have more.
+        # A node's state includes every write that the node has acknowledged, and possibly later writes.
         stale = happens and self._rng.random() < 0.2
         if stale:
             self._applied[node] = self._rng.randrange(self._applied[node], len(self._past))
@@ -91,7 +91,7 @@ class _Serial:
 
 
 def plant(fault: str, history: list[Operation], rng: random.Random) -> list[Operation]:
-    """Damage the history once; ValueError if it gives no occasion to."""
+    """Return a copy of the history with one occurrence of ``fault``. Raise ValueError if the fault fits nowhere."""
     plants = {
         "lost": _plant_lost,
         "doubled": _plant_doubled,
@@ -113,7 +113,7 @@ Histories = Iterable[list[Operation]]
 
 
 def _plant_lost(history: list[Operation]) -> Histories:
-    """A value was acknowledged, and nobody ever sees it."""
+    """Yield histories in which no other operation ever reads an acknowledged value."""
     for operation, step in _appends(history, "ok"):
         yield _with_reads(
             history, step.key, lambda o, v, a=operation, s=step: v if o is a else tuple(x for x in v if x != s.value)
@@ -121,17 +121,17 @@ def _plant_lost(history: list[Operation]) -> Histories:
 
 
 def _plant_doubled(history: list[Operation]) -> Histories:
-    """A value is applied a second time."""
+    """Return histories in which a value is applied a second time."""
     return _with_at_the_end(history, [step for _, step in _appends(history, "ok")])
 
 
 def _plant_aborted(history: list[Operation]) -> Histories:
-    """A value of what failed is there in the end."""
+    """Return histories whose final read contains a value from a failed operation."""
     return _with_at_the_end(history, [step for _, step in _appends(history, "failed")])
 
 
 def _plant_undone(history: list[Operation]) -> Histories:
-    """A value of a savepoint that was rolled back is there in the end."""
+    """Return histories whose final read contains a value from a savepoint that was rolled back."""
     steps = [step for operation in history if operation.outcome == "ok" for step in operation.steps]
     return _with_at_the_end(history, [step for step in steps if isinstance(step, Append) and step.undone])
 
@@ -142,7 +142,7 @@ def _with_at_the_end(history: list[Operation], steps: list[Append]) -> Histories
 
 
 def _plant_stale(history: list[Operation]) -> Histories:
-    """A strict read lacks a value that was acknowledged before it began."""
+    """Yield histories in which a strict read lacks a value that was acknowledged before the read began."""
     for writer, step in _appends(history, "ok"):
         for place, reader in enumerate(history):
             reads_only = all(isinstance(other, Read) for other in reader.steps)
@@ -153,7 +153,7 @@ def _plant_stale(history: list[Operation]) -> Histories:
 
 
 def _plant_back_in_time(history: list[Operation]) -> Histories:
-    """A stale read lacks a value that the same node had shown before."""
+    """Yield histories in which a stale read lacks a value that the same node had returned earlier."""
     for shown in history:
         for place, reader in enumerate(history):
             if not reader.stale or reader.node != shown.node or {shown.outcome, reader.outcome} != {"ok"}:
@@ -172,7 +172,7 @@ def _plant_back_in_time(history: list[Operation]) -> Histories:
 
 
 def _plant_torn(history: list[Operation]) -> Histories:
-    """A reader sees one of two appends of a transaction to one list."""
+    """Yield histories in which a reader sees only the first of a transaction's two appends to one list."""
     for writer in history:
         values = [step for step in writer.steps if isinstance(step, Append) and not step.undone]
         for first, second in itertools.pairwise(values):
@@ -191,7 +191,7 @@ def _plant_torn(history: list[Operation]) -> Histories:
 
 
 def _plant_reordered(history: list[Operation]) -> Histories:
-    """Two reads differ in the order of two values."""
+    """Yield histories in which two reads disagree on the order of two values."""
     for step in history[-1].steps:
         if isinstance(step, Read):
             for place, reader in enumerate(history[:-1]):
@@ -206,7 +206,7 @@ def _plant_reordered(history: list[Operation]) -> Histories:
 
 
 def _plant_early(history: list[Operation]) -> Histories:
-    """A strict reader sees a value whose writer began only after it had ended."""
+    """Yield histories in which a reader sees a value whose writer began only after the reader had finished."""
     for place, reader in enumerate(history[:-1]):
         if reader.outcome != "ok" or any(isinstance(step, Append) for step in reader.steps):
             continue

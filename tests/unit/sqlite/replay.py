@@ -1,4 +1,4 @@
-"""Writes log entries for tests, and applies them."""
+"""Helpers that build log entries for tests and apply the entries to a state machine."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ Spoken = str | tuple[str, Any] | Statement
 
 
 def statement(spoken: Spoken, *, clock: int = CLOCK, seed: int = 7) -> Statement:
-    """A Statement from its text, or (text, parameters)."""
+    """Return a Statement for SQL text or a pair (text, parameters). Return a given Statement unchanged."""
     if isinstance(spoken, Statement):
         return spoken
     sql, parameters = (spoken, None) if isinstance(spoken, str) else spoken
@@ -66,7 +66,7 @@ def transaction(
     solo: bool = False,
     definitions: int | None = None,
 ) -> Item:
-    """The item of a transaction with these statements."""
+    """Return the log item for a transaction with the given statements."""
     return Item(
         ItemKind.TRANSACTION,
         encode_transaction(
@@ -88,7 +88,7 @@ def encoded(*items: Item, time: int = CLOCK, solo: bool = False) -> bytes:
 
 
 class Replica:
-    """A state machine on a file, with a log of its own making: entries get the next index."""
+    """A state machine on a file, without Raft. Each applied entry gets the next log index."""
 
     def __init__(
         self,
@@ -105,33 +105,36 @@ class Replica:
         self.sequence = 0
 
     def apply(self, *items: Item, time: int = CLOCK, solo: bool = False) -> list[Outcome]:
-        """Apply one entry; the outcomes of its transactions."""
+        """Apply one entry, and return the outcomes of the entry's transactions."""
         index = self.machine.applied_index + 1
         return [outcome for _, outcome in self.machine.apply(index, 1, encoded(*items, time=time, solo=solo))]
 
     def next(self, *spoken: Spoken, **options: Any) -> Item:
-        """A transaction with the next sequence of ORIGIN, which forgets all before it."""
+        """Return a transaction with the next sequence number of ORIGIN.
+
+        By default, the transaction's ``low_water`` lets the state machine forget all earlier requests of the origin.
+        """
         self.sequence += 1
         options.setdefault("low_water", self.sequence)
         return transaction(self.sequence, *spoken, **options)
 
     def run(self, *spoken: Spoken, solo: bool = False, **options: Any) -> Outcome:
-        """Apply an entry with one transaction."""
+        """Apply an entry with one transaction, and return the outcome."""
         (outcome,) = self.apply(self.next(*spoken, solo=solo, **options), solo=solo)
         return outcome
 
     def done(self, *spoken: Spoken, **options: Any) -> Result | None:
-        """As :meth:`run`, for what must succeed."""
+        """Apply an entry with one transaction, assert that the transaction succeeded, and return the result."""
         outcome = self.run(*spoken, **options)
         assert outcome.status is Status.DONE, outcome
         return outcome.result
 
     def rows(self, sql: str) -> list[tuple[Any, ...]]:
-        """The answer of a query to the file as it is committed."""
+        """Run a query on the committed state of the file, and return the rows."""
         return self.machine._connection.execute(sql).fetchall()
 
     def restart(self) -> None:
-        """Close and open again."""
+        """Close and reopen the state machine."""
         self.machine.close()
         self.machine = StateMachine(self.path, self.registrars, durable=self.durable)
 

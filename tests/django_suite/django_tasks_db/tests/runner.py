@@ -1,4 +1,4 @@
-"""The runner for django-tasks-db's tests, whose worker processes may start slowly on a machine that is busy."""
+"""The runner for django-tasks-db's tests, whose worker processes may start slowly on a busy machine."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from unittest import mock
 from raftsuite.runner import Runner as RaftsuiteRunner
 
 PATIENCE = 10
-"""How many times longer than the tests say a process is waited for."""
+"""The factor by which the tests' timeouts for waiting on a process are multiplied."""
 
 Process = subprocess.Popen[Any]
 wait = subprocess.Popen.wait
@@ -24,7 +24,7 @@ def wait_longer(process: Process, timeout: float | None = None) -> int:
 
 
 def has_begun(process: Process) -> bool:
-    """Tell whether a worker handles SIGTERM, as it does from just before its first look for a task."""
+    """Return whether a worker handles SIGTERM. A worker installs the handler just before first polling for a task."""
     status = Path(f"/proc/{process.pid}/status").read_text()
     caught = re.search(r"^SigCgt:\s*(\w+)$", status, re.MULTILINE)
     return caught is not None and bool(int(caught[1], 16) >> (signal.SIGTERM - 1) & 1)

@@ -1,1 +1,1 @@
-"""The HTTP API."""
+"""Tests of the HTTP API."""
