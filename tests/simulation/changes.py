@@ -183,8 +183,7 @@ class Changes:
     def complete(self) -> bool:
         """Whether the leader's configuration lists exactly the participating machines, with no promotion pending.
 
-        A newcomer that a short-lived process hosts cannot advance further, and so does not count as
-        pending.
+        A newcomer that a short-lived process hosts cannot advance further, and so does not count as pending.
         """
         leader = self._simulation.leader()
         if leader is None:
