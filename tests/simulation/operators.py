@@ -1,10 +1,10 @@
-"""Random histories of what operators do to machines, disks, files and addresses, while applications write.
+"""Random histories in which operators change machines, disks, files and addresses while applications write.
 
-``python -m tests.simulation.histories`` runs them. Each is followed by what must hold whatever anybody did:
+``python -m tests.simulation.histories`` runs the histories. These invariants must hold at the end of each one:
 
-- A write that was acknowledged is served as long as one of its copies is on a disk, or a message says where it is.
-- Each database has one history: a write is behind the same one everywhere, which its author was told of.
-- Who belongs to one group holds the same, or says that he does not.
+- An acknowledged write is served as long as some disk has a copy, or else a message names the machine with the copy.
+- Each database has one history: on every machine, a write follows the predecessor that was reported to the writer.
+- The members of a cluster hold the same rows, or else report a problem.
 """
 
 from __future__ import annotations
@@ -38,22 +38,22 @@ from .world import Process, Violation, World
 from .writes import Writes, copy_of
 
 MACHINES = 5
-"""At each site."""
+"""The number of machines at each site."""
 SITES = "ns"
-"""A site is known by the first letter of its machines' addresses; the second one begins as a copy of the first."""
+"""The first letters of the addresses at the two sites. The second site begins as a copy of the first."""
 CLEANLY, BY_POWER = "cleanly", "by its power"
 PATIENCE = 3.0
-"""Seconds that an operator waits for a command."""
+"""The timeout, in seconds, for operators' commands and applications' writes."""
 SETTLED = 40.0
 QUIET = 3.0
 
 
 @dataclass
 class Report:
-    """What became of a history: what was done, what nodes said in the end, and what was wrong.
+    """The outcome of a history: the operators' actions, the nodes' final messages, and the violation, if any.
 
-    Of the writes that were ``acknowledged``, some are ``served`` in the end, of others the messages have ``told``
-    where they are, and people have ``destroyed`` all copies of the rest.
+    Of the ``acknowledged`` writes, ``served`` counts the writes that are served in the end, ``told`` the writes whose
+    location a message names, and ``destroyed`` the writes of which operators destroyed every copy.
     """
 
     seed: int
@@ -68,10 +68,10 @@ class Report:
 
 
 class Handshakes(Network):
-    """Sessions begin with the product's own handshake."""
+    """A network whose sessions begin with the product's real handshake."""
 
     def agree(self, dialler: Transport, listener: Transport) -> bool:
-        """See Network."""
+        """Run the handshake between two transports, and return whether both sides accept the session."""
         dials, accepts = Handshake(dialler.identity, dial=listener.address), Handshake(listener.identity)
         side, message, turns = accepts, dials.start(), {accepts: dials, dials: accepts}
         try:
@@ -80,11 +80,11 @@ class Handshakes(Network):
                 assert answer is not None or dials.done
                 message, side = answer or {}, turns[side]
         except HandshakeError as error:
-            # The transport tells who was dialled of a member that is unfit, and whoever dialled of any refusal.
+            # Like the real transport, report an unfit member to the listener, and any refusal to the dialler.
             if side is accepts:
                 if isinstance(error, Unfit):
                     listener.loop.call_soon(listener.receiver.on_refused, dialler.address, str(error))
-                    listener.missing[dialler.address] = self.world.now  # it is known to dial
+                    listener.missing[dialler.address] = self.world.now  # the peer is known to dial
                 why = f"it refused this node: {str(error)!r}" if error.answer else None
             else:
                 why = str(error)
@@ -94,10 +94,10 @@ class Handshakes(Network):
 
 
 class Server(Machine):
-    """A machine with settings that people write.
+    """A machine whose settings operators edit.
 
-    ``trouble`` is why its node did not start; ``replaced``: its file is another one, and a -wal may be beside it that
-    is not that file's.
+    ``trouble`` is the reason why the node did not start. ``replaced`` is true if the database file was replaced, so
+    that the -wal beside the file may belong to the previous file.
     """
 
     simulation: Operators
@@ -112,7 +112,7 @@ class Server(Machine):
 
     @property
     def config(self) -> NodeConfig:
-        """See Machine."""
+        """The node's configuration, with the current ``peers`` and ``join`` settings."""
         return NodeConfig(
             name=self.database,
             address=self.address,
@@ -139,17 +139,17 @@ class Server(Machine):
 
     @property
     def has_node(self) -> bool:
-        """Whether there is one in its folder."""
+        """Whether the node's folder contains a Raft log."""
         return (self.config.folder / "log.sqlite3").exists()
 
     @property
     def database(self) -> Path:
-        """Its file."""
+        """The path of the database file."""
         return self.disk.folder / "db.sqlite3"
 
     @property
     def says(self) -> str:
-        """What people read of a node that is not as it should be: its error at the start, or its status."""
+        """The problems that an operator can read in the node's startup error or status; empty for a healthy node."""
         host, replica = self.host, self.replica
         if host is None:
             return self.trouble or ""
@@ -160,18 +160,18 @@ class Server(Machine):
 
     @property
     def serves(self) -> bool:
-        """Whether its file may be read."""
+        """Whether the node serves reads from the database file."""
         return self.host is not None and self.host.suspect is None and self.host.failed is None
 
     def put_back(self, image: Mapping[str, bytes]) -> None:
-        """Its disk holds this and nothing else. What it promised was of another one."""
+        """Replace the disk's content with ``image``, and forget which entries the previous disk had synced."""
         self.disk.wipe()
         self.disk.fill(image)
         self._before, self.trouble, self.replaced = None, None, False
 
 
 class Watch:
-    """Takes the place of :class:`~.checks.Checks`: people break what Raft takes for granted."""
+    """A stand-in for :class:`~.checks.Checks` that checks nothing, because operators break Raft's assumptions."""
 
     stuck = 0
     spared = None
@@ -180,13 +180,13 @@ class Watch:
         self._simulation = simulation
 
     def look(self, *_: object) -> None:
-        """Whatever happens on a machine."""
+        """Ignore an event on a machine."""
 
     committed = after = applied = installed = dropped = look
 
 
 class Operators(Simulation):
-    """Machines, and whoever looks after them."""
+    """A simulation of machines and of the operators who maintain the machines."""
 
     machines: list[Server]  # type: ignore[assignment]
 
@@ -223,19 +223,19 @@ class Operators(Simulation):
         self.verbs: list[str] = []
         self.writing = 0
         self.walls = False
-        """One site does not reach the other."""
+        """Whether the two sites are unreachable from each other."""
 
     # The history
 
     def begin(self) -> None:
-        """The founders start, and have a table."""
+        """Boot the founders and create the table."""
         for machine in self.there:
             machine.boot()
         self.wait(lambda: self.leader() is not None, 20.0, "a leader is elected")
         self.task(self.leader(), self.writes.make_table, "the table is made", 20.0)
 
     def run(self) -> None:
-        """A group, what people do to it, and the end. Raises Violation."""
+        """Found a cluster, perform random operator actions, and check the final state. Raises Violation."""
         chance = self.chance_of_people
         self.begin()
         verbs: list[tuple[int, Callable[[], str]]] = [
@@ -272,7 +272,7 @@ class Operators(Simulation):
         self.world.run(self.world.now + seconds)
 
     def end(self) -> None:
-        """Whoever is in use runs and is connected; when nothing moves any more, everything must add up."""
+        """Heal the network, boot every machine in use, wait until the state is stable, and check the writes."""
         self.network.heal()
         for machine in self.there:
             if machine.process is None:
@@ -290,7 +290,7 @@ class Operators(Simulation):
         self.writes.check()
 
     def answered(self) -> None:
-        """Wait until all who write know how it went."""
+        """Wait until every write in progress has an outcome."""
         self.wait(lambda: not self.writing, 10 * PATIENCE, "every write has its answer")
 
     def _place(self, machine: Server) -> Any:
@@ -301,7 +301,7 @@ class Operators(Simulation):
         return view.role, view.term, view.leader, view.commit_index, view.problem, host._applied.index, host.suspect
 
     def write(self, count: int, machine: Server | None = None) -> None:
-        """An application on some machine writes, whatever else happens."""
+        """Start a task that writes up to ``count`` rows on ``machine``, by default on a random running machine."""
         running = [machine for machine in self.machines if machine.host is not None and machine.process is not None]
         if not running or not count:
             return
@@ -327,17 +327,17 @@ class Operators(Simulation):
 
         self.world.spawn(process, write, "write")
 
-    # What people do, in words; nothing where there is nothing to be done
+    # Operator actions. Each returns a description, or an empty string if the action is not possible now.
 
     def _some(self, machines: Collection[Server] | None = None) -> Server:
         return self.chance_of_people.choice(list(self.there if machines is None else machines))  # type: ignore[arg-type]
 
     def _beside(self, machine: Server) -> list[Server]:
-        """The other machines in use at its site."""
+        """Return the other machines in use at the site of ``machine``."""
         return [each for each in self.machines if each.part and each.site == machine.site and each is not machine]
 
     def _members(self) -> tuple[str, list[Server]]:
-        """The site where somebody works, and the machines of its group's members; nobody where it has no leader."""
+        """Return a random site in use and the members of that site's cluster; no members if there is no leader."""
         site = self._some().site
         for machine in self.machines:
             if machine.site == site and machine.replica is not None and machine.replica.view.established:
@@ -346,12 +346,12 @@ class Operators(Simulation):
         return site, []
 
     def halt(self, machine: Server, how: str = "") -> str:
-        """A service is stopped, killed, or its machine loses its power; however, it does not run afterwards."""
+        """Stop a machine cleanly, by a kill or by a power failure, and return a description of the method."""
         how = how or self.chance_of_people.choice([CLEANLY, CLEANLY, "with kill -9", BY_POWER])
         process, host = machine.process, machine.host
         if process is None:
             return "which was down"
-        if how == BY_POWER:  # of the last second, its log does not know what is committed
+        if how == BY_POWER:  # the log's stored commit index lags by up to a second
             self.answered()
             self.let_pass(1.2)
         if how == CLEANLY and host is not None:
@@ -403,7 +403,7 @@ class Operators(Simulation):
         return f"put {machine.address} back to its image {number}, stopped {how}"
 
     def _put_back_in_a_hurry(self) -> str:
-        """One is put back while another one is down that has more, and the rest go on with it."""
+        """Restore a machine's disk image, and let the cluster write while a member that may have more is down."""
         done = self._put_back()
         keeper = self._some()
         if not done or not any(machine.process is None for machine in self._beside(keeper)):
@@ -440,7 +440,7 @@ class Operators(Simulation):
         return f"copy file {number} {'in the place of' if anew else 'over'} {machine.address}'s, stopped {how}"
 
     def _copy_folder(self) -> str:
-        """That of another machine, by mistake."""
+        """Replace a machine's folder with a copy of a random machine's folder, as an operator might by mistake."""
         machine, other = self._some(), self._some()
         how = self.halt(machine)
         copy = copy_of(other.disk.folder)
@@ -449,7 +449,7 @@ class Operators(Simulation):
         return f"copy {other.address}'s folder to {machine.address}, stopped {how}"
 
     def _copy_site(self) -> str:
-        """All members are copied at one moment, and the copies become a site of their own."""
+        """Copy all members at the same moment, and start the copies as a separate site."""
         site, members = self._members()
         new = [machine for machine in self.machines if machine.site != site]
         if not members or any(machine.part for machine in new):
@@ -470,7 +470,7 @@ class Operators(Simulation):
         return f"copy {site} to another site: {'; '.join(told)}"
 
     def _readdress(self) -> str:
-        """All members move. Where one refuses, all keep their addresses."""
+        """Give all members new addresses. If one member refuses, all members keep the old addresses."""
         site, machines = self._members()
         if not machines:
             return ""
@@ -485,7 +485,7 @@ class Operators(Simulation):
         return f"readdress {site}: {'; '.join(told)}"
 
     def _move(self, machines: Collection[Server], moved: Mapping[str, str]) -> list[str]:
-        """New settings for all, and the command on each that has a node."""
+        """Update the addresses in all settings, run ``readdress`` on each moved node, and return the outputs."""
         for machine in machines:
             machine.address = moved[machine.address]
         for machine in self.machines:
@@ -523,7 +523,7 @@ class Operators(Simulation):
         return f"remove {machine.address}: {told}"
 
     def _recover(self) -> str:
-        """Whoever does it has read the runbook, most of the time: the others begin with nothing."""
+        """Recover a cluster from one machine. Usually the other machines then rejoin empty, as the runbook says."""
         machine = self._some()
         others = self._beside(machine)
         self.halt(machine)
@@ -546,7 +546,7 @@ class Operators(Simulation):
         return f"recover {machine.address}{', and the others begin anew' if follows else ''}: {told}"
 
     def _majority_runs(self, machine: Server) -> bool:
-        """Whether more than half of the voters of a stopped machine's group run where it reaches them."""
+        """Return whether a majority of the voters of a stopped machine's cluster is running and reachable."""
         voters = members(machine.database).voters
         reached = [
             each
@@ -563,7 +563,7 @@ class Operators(Simulation):
         return f"unplug {machine.address}"
 
     def _command(self, machine: Server, act: Callable[[], Any]) -> str:
-        """What a management command on a machine says whose node is stopped."""
+        """Run a management command on a machine whose node is stopped, and return the command's output."""
         process = Process(self.world, f"{machine.address}.command")
         told: list[str] = []
 
@@ -573,7 +573,7 @@ class Operators(Simulation):
             except OperationalError as error:
                 told.append(f"refused: {error}")
 
-        machine.process = process  # whose files are opened
+        machine.process = process  # the process that owns the files that the command opens
         try:
             self.world.spawn(process, run, "command")
             self.wait(lambda: bool(told), PATIENCE, "a command ends")
@@ -584,7 +584,7 @@ class Operators(Simulation):
         return told[0]
 
     def who_answers(self, config: Any, addresses: Collection[str]) -> dict[str, int | None]:
-        """In place of :func:`~django_raftsqlite.raft.net.inquiry.who_answers`."""
+        """Stand in for :func:`~django_raftsqlite.raft.net.inquiry.who_answers` on the simulated network."""
         found = {}
         for address in addresses:
             transport = self.network.listening.get(address)
@@ -603,7 +603,7 @@ def _next(address: str) -> str:
 def at_work(
     seed: int, *, keep_trace: bool = False, switched_off: Callable[[], Any] | None = None, founders: int = 0
 ) -> Iterator[Operators]:
-    """Machines that nobody has started yet; they are gone when the block ends."""
+    """Yield a simulation whose machines have not been booted. The machines are removed when the block ends."""
 
     def make(folder: Path) -> Operators:
         return Operators(seed, folder, keep_trace=keep_trace, founders=founders)
@@ -617,7 +617,7 @@ def at_work(
 
 
 def run(seed: int, *, keep_trace: bool = False, switched_off: Callable[[], Any] | None = None) -> Report:
-    """Run a history; what is found is in the report, never raised."""
+    """Run the history of a seed and return a report. Violations are recorded in the report, never raised."""
     report = Report(seed)
     with at_work(seed, keep_trace=keep_trace, switched_off=switched_off) as operators:
         try:

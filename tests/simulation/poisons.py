@@ -1,4 +1,4 @@
-"""Requests that some or all members cannot apply, and what else goes wrong while the group decides about them."""
+"""Poisons: requests that some or all members cannot apply, and further faults during the decision on an abort."""
 
 from __future__ import annotations
 
@@ -21,20 +21,22 @@ if TYPE_CHECKING:
     from .simulation import Simulation
 
 MEANWHILE = ("kill", "power", "kill_in_call", "isolate", "halves", "stall", "transfer", "join", "wipe", "restore")
-"""Faults that may follow a motion at once."""
+"""The kinds of fault that may immediately follow a motion."""
 OPERATOR_EVERY = 3.0
 AT_COMMIT = 0.3
 """The share of poisons that strike at COMMIT."""
 RESTART_SECONDS = 0.3
-"""The longest time after which a process that a request has ended is started again."""
+"""The longest delay before a process that a request has killed is restarted."""
 
 
 @dataclass
 class Poison:
-    """``until`` says by machine when it can apply the request. ``for_good``: no machine ever can.
+    """The failure that one request causes when a machine applies the request.
 
-    ``deadly``: the request ends the process, and raises no error. ``spreads``: the other requests of its entry
-    get the same poison. ``place`` is the entry and the position at which the request was executed last.
+    ``until`` maps each machine to the time from which the machine can apply the request. ``for_good``: no machine
+    ever can. ``deadly``: the request kills the process instead of raising an error. ``spreads``: the other requests
+    of the same entry get the same poison. ``place`` is the entry and the position at which the request was last
+    executed.
     """
 
     until: dict[Machine, float]
@@ -46,12 +48,13 @@ class Poison:
 
 
 class Poisons:
-    """Each fault of this kind hits the next request that nobody has executed yet.
+    """The poisons of a simulation. Each poison fault hits the next request that no member has executed yet.
 
-    Some poisons end the process. Before others, one machine gets stuck at an earlier request.
+    Some poisons kill the process. Before some others, one machine gets stuck at an earlier request.
 
-    A poison that is for good outlasts all other faults. So the run ends only if the group aborts its request, or an
-    operator does where the status asks for one. That operator is lucky: nobody has applied what is aborted.
+    A permanent poison (``for_good``) outlasts all other faults. The run then ends only if the cluster aborts the
+    request, or if an operator does when the status calls for a manual abort. A manual abort is always safe here,
+    because no member has applied the request.
     """
 
     def __init__(self, simulation: Simulation) -> None:
@@ -66,12 +69,12 @@ class Poisons:
         self.deaths = 0
 
     def add(self, fault: Fault, kind: str | None = None) -> None:
-        """Poison the next request. ``kind`` is drawn unless it is given:
+        """Poison the next request. ``kind`` is one of the following, and is drawn at random by default:
 
         - "error": executing or committing the request raises an error.
-        - "deadly": it ends the process.
-        - "twins": so do all requests of the next entry that has several.
-        - "behind": the fault's machine is stuck at the next request for a while, and a later one gets the error.
+        - "deadly": the request kills the process.
+        - "twins": every request of the next entry with several requests kills the process.
+        - "behind": the fault's machine is stuck at the next request for a while, and a later request is poisoned.
         """
         kind = kind or self._kinds.choices(["error", "deadly", "twins", "behind"], [3, 2, 2, 2])[0]
         self._waiting.append((fault, kind))
@@ -82,12 +85,12 @@ class Poisons:
             self._poisons.setdefault(request, self._until(lambda: self._world.now + 2.0 + fault.lasts))
 
     def end(self) -> None:
-        """End all poisons but those that are for good."""
+        """Remove all poisons except the permanent ones."""
         self._waiting.clear()
         self._poisons = {request: poison for request, poison in self._poisons.items() if poison.for_good}
 
     def check(self, machine: Machine, request: RequestId, *, at_commit: bool) -> None:
-        """Raise, or end the process, if the machine cannot execute the request or cannot commit it."""
+        """Raise an error, or kill the process, if a poison keeps the machine from executing or committing."""
         place = None if at_commit else _place(machine)
         if request not in self._seen and place is not None:
             self._seen.add(request)
@@ -104,7 +107,7 @@ class Poisons:
             raise MemoryError if machine.number % 2 else apsw.FullError("database or disk is full")
 
     def _meet(self, request: RequestId, entry: int) -> None:
-        """Poison a request that is executed for the first time, if a fault waits for it."""
+        """Poison a request on first execution, if a poison spreads in the same entry or a fault is pending."""
         twin = next((each for each in self._poisons.values() if each.spreads and each.place[0] == entry), None)
         if twin is not None:
             self._keep(request, replace(twin))
@@ -116,7 +119,7 @@ class Poisons:
                 return
 
     def _end_process(self, machine: Machine) -> None:
-        """Kill the process that executes this, as the kernel does, and start it again, as systemd does."""
+        """Kill the current process, as the kernel would, and schedule a restart, as systemd would."""
         process = self._world.process
         assert process is not None
 
@@ -158,7 +161,7 @@ class Poisons:
             self._world.after(OPERATOR_EVERY, lambda: self._operate(request))
 
     def moved(self, motion: Motion) -> None:
-        """A leader's log ends with this motion: the worst moment for a fault, or for a member to find room."""
+        """Handle a new motion in a leader's log: this is the worst moment to inject a fault or to free disk space."""
         if motion in self._motions:
             return
         self._motions.add(motion)
@@ -173,7 +176,7 @@ class Poisons:
                 self._world.after(chance.expovariate(1 / 0.01), lambda: simulation.faults.happen(fault))
 
     def _relieve(self, machine: Machine) -> None:
-        """The machine has room again, and somebody types `raft retry` there."""
+        """End the machine's temporary poisons, as if disk space had been freed, and run `raft retry` there."""
         for poison in self._poisons.values():
             if not poison.for_good:
                 poison.until[machine] = 0.0
@@ -182,7 +185,7 @@ class Poisons:
             self._world.spawn(process, host._applier.try_again, "retry")
 
     def _operate(self, request: RequestId) -> None:
-        """Somebody reads the status of a machine, and types `raft abort` if it says so."""
+        """Act as an operator: read a random machine's status, and run `raft abort` if the status recommends that."""
         machine = self._random.choice(self._simulation.there)
         host, process = machine.host, machine.process
         stuck = [each.host._applier.stuck for each in self._simulation.there if each.host is not None]

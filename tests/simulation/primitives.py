@@ -1,4 +1,4 @@
-"""The product's time, threads, queues and randomness, replaced by the world's, module by module."""
+"""Simulated replacements for the modules that give the product time, threads, queues and randomness."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from typing import Any
 from .world import Died, Task, World
 
 PREEMPTED = 0.02
-"""How often a thread is preempted where it is about to take a lock."""
+"""The probability that a thread is preempted just before taking a lock."""
 
 
 class Threads:
-    """What the product imports as ``threading``, ``time``, ``queue`` and ``secrets``, on one world."""
+    """The stand-ins for ``threading``, ``time``, ``queue`` and ``secrets``, all bound to one world."""
 
     def __init__(self, world: World) -> None:
         self.threading = _Threading(world)
@@ -62,7 +62,7 @@ class _Lock:
                 return
             raise RuntimeError("release unlocked lock")
         self._held = False
-        # The others may have given up: of those that wait, all have another look.
+        # Wake every waiter, because some waiters may have timed out already.
         while self._waiters:
             self._world.wake(*self._waiters.popleft())
 
@@ -122,7 +122,7 @@ class _Condition:
         self._waiters.append(waiting)
         self._lock.release()
         try:
-            # Releasing the lock does not let anybody run before this task waits.
+            # Releasing the lock does not switch tasks, so no other task runs before this task waits.
             return self._world.wait(timeout)
         finally:
             if waiting in self._waiters:

@@ -23,12 +23,12 @@ from .scenario import KINDS, Scenario, make
 from .world import Violation
 
 STEADY, LONGEST_WAIT = 0.5, 4.0
-"""Shorter than the product's, so that handovers happen in the middle of the faults."""
+"""Shorter times than the product's, so that handovers happen in the middle of the faults."""
 SETTLED = 20.0
 
 
 class RankedMachine(Machine):
-    """A machine with the priority that its simulation gives it."""
+    """A machine whose priority is assigned by the simulation."""
 
     @property
     def config(self) -> NodeConfig:
@@ -40,7 +40,11 @@ class RankedMachine(Machine):
 
 
 class Ranked(simulation.Simulation):
-    """``priorities`` are those of the machines, drawn from the seed if not given. ``handovers`` has time and heir."""
+    """A simulation whose machines have priorities.
+
+    ``priorities`` has each machine's priority, and is drawn from the seed by default. ``handovers`` has the time and
+    the successor of each handover.
+    """
 
     def __init__(self, scenario: Scenario, folder: Path, priorities: Sequence[int] | None = None) -> None:
         with mock.patch.object(simulation, "Machine", RankedMachine):
@@ -50,7 +54,7 @@ class Ranked(simulation.Simulation):
         self.handovers: list[tuple[float, str]] = []
 
     def handed_over(self, leader: str, heir: str) -> None:
-        """Check that a handover goes upwards, and note it."""
+        """Check that the successor's priority is higher than the leader's rank, and record the handover."""
         if self.machine_at(heir).config.priority <= self.machine_at(leader).rank:
             raise Violation(f"{leader} hands over to {heir}, whose priority is not higher")
         self.handovers.append((self.world.now, heir))
@@ -64,7 +68,7 @@ class Ranked(simulation.Simulation):
         return all(voter.rank <= leader.rank for voter in voters if voter.host is not None)
 
     def settle(self) -> None:
-        """Wait until the best voter leads, and check that it stays."""
+        """Wait until a voter of the highest rank leads, and check that the leader then stays the same."""
         self.wait(self.best_leads, SETTLED, f"the best voter leads, of {self.priorities}")
         elections = self.checks.elections
         self.world.run(self.world.now + 2 * LONGEST_WAIT)

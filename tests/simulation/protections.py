@@ -1,7 +1,8 @@
-"""The protections of the shell, each with a switch: without any of them something must be found.
+"""The protections in the shell around pysyncobj, each with a switch. Without any one protection, a test must fail.
 
-Only tests switch them off. Each entry says which fault of the audit it closes, and what shows that it is needed:
-random seeds of the simulation, or a directed test, which must fail without it. ``docs/testing.md`` has the table.
+Only tests switch protections off. Each entry names the fault from the audit that the protection prevents, and the
+evidence that the protection is needed: random seeds of the simulation, or a directed test. ``docs/testing.md`` has
+the table.
 """
 
 from __future__ import annotations
@@ -16,10 +17,11 @@ from . import switches
 
 @dataclass(frozen=True)
 class Protection:
-    """``seeds``: within how many of the simulation, from 0 on, it is missed; None where chance takes too long.
+    """One protection, with the patches that disable the protection and the tests that must then fail.
 
-    ``directed`` are tests, as "module::name" of ``tests``, that fail without it. Only seeds with a fault of the
-    kind ``needs`` are tried, if that is given.
+    ``seeds`` is the number of seeds, counted from 0, within which the simulation must find a violation; None if a
+    random search takes too long. If ``needs`` is given, only seeds with a fault of that kind are tried. ``directed``
+    names the tests that must fail, as "module::name" within ``tests``.
     """
 
     name: str
@@ -33,7 +35,7 @@ class Protection:
 
     @contextmanager
     def off(self) -> Iterator[None]:
-        """Without it."""
+        """Switch the protection off for the duration of the block."""
         with ExitStack() as stack:
             for owner, name, value in self.patches():
                 stack.enter_context(mock.patch.object(owner, name, value))
@@ -41,7 +43,7 @@ class Protection:
 
     @property
     def row(self) -> str:
-        """Its row of the table in the documentation."""
+        """The protection's row in the documentation's table."""
         shown = [f"`{name.split('::')[1]}`" for name in self.directed]
         if self.seeds is not None:
             shown.insert(0, f"the simulation, within {self.seeds} seeds")

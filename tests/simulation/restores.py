@@ -1,4 +1,4 @@
-"""Backups, and restores of them while everything else happens; and what the tables must hold after each entry."""
+"""Backups and restores in the middle of a simulation, and checks of the tables' content after each entry."""
 
 from __future__ import annotations
 
@@ -34,15 +34,18 @@ ROWS = (
     "SELECT * FROM (SELECT op, k, n FROM done ORDER BY rowid) "
     "UNION ALL SELECT value ->> 0, k, value ->> 1 FROM counter, json_each(plain)"
 )
-"""All that was done: the operation, its key, and the counter that it saw."""
+"""The query for all executed operations: each operation's number, key, and the counter value that was read."""
 AT_ONCE = 2
-"""Restores under way."""
+"""The maximum number of concurrent restores."""
 FIRST_LINEAGE = bytes(16)
 
 
 @dataclass
 class Backup:
-    """``copy`` is the state after the entry ``index``, ``prepared`` the same as it is sent; ``rows`` are in both."""
+    """A backup of the state after the entry ``index``.
+
+    ``copy`` is the copied file, and ``prepared`` is the file that a restore sends. Both files contain ``rows``.
+    """
 
     index: int
     copy: Path
@@ -52,7 +55,7 @@ class Backup:
 
 @dataclass
 class Attempt:
-    """A restore. ``lineage`` is known as soon as its author has drawn it."""
+    """An attempt to restore a backup. ``lineage`` is set as soon as the restoring process has drawn the lineage."""
 
     backup: Backup
     lineage: bytes = b""
@@ -60,12 +63,12 @@ class Attempt:
 
 
 class Restores:
-    """Knows of every operation at which entry it was executed, and what restores took away and brought back.
+    """The record of when each operation was executed, and of the rows that restores removed and brought back.
 
-    Between two restores rows are only added, and none of an operation that was ever executed before; a restore
-    leaves exactly the rows of its backup. An *era* is the number of restores before a state: 0 to begin with.
-    ``placed`` has the era of each operation that was executed, ``rows`` are those of the newest state, ``contents``
-    those after each entry.
+    Between two restores, rows are only added, and never for an operation that was executed before. A restore leaves
+    exactly the rows of the backup. The *era* of a state is the number of restores before that state, initially 0.
+    ``placed`` has the era of each executed operation, ``rows`` has the rows of the newest state, and ``contents`` has
+    the rows after each entry.
     """
 
     def __init__(self, simulation: Simulation, random_bytes: random.Random) -> None:
@@ -84,20 +87,20 @@ class Restores:
 
     @property
     def count(self) -> int:
-        """How many were applied."""
+        """The number of restores that were applied."""
         return len(self._lineages) - 1
 
     def urandom(self, count: int) -> bytes:
-        """In place of os.urandom, for who restores: the first that it draws is its lineage."""
+        """Stand in for os.urandom. The first bytes that a restore draws are recorded as that restore's lineage."""
         drawn = self._random_bytes.randbytes(count)
         if self._beginning is not None:
             self._beginning.lineage, self._beginning = drawn, None
         return drawn
 
-    # What clients ask
+    # Queries from clients
 
     def era(self, lineage: bytes) -> int:
-        """Of a state that somebody has read."""
+        """Return the era of a state that a client has read. Raises Violation if the lineage is unknown."""
         if not self.watched:
             return 0
         if lineage not in self._lineages:
@@ -105,14 +108,14 @@ class Restores:
         return self._lineages.index(lineage)
 
     def era_of(self, operation: int) -> int:
-        """In which an operation was executed that was acknowledged."""
+        """Return the era in which an acknowledged operation was executed. Raises Violation if there is none."""
         if not self.watched:
             return 0
         if operation not in self.placed:
             raise Violation(f"operation {operation} was acknowledged, and nobody has applied it")
         return self.placed[operation]
 
-    # What is applied
+    # Applied entries
 
     @staticmethod
     def read(state: Any) -> Rows | None:
@@ -123,7 +126,7 @@ class Restores:
             return None
 
     def applied(self, lineage: bytes, rows: Rows, index: int) -> None:
-        """A node is the first that has applied an entry."""
+        """Check and record the rows after an entry, when the first node has applied that entry."""
         if lineage != self._lineages[-1]:
             self._restored(lineage, rows, index)
         before = set(self.rows)
@@ -145,10 +148,10 @@ class Restores:
         self._lineages.append(lineage)
         self.rows = rows
 
-    # What is done
+    # Taking and restoring backups
 
     def back_up(self, machine: Machine) -> None:
-        """Somebody copies the file of a node that serves; its content is prepared for a restore."""
+        """Start a process that copies the file of a serving node and prepares the copy for a restore."""
         simulation, host = self._simulation, machine.host
         if host is None or host.suspect is not None or host._applied.index < simulation.made or machine.touched:
             return
@@ -179,7 +182,7 @@ class Restores:
         self._leave(machine, author)
 
     def restore(self, machine: Machine, choice: float) -> None:
-        """Somebody has the content of a backup put in the place of the group's."""
+        """Start a process that replaces the cluster's content with the backup that ``choice`` selects."""
         if not self.backups or len(self.under_way) >= AT_ONCE or machine.process is None:
             return
         attempt = Attempt(self.backups[int(choice * len(self.backups))])
@@ -213,10 +216,10 @@ class Restores:
     def _leave(self, machine: Machine, author: Process) -> None:
         self._simulation.world.soon(lambda: machine.kill_guest(author))
 
-    # In the end
+    # Final checks
 
     def check(self, rows: list[tuple[int, int, int]]) -> None:
-        """``rows`` are those of the group in the end. Raises Violation."""
+        """Check the cluster's final ``rows``, and the outcomes of all restores and operations. Raises Violation."""
         if not self.watched:
             return
         if tuple(rows) != self.rows:
@@ -235,5 +238,5 @@ class Restores:
 
     @property
     def erased(self) -> set[int]:
-        """The operations that were executed, and that a restore took away."""
+        """The operations that were executed and then undone by a restore."""
         return self.placed.keys() - {operation for operation, _, _ in self.rows}

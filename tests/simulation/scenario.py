@@ -1,4 +1,4 @@
-"""What a seed means: the group, its network, its clients and the list of its faults."""
+"""The scenario that a seed determines: the cluster, the network, the clients and the list of faults."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from dataclasses import dataclass, replace
 
 @dataclass(frozen=True)
 class Fault:
-    """Something that goes wrong at ``at`` (seconds from the start), for ``lasts`` seconds.
+    """A fault that begins ``at`` seconds after the start and continues for ``lasts`` seconds.
 
-    ``who`` and ``other`` are positions in the group, or -1 for the leader of that moment; ``amount`` depends on the
-    kind.
+    ``who`` and ``other`` are positions in the cluster, or -1 for the leader at that moment. The meaning of ``amount``
+    depends on the kind.
     """
 
     at: float
@@ -28,15 +28,17 @@ class Fault:
 
 @dataclass(frozen=True)
 class Scenario:
-    """One run. Everything that is not here is drawn from the seed while it runs.
+    """The parameters of one run. All other choices are drawn from the seed during the run.
 
-    ``spared``: faults hit a minority without the leader alone, which must lead to the end. ``damaged``: in the end a
-    byte of a member's table is another one on its disk, which must be found and healed. ``restores``: backups are
-    taken and put in the place of the content. ``archive``: the log is archived. ``locks``: clients take a lock.
-    ``services``: clients queue batches, and use keys and the log's clock.
-    ``small_cache``: apply writes to the WAL before COMMIT, as it does in a large transaction.
-    ``holds_cache``: nothing lingers, and authors wait for receipts.
-    ``bulky``: clients insert and delete rows that are large enough to fill a crowded disk.
+    - ``spared``: faults hit only a minority that excludes the leader, and the leader must lead to the end.
+    - ``damaged``: in the end, a byte of a member's table is changed on disk. The damage must be found and healed.
+    - ``restores``: backups are taken and restored.
+    - ``archive``: the log is archived.
+    - ``locks``: clients take a lock.
+    - ``services``: clients queue batches, and use keys and the log's clock.
+    - ``small_cache``: applying an entry writes to the WAL before COMMIT, as in a large transaction.
+    - ``holds_cache``: the database holds a cache, so entries are applied without delay and writers wait for receipts.
+    - ``bulky``: clients insert and delete rows that are large enough to fill a crowded disk.
     """
 
     seed: int
@@ -74,7 +76,7 @@ class Scenario:
     bulky: bool = False
 
     def without(self, faults: set[int]) -> Scenario:
-        """The same with fewer faults."""
+        """Return a copy of the scenario without the faults at the given positions."""
         return replace(self, faults=tuple(f for number, f in enumerate(self.faults) if number not in faults))
 
 
@@ -100,7 +102,7 @@ KINDS = {
     "blink_all": 1,
     "slow_network": 2,
 }
-"""How often each kind of fault is drawn."""
+"""The relative frequency of each kind of fault."""
 
 OF_ONE = {
     "kill",
@@ -122,11 +124,11 @@ OF_ONE = {
     "dread",
     "congest",
 }
-"""The kinds that concern one member and its links, and nobody else."""
+"""The kinds of fault that affect only one member and that member's links."""
 
 
 def make(seed: int, *, kinds: dict[str, int] | None = None) -> Scenario:
-    """The scenario of a seed."""
+    """Return the scenario of a seed."""
     chance = random.Random(f"scenario {seed}")
     nodes = chance.choice([1, 2, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7])
     seconds = chance.choice([2.0, 4.0, 6.0])
@@ -145,7 +147,7 @@ def make(seed: int, *, kinds: dict[str, int] | None = None) -> Scenario:
         faults.append(
             Fault(round(at, 4), kind, who, other, round(chance.random(), 4), round(chance.expovariate(1 / 0.8), 4))
         )
-    # Drawn apart, so that the rest of a seed stays as it is.
+    # Each family of faults below has a separate generator, so that the rest of a seed's scenario stays the same.
     apart = random.Random(f"divergence {seed}")
     spared = nodes > 2 and apart.random() < 0.15
     if nodes > 2 and apart.random() < 0.4:
@@ -155,7 +157,7 @@ def make(seed: int, *, kinds: dict[str, int] | None = None) -> Scenario:
         faults.sort(key=lambda fault: fault.at)
     if spared:
         faults = [fault for fault in faults if fault.kind in OF_ONE]
-    # The same for members that come and go.
+    # Members that join and leave.
     apart = random.Random(f"members {seed}")
     spares = 0
     if not spared and nodes < 6 and apart.random() < 0.35:
@@ -165,7 +167,7 @@ def make(seed: int, *, kinds: dict[str, int] | None = None) -> Scenario:
             when, who = round(apart.uniform(0.0, seconds), 4), apart.randrange(nodes + spares)
             faults.append(Fault(when, kind, who, amount=round(apart.random(), 4)))
         faults.sort(key=lambda fault: fault.at)
-    # For entries that members cannot apply.
+    # Entries that members cannot apply.
     apart_again = random.Random(f"stuck {seed}")
     if apart_again.random() < 0.3:
         for kind in apart_again.choices(["hinder", "hinder", "dread"], k=apart_again.choice([1, 2, 4])):
@@ -174,7 +176,7 @@ def make(seed: int, *, kinds: dict[str, int] | None = None) -> Scenario:
             if kind == "dread" or not spared:
                 faults.append(Fault(when, kind, who, amount=amount, lasts=lasts))
         faults.sort(key=lambda fault: fault.at)
-    # And for restores, and the archive.
+    # Restores and the archive.
     further = random.Random(f"restores {seed}")
     restores, archive = further.random() < 0.12, further.random() < 0.15
     if restores or archive:
@@ -186,7 +188,7 @@ def make(seed: int, *, kinds: dict[str, int] | None = None) -> Scenario:
             amount, lasts = round(further.random(), 4), round(further.expovariate(1 / 0.8), 4)
             faults.append(Fault(when, kind, who, amount=amount, lasts=lasts))
         faults.sort(key=lambda fault: fault.at)
-    # And for requests that the group may abort.
+    # Requests that the cluster may abort.
     poisons = random.Random(f"poisons {seed}")
     poisoned = not spared and poisons.random() < 0.3
     if poisoned:
@@ -196,14 +198,14 @@ def make(seed: int, *, kinds: dict[str, int] | None = None) -> Scenario:
             amount, lasts = round(poisons.random(), 4), round(poisons.expovariate(1 / 1.5), 4)
             faults.append(Fault(when, kind, who, amount=amount, lasts=lasts))
         faults.sort(key=lambda fault: fault.at)
-    # And for links that are congested in one direction.
+    # Links that are congested in one direction.
     links = random.Random(f"links {seed}")
     for _ in range(links.choice([0, 0, 0, 1, 3])):
         when, who = round(links.uniform(0.0, seconds), 4), links.randrange(nodes)
         faults.append(
             Fault(when, "congest", who, amount=round(links.random(), 4), lasts=round(links.random() * 2, 4))
         )
-    # And for disks that ordinary writes fill.
+    # Disks that ordinary writes fill.
     disks = random.Random(f"disks {seed}")
     bulky = not spared and disks.random() < 0.15
     for _ in range(bulky * disks.choice([1, 1, 2])):

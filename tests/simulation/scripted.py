@@ -1,4 +1,4 @@
-"""A simulation of three machines without clients or faults, in which a test says what happens."""
+"""A simulation of three machines without clients or faults, in which a test scripts every event."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from .world import Process
 
 
 class Visit:
-    """What a thread did with its connection: ``result`` is its value or its error, ``seconds`` the time it took."""
+    """One thread's use of a connection. ``result`` is the return value or the error; ``seconds`` is the duration."""
 
     over = False
     result: Any = None
@@ -27,7 +27,7 @@ class Visit:
 
 
 class Scripted(Simulation):
-    """``first`` leads at the beginning, and ``second`` and ``third`` follow."""
+    """A simulation that a test drives. At the start, ``first`` leads, and ``second`` and ``third`` follow."""
 
     first: Machine
     second: Machine
@@ -78,7 +78,7 @@ class Scripted(Simulation):
 
 @contextmanager
 def scripted(seed: int = 0, **settings: Any) -> Iterator[Scripted]:
-    """Yield a cluster that has its tables, and is idle."""
+    """Yield an idle cluster whose tables have been created."""
     scenario = Scenario(seed, 3, 0.0, (0.0005, 0.003), (), clients=0, guests=0, keys=1, **settings)
     with scratch_folder() as folder, prepared(folder, lambda place: Scripted(scenario, place)) as made:
         made.found()

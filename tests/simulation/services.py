@@ -1,4 +1,4 @@
-"""Clients of the services that depend on the order of the log and on its clock: queued writes and keys."""
+"""Clients of the services that depend on the log's order and the log's clock: queued writes and keys."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class Keys(keys.Namespace):
 
 
 class Services:
-    """What one client does with the services. It has a queue of its own, as if it were a process."""
+    """One client's use of the services. Each client has a separate queue, as a process would."""
 
     def __init__(self, client: Client, connection: Connection) -> None:
         self._client = client
@@ -61,7 +61,7 @@ class Services:
     # Queued writes
 
     def queue(self, _connection: Connection) -> None:
-        """Hand over batches that count, some of which are soon given up, and wait for their answers."""
+        """Queue batches that increment counters, some with a very short timeout, and wait for the answers."""
         chance, world = self._random, self._simulation.world
         for _ in range(chance.choice([1, 2, 3])):
             key, atomic = self._client.key(), chance.random() < 0.5
@@ -75,7 +75,7 @@ class Services:
                 timeout=chance.choice([0.05, None, None]),
             )
             self._open += 1
-            # Not within the callback: a future would swallow a violation.
+            # Check the answers outside the callback, because a future would swallow a violation.
             answers.add_done_callback(lambda done, o=operations: world.soon(partial(self._answered, o, done)))
             world.sleep(chance.expovariate(1 / 0.002))
         while not self._sender.flush() or self._open:
@@ -101,7 +101,7 @@ class Services:
     # The log's clock
 
     def stamp(self, connection: Connection) -> None:
-        """A write is not stamped earlier than one that was acknowledged before it began."""
+        """Write, and check that the write's log time is not earlier than that of any write acknowledged before."""
         history, known = self._history, self._history.stamped
 
         def act() -> None:
@@ -113,7 +113,7 @@ class Services:
         self._client.unless_unavailable("stamp", act)
 
     def swap(self, _connection: Connection) -> None:
-        """Compare and set a key that expires. A version is replaced once, and no key lives longer than it should."""
+        """Compare and set an expiring key. Check that a version is replaced only once and that no TTL grows."""
         name, ttl = f"key{self._client.key()}", self._random.choice([0.05, 0.5, 30.0])
         history, restores = self._history, self._simulation.restores
 

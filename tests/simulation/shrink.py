@@ -1,4 +1,4 @@
-"""The smallest scenario near a failing one that fails in the same way."""
+"""The reduction of a failing scenario to a smaller scenario that fails in the same way."""
 
 from __future__ import annotations
 
@@ -13,14 +13,15 @@ MOST_RUNS = 120
 
 
 def kind(violation: str) -> str:
-    """What a violation is about, without the numbers in it."""
+    """Return the kind of a violation: the beginning of the message, without digits."""
     return "".join(each for each in violation.split("\n", maxsplit=1)[0] if not each.isdigit())[:40]
 
 
 def shrink(scenario: Scenario, switched_off: Callable[[], Any] | None = None) -> tuple[Scenario, int]:
-    """Fewer faults first (by halves, then one by one), then fewer clients and members; how many runs it took.
+    """Return a smaller scenario that fails in the same way, and the number of runs that the search took.
 
-    It is another run each time, so that it may fail in another way; that is no step.
+    Faults are removed first (by halves, then one by one), then clients and members. Each candidate is a different run
+    and may fail in a different way; such a candidate is rejected.
     """
     tried = 0
 

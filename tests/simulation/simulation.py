@@ -1,4 +1,4 @@
-"""One run of a scenario: the group boots, clients work, faults happen, all heals, and everything must add up."""
+"""One run of a scenario: the cluster boots, clients work, faults happen and end, and the final state is checked."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ HEALED = 40.0
 
 @dataclass
 class Report:
-    """What a run gave. ``log`` are the committed entries: index, term and payload."""
+    """The result of a run. ``log`` has the index, term and payload of each committed entry."""
 
     seed: int
     digest: str
@@ -77,7 +77,7 @@ class Report:
 
 
 class Simulation:
-    """The group and all around it. Everything that happens is decided by the scenario."""
+    """A cluster with a network, clients and faults. The scenario determines every event."""
 
     def __init__(self, scenario: Scenario, folder: Path, *, keep_trace: bool = False) -> None:
         self.scenario = scenario
@@ -108,10 +108,10 @@ class Simulation:
         self._names = 0
 
     def chance(self, name: str) -> random.Random:
-        """Random numbers for one purpose."""
+        """Return a separate random generator for the purpose ``name``, seeded from the scenario."""
         return random.Random(f"{self.scenario.seed} {name}")
 
-    # What machines say
+    # Lookups and callbacks for machines
 
     @property
     def there(self) -> list[Machine]:
@@ -119,28 +119,28 @@ class Simulation:
         return [machine for machine in self.machines if machine.part]
 
     def machine_at(self, address: str) -> Machine:
-        """Whose address it is."""
+        """Return the machine that has ``address``."""
         return next(machine for machine in self.machines if machine.address == address)
 
     def machine_of(self, path: Path) -> Machine:
-        """Whose file it is."""
+        """Return the machine whose disk contains ``path``."""
         return next(machine for machine in self.machines if machine.disk.folder in path.parents)
 
     def machine_of_process(self, process: Process) -> Machine:
-        """Who runs it."""
+        """Return the machine whose node is hosted by ``process``."""
         return next(machine for machine in self.machines if machine.process is process)
 
     def share_of(self, process: Process) -> Share:
-        """Return the node as the clients of a process have opened it."""
+        """Return the handle on the node that the clients of a process share."""
         return self._shares[process]
 
     def hosting(self, machine: Machine, process: Process, host: object) -> None:
-        """A machine's process hosts its node; on the machine's own task."""
+        """Start the clients of a new host process, if the cluster is ready. Runs on the machine's task."""
         if self.ready:
             self._begin_when_there(machine, process)
 
     def _begin_when_there(self, machine: Machine, process: Process) -> None:
-        """The clients of a process begin, as soon as the tables are there on a disk that was empty."""
+        """Start the clients of a process. If the machine's disk was ever wiped, first wait for the tables."""
         if not process.alive:
             return
         if machine.disks and (machine.host is None or machine.host._applied.index < self.made):
@@ -149,27 +149,27 @@ class Simulation:
             self.begin_clients(machine, process)
 
     def ended(self, process: Process) -> None:
-        """A process died: what its clients were doing has an unknown outcome."""
+        """Forget the operations in progress of a process that died. The outcomes of such operations are unknown."""
         for client in [client for client in self.busy if client.process is process]:
             del self.busy[client]
         self.restores.under_way.discard(process)
 
     @staticmethod
     def spoiled(connection: apsw.Connection) -> bool:
-        """Whether the content is not what the group wrote, but what another program made of it."""
+        """Return whether another program has changed the content that the cluster wrote."""
         return connection.execute("SELECT text FROM spare").get != SPARE
 
     # Clients
 
     def begin_clients(self, machine: Machine, process: Process) -> None:
-        """The clients of a process begin."""
+        """Start the clients of a process."""
         share = self._shares[process] = Share(machine, process)
         for number in range(self.scenario.clients):
             client = Client(self, machine, process, share, number)
             self.world.spawn(process, client.run, f"client {number}")
 
     def begin_guest(self, machine: Machine) -> None:
-        """A process is started beside the host, and attaches to it."""
+        """Start a process that attaches to the machine's host."""
         self._names += 1
         guest = Process(self.world, f"{machine.address}.guest{self._names}")
         guest.wall = machine.wall
@@ -185,7 +185,7 @@ class Simulation:
     # The run
 
     def run(self) -> None:
-        """All of it. Raises Violation, or whatever the product raised and should not."""
+        """Run the whole scenario. Raises Violation, or any unexpected exception from the product."""
         world = self.world
         self.found()
         self.ready = True
@@ -212,14 +212,14 @@ class Simulation:
         self._set_up()
 
     def leader(self) -> Machine | None:
-        """Who leads, and has an entry of its term committed."""
+        """Return the leader that has committed an entry of the current term, or None."""
         for machine in self.there:
             if machine.replica is not None and machine.replica.view.established:
                 return machine
         return None
 
     def wait(self, condition: Callable[[], bool], seconds: float, what: str) -> None:
-        """Let time pass until it is so. Raises Violation when it is not within ``seconds``."""
+        """Advance time until ``condition`` holds. Raises Violation if that takes longer than ``seconds``."""
         step = self.world.now
         end = step + seconds
         while not condition():
@@ -229,7 +229,7 @@ class Simulation:
             self.world.run(step)
 
     def task(self, machine: Machine, act: Callable[[Connection], None], what: str, seconds: float) -> None:
-        """Run something on a connection of a machine's own process."""
+        """Run ``act`` with a connection in the process that hosts a machine's node, and wait for the end."""
         process = machine.process
         assert process is not None
         over: list[bool] = []
@@ -259,7 +259,7 @@ class Simulation:
         self.made = leader.replica.commit_index
 
     def settled(self) -> bool:
-        """All members have applied all of the leader's log."""
+        """Return whether all members have applied the leader's whole log."""
         leader = self.leader()
         if leader is None or (self.ready and not self.changes.complete):
             return False
@@ -273,7 +273,7 @@ class Simulation:
         )
 
     def describe(self) -> str:
-        """Where everything stands."""
+        """Describe the state of each machine and of each waiting client."""
         lines = []
         for machine in self.there:
             host, replica = machine.host, machine.replica
@@ -289,7 +289,11 @@ class Simulation:
 
 @contextmanager
 def prepared(folder: Path, make: Callable[[Path], S], switched_off: Callable[[], Any] | None = None) -> Iterator[S]:
-    """What ``make`` makes in a folder, with the product on its world until the block ends; then all processes do."""
+    """Yield the simulation that ``make`` builds in ``folder``, with the product patched to run in the simulated
+    world.
+
+    All simulated processes are killed when the block ends.
+    """
     simulation = make(folder)
     with ExitStack() as stack:
         vfs = stack.enter_context(installed(simulation.world, simulation.network, simulation))
@@ -308,7 +312,7 @@ def prepared(folder: Path, make: Callable[[Path], S], switched_off: Callable[[],
 
 
 def run(scenario: Scenario, *, keep_trace: bool = False, switched_off: Callable[[], Any] | None = None) -> Report:
-    """Run a scenario; what is found is in the report, never raised."""
+    """Run a scenario and return a report. Violations are recorded in the report, never raised."""
 
     def make(folder: Path) -> Simulation:
         return Simulation(scenario, folder, keep_trace=keep_trace)
@@ -353,7 +357,7 @@ def _settings(simulation: Simulation) -> list[tuple[Any, str, Any]]:
     scenario = simulation.scenario
     settings: list[tuple[Any, str, Any]] = [
         (applier, "BRIEF_PAUSE_ENTRIES", 0),  # else the mixed workload would leave the loop hardly anything to apply
-        (applier, "explain", lambda error, _machine: str(error)),  # how much room there is would be another text
+        (applier, "explain", lambda error, _machine: str(error)),  # the free disk space would vary the text
         (attempts, "FIRST_PAUSE_SECONDS", 0.5),
         (attempts, "MAX_PAUSE_SECONDS", 2.0),
         (reserve, "SIZE", 64),

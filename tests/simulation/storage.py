@@ -1,4 +1,4 @@
-"""What the archive is kept in: slow, down now and then, with files that a dead writer has left half written."""
+"""The archive's simulated storage, which is slow, is sometimes down, and keeps the partial files of dead writers."""
 
 from __future__ import annotations
 
@@ -28,7 +28,10 @@ NEVER = -1.0
 
 @dataclass
 class Write:
-    """A segment that was written to its end: by whom, after which look at the storage, and when."""
+    """The record of a completely written segment.
+
+    ``looked`` is the time at which the writer had last listed the storage, and ``ended`` the time of completion.
+    """
 
     name: SegmentName
     writer: str
@@ -37,9 +40,9 @@ class Write:
 
 
 class Storage:
-    """An :class:`~django_raftsqlite.node.api.ArchiveStore` that all machines share; ``down`` fails all calls.
+    """An :class:`~django_raftsqlite.node.api.ArchiveStore` that all machines share. While ``down``, all calls fail.
 
-    ``gaps`` are the indexes behind what archivers said that the archive lacks.
+    ``gaps`` has the first index after each range of entries that an archiver reported as missing from the archive.
     """
 
     def __init__(self, simulation: Simulation) -> None:
@@ -58,7 +61,7 @@ class Storage:
         return "the simulated storage"
 
     def folders(self, folder: str = "") -> list[str]:
-        """See ArchiveStore. An archiver begins its look at the storage with this."""
+        """Return a folder's subfolders, and record the time: an archiver lists the storage with this call first."""
         self._call()
         self._looked[self._writer] = self._world.now
         return sorted(
@@ -66,23 +69,20 @@ class Storage:
         )
 
     def names(self, folder: str = "", behind: str = "") -> list[str]:
-        """See ArchiveStore."""
         self._call()
         names = [path.rpartition("/")[2] for path in self.files if path.rpartition("/")[0] == folder]
         return [name for name in names if name > behind]
 
     def open(self, name: str) -> IO[bytes]:
-        """See ArchiveStore."""
         self._call()
         if name not in self.files:
             raise FileNotFoundError(name)
         return io.BytesIO(self.files[name])
 
     def write(self, name: str, source: IO[bytes], told: Callable[[int], object]) -> None:
-        """See ArchiveStore."""
         data = source.read()
         self._call()
-        if name in self.files:  # meanwhile, by another leader: no storage writes over it
+        if name in self.files:  # another leader wrote the file meanwhile, and no storage overwrites a file
             raise OSError(f"{name} exists already")
         self.files[name] = data[: self._random.randrange(len(data))]
         self._call()
@@ -94,7 +94,6 @@ class Storage:
         self._world.note(f"{self._writer} archives {segment.first} to {segment.last}")
 
     def delete(self, name: str) -> None:
-        """See ArchiveStore."""
         self._call()
         del self.files[name]
         self._writes.pop(name, None)
@@ -112,7 +111,7 @@ class Storage:
             raise OSError("the storage cannot be reached")
 
     def lacks(self, machine: Machine, gap: int) -> None:
-        """A host says that the archive lacks what comes before ``gap``. Nobody in its reach has that."""
+        """Record a host's report of missing entries before ``gap``; check that no reachable member has the first."""
         if gap in self.gaps:
             return
         self.gaps.add(gap)
@@ -129,13 +128,13 @@ class Storage:
             if other.replica.first_index <= archived < other.replica.commit_index:
                 raise Violation(f"{other.address} has the entry behind {archived}, which {machine.address} lacks")
 
-    # In the end
+    # Final checks
 
     def check(self) -> None:
-        """All that was committed since the archive was begun is in it, once.
+        """Check that the archive contains, once, every entry that was committed since archiving began.
 
-        The leader may report a gap that no reachable member could fill, for two reasons: its log begins with a copy
-        that it took as a follower, or its disk had no space for a longer log.
+        The leader may report a gap that no reachable member could fill, for two reasons: the leader's log begins with
+        a snapshot that was installed while following, or the leader's disk had no space for a longer log.
         """
         leader = self._simulation.leader()
         assert leader is not None and leader.host is not None
@@ -179,7 +178,7 @@ class Storage:
                 raise Violation(f"entries were archived twice: {write} and {other}")
 
     def _replay(self, archive: bytes, lacking: set[int], begun: int, archived: int) -> None:
-        """A backup and the segments since lead to the state of any index."""
+        """Check that a random backup and the later segments reproduce the state at a random index."""
         first = max([begun - 1, *lacking])
         bases = [backup for backup in self._simulation.restores.backups if first <= backup.index < archived]
         if not bases:
@@ -206,7 +205,7 @@ class Storage:
                 if payload:
                     machine.apply(index, term, payload, aborts=aborts.get(index))
                     found = machine.digest, machine.base.version
-                    # Not there: all nodes died before they said that they had applied it.
+                    # The state is unrecorded if all nodes died before reporting the entry as applied.
                     if states.get(index, found) != found:
                         raise Violation(f"the archive leads to another state after {index} than the log")
         with closing(apsw.Connection(str(path), flags=apsw.SQLITE_OPEN_READONLY)) as connection:

@@ -1,4 +1,4 @@
-"""How each protection of the shell is switched off: one patch of the product, for tests alone."""
+"""The patches with which tests switch off each protection in the shell around pysyncobj."""
 
 from __future__ import annotations
 
@@ -158,7 +158,7 @@ def no_prevote() -> list[Patch]:
 
 
 def leads_without_quorum() -> list[Patch]:
-    """Pysyncobj's own default: half a minute."""
+    """Let a leader without a quorum lead for half a minute, which is pysyncobj's default."""
     original = Consensus._restore
 
     def restore(self: Any, *arguments: Any) -> None:
@@ -238,7 +238,7 @@ def no_sync_before_leading() -> list[Patch]:
 
 
 def applied_again() -> list[Patch]:
-    """Both guards: the shell goes on from what is applied, and the state machine knows its index."""
+    """Disable both guards: the shell's restart from the applied index, and the state machine's check of the index."""
     original, made = StateMachine.apply, RaftDriver.__init__
 
     def apply(self: Any, index: int, term: int, data: bytes) -> Any:
@@ -374,7 +374,7 @@ def found_unsynced() -> list[Patch]:
     original = RaftLog._set
 
     def put(self: Any, key: str, value: bytes) -> None:
-        if key not in {"opened", "milestones"}:  # what each start writes
+        if key not in {"opened", "milestones"}:  # the keys that every start writes
             original(self, key, value)
 
     return [(RaftLog, "_set", put)]
@@ -522,7 +522,7 @@ def removed_counts_itself() -> list[Patch]:
 
 
 def failed_where_stuck() -> list[Patch]:
-    """As the first release did."""
+    """Make a node fail when an entry cannot be applied, as the first release did."""
 
     def fail(self: Any, index: int, error: Exception, *_: Any, **__: Any) -> None:
         self.guard.halted = True
@@ -544,7 +544,7 @@ def stuck_entries_passed_over() -> list[Patch]:
 
 
 def aborts_unpromised() -> list[Patch]:
-    """The leader decides by the members' reports."""
+    """Let the leader decide an abort from the members' reports, without waiting for promises."""
     return [(Aborts, "_closing", lambda *_: Step.CARRIED)]
 
 

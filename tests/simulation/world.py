@@ -1,4 +1,4 @@
-"""Virtual time: a heap of events and tasks (greenlets) that run until they wait; the same seed, the same run."""
+"""Virtual time: a heap of events, and tasks (greenlets) that run until blocked. A seed always gives the same run."""
 
 from __future__ import annotations
 
@@ -11,23 +11,24 @@ from typing import Any
 import greenlet
 
 MOST_EVENTS = 3_000_000
-"""In one run; more is a task that turns in circles without letting time pass."""
+"""The maximum number of events in one run. More events mean that a task loops without letting time pass."""
 
 
 class Died(greenlet.GreenletExit):
-    """The process that executes this is no more. Not an Exception: nothing in the product catches it."""
+    """Raised in the tasks of a dead process. Not an Exception, so that the product never catches the error."""
 
 
 class Violation(AssertionError):
-    """The simulation has found what must not be."""
+    """A broken invariant that the simulation has found."""
 
 
 class Process:
-    """One operating-system process: clocks of its own, and tasks that die with it.
+    """A simulated operating-system process, with separate clocks and with tasks that end when the process dies.
 
-    ``rate`` and ``offset`` make its monotonic clock another one than that of any other process; ``wall`` (seconds) is
-    how far its wall clock is off, and may be changed at any time. Until ``stalled_until`` it is stopped (SIGSTOP).
-    After ``calls_left`` system calls it dies in the midst of the next, if that is not None.
+    ``rate`` and ``offset`` make the monotonic clock differ from that of every other process. ``wall`` is the error of
+    the wall clock in seconds, and may be changed at any time. The process is stopped (SIGSTOP) until
+    ``stalled_until``. Unless ``calls_left`` is None, the process completes that many system calls and dies during the
+    next.
     """
 
     def __init__(self, world: World, name: str) -> None:
@@ -48,11 +49,11 @@ class Process:
         self.on_death: Callable[[], None] = lambda: None
 
     def monotonic(self) -> float:
-        """Seconds."""
+        """Return the time of the process's monotonic clock, in seconds."""
         return self.offset + self.world.now * self.rate
 
     def system_call(self) -> None:
-        """A moment at which the process may be killed. Raises Died."""
+        """Count a system call, during which the process may be killed. Raises Died."""
         if not self.alive:
             raise Died
         if self.calls_left is not None:
@@ -64,14 +65,14 @@ class Process:
                 raise Died
 
     def kill(self) -> None:
-        """End all tasks, wherever they wait. Not for one of its own tasks."""
+        """End all tasks of the process, wherever each one waits. Must not be called from a task of this process."""
         self.alive = False
         for task in list(self.tasks):
             task.kill()
 
 
 class Task:
-    """A thread of a process: runs alone, until it waits."""
+    """A simulated thread of a process. A task runs without interruption until the next wait."""
 
     def __init__(self, process: Process, name: str, target: Callable[[], Any]) -> None:
         self.process = process
@@ -96,7 +97,7 @@ class Task:
         world, self.ticket = self.process.world, self.ticket + 1
         if self.done:
             return
-        if not self.greenlet:  # it has not begun
+        if not self.greenlet:  # the task has not started
             self.done = True
             self.process.tasks.pop(self, None)
             return
@@ -109,10 +110,10 @@ class Task:
 
 
 class World:
-    """Time, order and chance.
+    """The clock, the order of events and the randomness of a simulation.
 
-    ``now`` is true time in seconds. ``note`` adds a line to the trace, whose SHA-256 says whether two runs were the
-    same. What is drawn from ``random`` is part of the run.
+    ``now`` is the true time in seconds. ``note`` adds a line to the trace, whose SHA-256 shows whether two runs were
+    the same. Every draw from ``random`` affects the rest of the run.
     """
 
     def __init__(self, seed: int | str, *, keep_trace: bool = False) -> None:
@@ -131,43 +132,47 @@ class World:
 
     @property
     def process(self) -> Process | None:
-        """Whose code runs."""
+        """The process of the running task, or None outside a task."""
         return None if self.task is None else self.task.process
 
     def note(self, text: str) -> None:
-        """A line of the trace."""
+        """Add a line to the trace and to the digest."""
         line = f"{self.now - 1000:10.6f} {text}"
         self._digest.update(line.encode())
         if self.trace is not None:
             self.trace.append(line)
 
     def remark(self, text: str) -> None:
-        """What helps a reader of the trace and is not part of it."""
+        """Add an explanatory line to the trace without changing the digest."""
         if self.trace is not None:
             self.trace.append(f"{self.now - 1000:10.6f}   ({text})")
 
     @property
     def digest(self) -> str:
-        """SHA-256 of the trace so far."""
+        """The SHA-256 of the trace so far."""
         return self._digest.hexdigest()
 
     # Events
 
     def at(self, moment: float, event: Callable[[], None]) -> None:
-        """Have ``event`` happen at ``moment``; it must not wait."""
+        """Schedule ``event`` for ``moment``. The event must not wait."""
         self._order += 1
         heapq.heappush(self._heap, (moment, self._order, event))
 
     def after(self, seconds: float, event: Callable[[], None]) -> None:
-        """Have ``event`` happen in ``seconds``."""
+        """Schedule ``event`` for ``seconds`` from now."""
         self.at(self.now + seconds, event)
 
     def soon(self, event: Callable[[], None]) -> None:
-        """Have ``event`` happen at once, after what is happening."""
+        """Schedule ``event`` for the current time, after the events that are already due."""
         self.at(self.now, event)
 
     def run(self, until: float, done: Callable[[], bool] | None = None) -> bool:
-        """Let time pass until a moment, or until ``done``. Raises what a task raised; whether it is done."""
+        """Process events up to the time ``until``, or until ``done()`` is true; return whether ``done()`` became
+        true.
+
+        An exception from a task is raised here.
+        """
         heap = self._heap
         while heap and heap[0][0] <= until:
             if done is not None and done():
@@ -188,7 +193,7 @@ class World:
     # Tasks
 
     def spawn(self, process: Process, target: Callable[[], Any], name: str) -> Task:
-        """Begin a task."""
+        """Start a task in ``process``. Raises Died if the process is dead."""
         if not process.alive:
             raise Died
         task = Task(process, name, target)
@@ -196,18 +201,18 @@ class World:
         return task
 
     def wake(self, task: Task, ticket: int) -> None:
-        """Let a task that waits under ``ticket`` go on soon, unless something else has woken it."""
+        """Resume a task that waits under ``ticket`` after a short delay, unless the task is woken earlier."""
         if not task.done:
             self.after(self.random.random() * 0.0001, lambda: self._resume(task, ticket, True))
 
     def ticket(self) -> tuple[Task, int]:
-        """What the present task is to be woken with; it is to wait next."""
+        """Return the current task and the ticket with which to end that task's next wait."""
         task = self.task
         assert task is not None, "only a task can wait"
         return task, task.ticket
 
     def wait(self, seconds: float | None = None) -> bool:
-        """Wait to be woken; False when ``seconds`` of the process's own clock have passed first. Raises Died."""
+        """Wait to be woken; return False if ``seconds`` pass first on the process's clock. Raises Died."""
         task = self.task
         assert task is not None, "only a task can wait"
         if not task.process.alive:
@@ -219,7 +224,7 @@ class World:
         return woken
 
     def sleep(self, seconds: float) -> None:
-        """Let the present task sleep."""
+        """Suspend the current task for ``seconds``."""
         self.wait(seconds)
 
     def _resume(self, task: Task, ticket: int, woken: bool) -> None:

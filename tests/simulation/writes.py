@@ -1,4 +1,4 @@
-"""What applications wrote while people worked on their machines, and what must have become of it in the end."""
+"""The writes that applications make while operators work on the machines, and the checks that none is lost."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _NO_FILES = ("-shm", "/lock", "/socket")
 
 
 def copy_of(folder: Path) -> dict[str, bytes]:
-    """All that an image of a disk has, by names."""
+    """Return an image of a disk's folder: the content of each file, by relative path."""
     return {
         str(path.relative_to(folder)): path.read_bytes()
         for path in sorted(folder.rglob("*"))
@@ -28,7 +28,10 @@ def copy_of(folder: Path) -> dict[str, bytes]:
 
 
 class Writes:
-    """A write whose last copy people destroyed is not asked for any more. Each belongs to one site, or to both."""
+    """The record of the applications' writes, each of which belongs to one site or to both.
+
+    A write whose last copy an operator destroyed is no longer expected to exist.
+    """
 
     def __init__(self, operators: Operators) -> None:
         self._operators = operators
@@ -37,11 +40,11 @@ class Writes:
         self.counts = {"acknowledged": 0, "served": 0, "told": 0, "destroyed": 0}
 
     def make_table(self, connection: Connection) -> None:
-        """To begin with."""
+        """Create the table that the applications write to."""
         connection.cursor().execute(TABLE)
 
     def write(self, machine: Server, connection: Connection, *, by_statement: bool) -> bool:
-        """One row behind the newest; whether it is worth to go on."""
+        """Insert a row after the newest row, and return whether the application should continue writing."""
         name = self._written.name()
         self._sites[name] = {machine.site}
         note = self._operators.world.note
@@ -65,16 +68,16 @@ class Writes:
         self.counts["acknowledged"] += 1
         return True
 
-    # What people do
+    # Operator actions
 
     def copied(self, site: str) -> None:
-        """The other site has all from now on that this one has; what is written later belongs to one of them."""
+        """Record that ``site`` was copied: the site's writes so far now belong to both sites, later writes to one."""
         for sites in self._sites.values():
             if site in sites:
                 sites.update("ns")
 
     def put_on(self, machine: Server) -> None:
-        """People have put another file there. Who is alone goes on with that, and with nothing else."""
+        """Record that an operator replaced a machine's file. A sole member keeps only the new file's rows."""
         if len(members(machine.database).all) > 1:
             return
         found = self.rows(machine)
@@ -84,7 +87,7 @@ class Writes:
         self._give_up(self._on_disk(machine) - set(found) - set().union(*map(self._on_disk, others)))
 
     def excuse(self) -> None:
-        """People have done something: what they destroyed is gone."""
+        """Stop expecting the writes whose last copy the latest operator action destroyed."""
         self._give_up(self._written.acknowledged - self._everywhere())
 
     def _give_up(self, names: set[str]) -> None:
@@ -94,16 +97,16 @@ class Writes:
         if gone:
             self._operators.world.note(f"people destroyed the last copies of {listed(gone)}")
 
-    # What must be
+    # Invariants
 
     def look(self, when: str) -> None:
-        """Nothing but people takes away the last copy. Raises Violation."""
+        """Check that every acknowledged write that no operator destroyed is still on some disk. Raises Violation."""
         lost = self._written.acknowledged - self._everywhere()
         if lost:
             raise Violation(f"{when}: {listed(lost)} were acknowledged, and are on no disk any more")
 
     def check(self) -> None:
-        """See :mod:`.operators`. Raises Violation, or Mixed."""
+        """Check the invariants that :mod:`.operators` lists. Raises Violation or Mixed."""
         self.look("in the end")
         machines = self._operators.machines
         served: set[str] = set()
@@ -126,7 +129,7 @@ class Writes:
             self._compare(machine)
 
     def _compare(self, machine: Server) -> None:
-        """Who follows a leader holds what the leader does, or says that he does not."""
+        """Check that a follower holds the same rows as the leader, unless one of the two reports a problem."""
         replica = machine.replica
         if replica is None or machine.says or replica.leader in (None, machine.address):
             return
@@ -137,7 +140,7 @@ class Writes:
             raise Violation(f"{machine.address} follows {leader.address}, and holds something else")
 
     def rows(self, machine: Server) -> list[str]:
-        """What a machine's database holds. Raises Mixed."""
+        """Return the names of the rows in a machine's database. Raises Mixed."""
         return self._written.rows(machine.database, waiting=not machine.replaced)
 
     def _on_disk(self, machine: Server) -> set[str]:
