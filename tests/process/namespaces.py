@@ -1,4 +1,4 @@
-"""A network of its own for each node of a cluster: real TCP, on links that lose without a word what goes one way."""
+"""A network namespace for each node of a cluster: real TCP, on links that can drop packets in one direction."""
 
 from __future__ import annotations
 
@@ -11,22 +11,27 @@ from .cluster import Cluster
 
 _SWITCH = "switch"
 _LOST = "02:00:00:00:ff:ff"
-"""Nobody's address: what is sent there, the bridge brings to everybody, and nobody takes it."""
+"""An unused MAC address. The bridge floods frames for this address to all ports, and no host accepts the frames."""
 
 
 class NotAllowed(Exception):
-    """This machine makes no network namespaces for us (root and iproute2 are needed). The text says why."""
+    """This machine does not let the tests create network namespaces, which needs root and iproute2.
+
+    The message gives the reason.
+    """
 
 
 class Namespaces:
-    """``size`` network namespaces on one bridge; a node of the cluster lives in each. As :class:`.proxy.Network`, but
-    nothing is kept: what is held back is lost, and TCP sends it again when it may, after longer and longer pauses.
+    """A set of ``size`` network namespaces on one bridge, each for one node of the cluster.
 
-    ``hosts`` are the nodes' addresses, which begin with ``subnet``. By default they are loopback ones, which need no
-    TLS; here they are led over the bridge. No route leads out.
+    Unlike :class:`.proxy.Network`, a blocked link buffers nothing: packets are lost, and TCP retransmits with growing
+    pauses.
 
-    The namespaces have no names. Each is held by a process that ends with its standard input, so none outlives the
-    test, even after kill -9. Raises NotAllowed, and leaves nothing behind then.
+    ``hosts`` are the nodes' addresses, which begin with ``subnet``. The default is loopback addresses, which need no
+    TLS and are routed over the bridge here. No route leaves the namespaces.
+
+    The namespaces are unnamed. Each is kept alive by a process that exits when standard input closes, so no namespace
+    outlives the test, even after kill -9. If the setup fails, the constructor cleans up and raises NotAllowed.
     """
 
     def __init__(self, size: int = 3, subnet: str = "127.77.0") -> None:
@@ -45,14 +50,14 @@ class Namespaces:
         for host in self.hosts:
             port, wire = _port(host), f"wire address {_mac(host)} netns {self._holders[host].pid}"
             self._ip(_SWITCH, f"link add {port} type veth peer name {wire}", f"link set {port} master bridge up")
-            # Loopback addresses that are not those of this machine's loopback.
+            # Allow loopback addresses on an interface other than the loopback device.
             for which in ("all", "wire"):
                 self._run(host, f"tee /proc/sys/net/ipv4/conf/{which}/route_localnet", "1")
             self._ip(
                 host,
                 "link set lo up",
                 f"address add {host}/24 dev wire",
-                "link set wire gso_max_segs 1 up",  # packets as small as on a real wire, so that each is lost alone
+                "link set wire gso_max_segs 1 up",  # real packet sizes, so that packets are lost one by one
                 "route del local 127.0.0.0/8 dev lo table local",
             )
         for source, target in itertools.permutations(self.hosts, 2):
@@ -70,28 +75,28 @@ class Namespaces:
             )
         except OSError as error:
             raise NotAllowed(str(error)) from error
-        # Before this line arrives, the process may still be in the machine's own network.
+        # Until this line arrives, the process may still be in the machine's own network namespace.
         if (line := holder.stdout.readline()) != "\n":
             raise NotAllowed(line.strip())
 
     def install(self, cluster: Cluster) -> None:
-        """Have the nodes of a cluster, which was made with ``hosts``, live here; before it is started."""
+        """Make the nodes run in the namespaces. Call this before starting a cluster created with ``hosts``."""
         for node in cluster:
             node.environment["TEST_LAUNCHER"] = self._launcher(_host(node.address))
 
     def hold(self, source: str, target: str) -> None:
-        """Let nothing from the member ``source`` through to ``target``."""
+        """Drop all packets from the member ``source`` to ``target``."""
         self._lead(_host(source), _host(target), _LOST)
 
     def release(self, source: str, target: str) -> None:
-        """Let it through again."""
+        """Deliver packets from the member ``source`` to ``target`` again."""
         self._lead(_host(source), _host(target), _mac(_host(target)))
 
     def drop(self, links: Iterable[tuple[str, str]] = (), match: str = "") -> None:
-        """From now on, have exactly these links (source, target) between members lose packets. Needs nftables.
+        """Make exactly the given links (source, target) between members drop packets from now on. Needs nftables.
 
-        ``match`` is an expression of nftables that chooses the packets. They are lost on arrival, so the sender gets
-        no error.
+        ``match`` is an nftables expression that selects the packets. Packets are dropped on arrival, so the sender
+        gets no error.
         """
         pairs = [(_host(source), _host(target)) for source, target in links]
         for host in self.hosts:
@@ -104,13 +109,13 @@ class Namespaces:
             self._run(host, "nft --file -", "\n".join(rules))
 
     def throttle(self, member: str, rate: str | None) -> None:
-        """Limit both directions of a member's wire to a rate such as "5mbit", or end that limit with None."""
+        """Limit both directions of a member's link to a rate such as "5mbit", or remove the limit with None."""
         for name, device in ((_host(member), "wire"), (_SWITCH, _port(_host(member)))):
             limit = f"add dev {device} root tbf rate {rate} burst 16kb latency 200ms"
             self._run(name, f"tc qdisc {limit if rate else f'delete dev {device} root'}")
 
     def close(self) -> None:
-        """Let go of the namespaces. The kernel removes each when the last process in it has ended."""
+        """Release the namespaces. The kernel removes a namespace when the last process inside has exited."""
         while self._holders:
             with self._holders.popitem()[1] as holder:
                 holder.kill()

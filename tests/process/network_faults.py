@@ -1,4 +1,4 @@
-"""Faults of the network between three machines, and machines that come and go, under the recorded load."""
+"""Network faults, crashes and membership changes on three machines, under a load whose history is recorded."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from .namespaces import Namespaces
 
 BASIC_FAULTS = ("isolate", "deafen", "mute", "bridge", "loss", "slow_link", "remove_while_cut_off")
 ALL_FAULTS = (*BASIC_FAULTS, "loss_everywhere", "lose_large_packets", "flap", "crash", "remove")
-"""Each name is a method of :class:`NetworkChaos`."""
+"""The names of all faults. Each has a method in :class:`NetworkChaos`, named with a leading underscore."""
 
 FAULT_SECONDS = (2.0, 7.0)
-"""A fault lasts at least so long: longer than an election, and sometimes longer than a call's timeout."""
+"""The range of a fault's minimum duration: longer than an election, and sometimes longer than a call's timeout."""
 
 RECOVERY_SECONDS = 120.0
-"""After this time, a cluster counts as one that never recovers. It is no bound on how fast a cluster should be."""
+"""The time after which a cluster counts as unable to recover. This is not a performance requirement."""
 
 LARGE_WRITE_BYTES = 1_000_000
 
@@ -28,10 +28,11 @@ Link = tuple[ClusterNode, ClusterNode]
 
 
 class NetworkChaos(Chaos):
-    """A light load on three machines, and one fault after the other. Only the test's thread calls it.
+    """A light load on three machines, with one fault after another. Only the test's thread may call the methods.
 
-    Each machine has a process that hosts the node and a guest that never does, as with ``raft serve``. The method of
-    a fault gets the victim and the two other machines. The seed decides the faults, but not how threads take turns.
+    Each machine has a process that hosts the node and a guest process that never does, as with ``raft serve``. A
+    fault's method receives the victim and the two other machines. The seed determines the faults, but not the
+    scheduling of threads.
     """
 
     rest = 0.7
@@ -54,7 +55,7 @@ class NetworkChaos(Chaos):
         wait_until("all three machines are voters", self._all_vote, RECOVERY_SECONDS, every=0.2)
 
     def wait_for_writes(self, nodes: Iterable[ClusterNode]) -> None:
-        """Wait until a new write was acknowledged on each of the machines."""
+        """Wait until a new write has been acknowledged on each of the machines."""
         for node in nodes:
             guest = self._guests[node]
             wait_until(
@@ -79,7 +80,7 @@ class NetworkChaos(Chaos):
         self._endure(others)
 
     def _bridge(self, victim: ClusterNode, others: list[ClusterNode]) -> None:
-        """Cut one link. Whichever machine leads, the one in the middle reaches it."""
+        """Break one link. The machine in the middle can still reach the leader, whichever machine leads."""
         far, middle = others
         self._drop([(victim, far), (far, victim)])
         self._endure([middle])
@@ -95,7 +96,7 @@ class NetworkChaos(Chaos):
     def _lose_large_packets(self, victim: ClusterNode, others: list[ClusterNode]) -> None:
         """Let only small packets pass, as a tunnel with a wrong MTU does.
 
-        A connection lasts until its first large packet, so each healthy machine sends some.
+        A connection works until the first large packet, so each healthy machine is made to send large packets.
         """
         self._drop(self._links("isolate", victim), "meta length > 1400")
         for node in others:
@@ -108,7 +109,7 @@ class NetworkChaos(Chaos):
             time.sleep(self._rng.uniform(0.2, 2.0))
 
     def _slow_link(self, victim: ClusterNode, others: list[ClusterNode]) -> None:
-        """Fill a slow link with one large write. The history checks its outcome, whichever that is."""
+        """Saturate a slow link with one large write. Any outcome is allowed, and is checked with the history."""
         self._network.throttle(victim.address, "5mbit")
         author = self._guests[self._rng.choice([victim, *others])]
         author.call("append", wait=RECOVERY_SECONDS, padding=LARGE_WRITE_BYTES)
@@ -118,7 +119,7 @@ class NetworkChaos(Chaos):
     # Machines ---------------------------------------------------------------------------------------------
 
     def _crash(self, victim: ClusterNode, others: list[ClusterNode]) -> None:
-        """Kill a whole machine. The others get no reset of their connections."""
+        """Kill a whole machine. The other machines receive no TCP reset."""
         self._drop(self._links("isolate", victim))
         victim.destroy()
         self._endure(others)
@@ -131,9 +132,9 @@ class NetworkChaos(Chaos):
         self._remove(victim, others)
 
     def _remove(self, victim: ClusterNode, others: list[ClusterNode]) -> None:
-        """Remove a machine, which has to stop serving, and let it join again with an empty log.
+        """Remove a machine, check that the machine stops serving, and let it join again with an empty log.
 
-        Its processes get their load from the start, while the machine cannot reach anybody yet.
+        The restarted processes are under load from the start, while the machine is still isolated.
         """
         self._change_members(others[0], "remove", victim)
         self._drop([])
@@ -146,7 +147,7 @@ class NetworkChaos(Chaos):
             )
         victim.destroy()
         shutil.rmtree(f"{victim.name}.raft")
-        if self._rng.random() < 0.5:  # The manual deletes the database too, and the node's own message does not.
+        if self._rng.random() < 0.5:  # The manual also deletes the database; the node's message does not.
             for path in victim.folder.glob(f"{victim.name.name}*"):
                 path.unlink()
         victim.settings["OPTIONS"] |= {"peers": None, "join": [node.address for node in others]}
@@ -156,7 +157,7 @@ class NetworkChaos(Chaos):
         self._endure(others)
 
     def _change_members(self, operator: ClusterNode, verb: str, member: ClusterNode) -> None:
-        """Run ``raft add`` or ``raft remove`` until it succeeds. A command that timed out may have done its work."""
+        """Repeat ``raft add`` or ``raft remove`` until success. A command that timed out may have taken effect."""
 
         def changed() -> bool:
             try:
@@ -169,7 +170,7 @@ class NetworkChaos(Chaos):
         wait_until(f"raft {verb} {member.address} takes effect", changed, RECOVERY_SECONDS, every=0.5)
 
     def _boot(self, node: ClusterNode) -> None:
-        """Start a machine's processes and their load, without waiting until the node can serve."""
+        """Start a machine's processes and the load, without waiting until the node can serve."""
         node.start(wait=False).wait_ready()
         self._guests[node] = self._attach(node)
         for worker in (node.worker, self._guests[node]):
@@ -184,7 +185,7 @@ class NetworkChaos(Chaos):
         self._network.drop([(source.address, target.address) for source, target in links], match)
 
     def _endure(self, writers: Sequence[ClusterNode]) -> None:
-        """Let the fault last for a while, and then until the machines that must still write have done so."""
+        """Let the fault last for a random time, and then until each of ``writers`` has completed a write."""
         time.sleep(self._rng.uniform(*FAULT_SECONDS))
         self.wait_for_writes(writers)
 

@@ -1,4 +1,4 @@
-"""A WSGI application whose import uses the database: with --preload, gunicorn's master hosts the node."""
+"""A WSGI application that uses the database on import, so that with --preload gunicorn's master hosts the node."""
 
 from django.core.wsgi import get_wsgi_application
 

@@ -1,4 +1,4 @@
-"""The test project with django-ox, set up by the example in docs/jobs.md, with times that suit a test."""
+"""Settings for the test project with django-ox, taken from the example in docs/jobs.md, with shorter intervals."""
 
 import re
 from pathlib import Path

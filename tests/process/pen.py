@@ -1,8 +1,9 @@
-"""What stands for the web server of a machine in the runbook's test: writes rows all the time, and keeps a record.
+"""A stand-in for a machine's web server in the runbook's test, which writes rows continuously and records each write.
 
-``python -m tests.process.pen NAME RECORD``: before a write, ``? SECONDS TEXT`` is added to the record (seconds of
-the monotonic clock, which all processes share), and ``+ SECONDS TEXT`` when it was acknowledged. SIGTERM ends it
-after the write that is under way, or shortly after, in the middle of it.
+Usage: ``python -m tests.process.pen NAME RECORD``. The line ``? SECONDS TEXT`` is appended to the record before a
+write, and ``+ SECONDS TEXT`` after the acknowledgement. SECONDS is read from the monotonic clock, which all processes
+share. After SIGTERM, the process finishes the current write and exits; a write that takes more than ``GRACE`` further
+seconds is interrupted.
 """
 
 from __future__ import annotations
@@ -20,11 +21,11 @@ GRACE = 2
 
 
 class Ended(BaseException):
-    """The time to end in peace is over."""
+    """The grace period after SIGTERM has expired."""
 
 
 def main(name: str, record: str) -> None:
-    """Write until SIGTERM."""
+    """Write rows until SIGTERM arrives."""
     stopping = False
 
     def stop(_number: int, _frame: FrameType | None) -> None:

@@ -1,4 +1,4 @@
-"""TCP proxies between the nodes of a cluster, which can delay or hold what goes one way."""
+"""TCP proxies between the nodes of a cluster, which can delay or hold back the traffic in one direction."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .cluster import Cluster
 
 
 class Valve:
-    """One direction of a link. ``delay`` is seconds; while ``closed`` nothing passes and nothing is lost."""
+    """One direction of a link. ``delay`` is in seconds. While ``open`` is cleared, data is buffered, not lost."""
 
     def __init__(self) -> None:
         self.delay = 0.0
@@ -22,7 +22,7 @@ class Valve:
         self.open.set()
 
     async def dispatch(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Pass bytes on in their order, each piece ``delay`` after it came."""
+        """Forward the bytes in order, each piece ``delay`` seconds after arrival."""
         loop = asyncio.get_running_loop()
         pieces: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue()
 
@@ -58,11 +58,11 @@ class Valve:
 
 
 class Network:
-    """A proxy for every pair of members. Its loop runs on a thread of its own; any thread may call.
+    """A proxy for every pair of members. The event loop has a dedicated thread; any thread may call the methods.
 
-    :meth:`install` it before the cluster starts. Of two members only one dials; the proxy knows which by the address
-    that was dialled, so ``valve(a, b)`` is the direction from a to b whoever opened the connection. ``hosts``: see
-    :class:`.cluster.Cluster`.
+    Call :meth:`install` before the cluster starts. Only one member of a pair dials, and the dialled address
+    identifies that member, so ``_valve(a, b)`` is the direction from a to b whichever side opened the connection. For
+    ``hosts``, see :class:`.cluster.Cluster`.
     """
 
     hosts = None
@@ -76,7 +76,7 @@ class Network:
         self._valves: dict[tuple[str, str], Valve] = {}
 
     def install(self, cluster: Cluster) -> None:
-        """Route all that the members dial through proxies."""
+        """Route all connections between the members through proxies."""
         for node in cluster:
             routes = {}
             for peer in cluster.peers:
@@ -86,19 +86,19 @@ class Network:
             node.environment["TEST_DIAL"] = json.dumps(routes)
 
     def delay(self, source: str, target: str, seconds: float) -> None:
-        """What ``source`` sends to ``target`` from now on arrives this much later."""
+        """Delay all further data from ``source`` to ``target`` by ``seconds``."""
         self._on_loop(lambda: setattr(self._valve(source, target), "delay", seconds))
 
     def hold(self, source: str, target: str) -> None:
-        """Let nothing from ``source`` through to ``target``; it is kept."""
+        """Stop forwarding data from ``source`` to ``target``, and buffer the data."""
         self._on_loop(self._valve(source, target).open.clear)
 
     def release(self, source: str, target: str) -> None:
-        """Let it flow again, what was kept first."""
+        """Resume forwarding from ``source`` to ``target``, beginning with the buffered data."""
         self._on_loop(self._valve(source, target).open.set)
 
     def cut(self, one: str, other: str) -> None:
-        """End their connections, and what is kept of them is lost. They may connect anew."""
+        """Close the connections between two members, and discard the buffered data. The members may reconnect."""
 
         def end() -> None:
             for task, link in self._links.items():
@@ -108,7 +108,7 @@ class Network:
         self._on_loop(end)
 
     def close(self) -> None:
-        """Cut everything."""
+        """Close all proxies and connections, and stop the event loop."""
         self._call(self._shut())
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
@@ -132,7 +132,7 @@ class Network:
             else:
                 forth = self._valve(source, target).dispatch(reader, there_writer)
                 back = self._valve(target, source).dispatch(there_reader, writer)
-                # cut() ends it, which asyncio's server would take for a fault.
+                # cut() cancels this task, which asyncio's server would report as an error.
                 with contextlib.suppress(asyncio.CancelledError):
                     await asyncio.gather(forth, back)
             finally:

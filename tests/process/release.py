@@ -1,8 +1,8 @@
-"""A node of a chosen release, in a process of its own: ``python release.py NAME ADDRESS PEERS SECRET``.
+"""A node of a chosen release, in a separate process: ``python release.py NAME ADDRESS PEERS SECRET``.
 
-It uses nothing but what the first release had, so that any release may be put on its path. Each line that it is given
-is a JSON list of an SQL text and its parameters; it answers each with a line: ``["rows", [...]]`` or ``["error",
-class, text]``. An empty line stops the node in peace.
+The script uses only the API of the first release, so that any release can be put on the Python path. Each input line
+is a JSON list of an SQL text and the parameters. The reply is one line: ``["rows", [...]]`` or ``["error", class,
+text]``. An empty line stops the node cleanly.
 """
 
 from __future__ import annotations

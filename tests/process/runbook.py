@@ -1,4 +1,4 @@
-"""docs/runbook.md as a program: its lines, the machines they are run on, and what became of the writes meanwhile."""
+"""A harness that runs the commands of docs/runbook.md on simulated machines, and records the effect on writes."""
 
 from __future__ import annotations
 
@@ -23,19 +23,19 @@ SETTINGS = "tests.process.runbook_settings"
 PATIENCE = 90.0
 VOTING = {"leader", "follower", "candidate"}
 SERVICES = ("shop-node", "shop-web")
-"""The processes that stand for the service `shop` here: the node, and a child that writes."""
-ANSWERED = {("raft", "restore")}  # a person is asked, and types the name of the database; or --yes
+"""The processes that stand in for the service `shop`: the node, and a child that writes."""
+ANSWERED = {("raft", "restore")}  # commands that prompt for the database's name unless --yes is given
 
 
 class Line(NamedTuple):
-    """A line of a block: the command, and what stands behind ``#``."""
+    """A line of a code block: the command, and the note after ``#``."""
 
     words: tuple[str, ...]
     note: str
 
 
 class Runbook:
-    """The blocks of the page by section, and which lines were taken from it: none may be forgotten."""
+    """The page's code blocks by section. Lines that were never taken are tracked, so that the test omits none."""
 
     def __init__(self, page: str) -> None:
         self.sections: dict[str, list[list[Line]]] = {}
@@ -46,14 +46,14 @@ class Runbook:
             self._left |= {(heading, line) for block in self.sections[heading] for line in block}
 
     def take(self, section: str, number: int = 0) -> list[Line]:
-        """The lines of a section's block."""
+        """Return the lines of a section's block, and mark the lines as taken."""
         lines = self.sections[section][number]
         self._left -= {(section, line) for line in lines}
         return lines
 
     @property
     def left(self) -> set[tuple[str, str]]:
-        """Sections and commands that were not taken."""
+        """The (section, command) pairs that have not been taken."""
         return {(section, shlex.join(line.words)) for section, line in self._left}
 
 
@@ -63,7 +63,7 @@ def _line(text: str) -> Line:
 
 
 def next_version(folder: Path) -> Path:
-    """A copy of this package as the version after it would be: another number, and one more protocol."""
+    """Copy this package into ``folder`` as the next version, with a higher version number and one more protocol."""
     package = folder / "django_raftsqlite"
     shutil.copytree(ROOT / "django_raftsqlite", package, ignore=shutil.ignore_patterns("__pycache__"))
     _edit(package / "__init__.py", r'^__version__ = ".*"$', '__version__ = "99.0.0"')
@@ -80,7 +80,7 @@ def next_version(folder: Path) -> Path:
 
 
 def next_code(folder: Path) -> Path:
-    """The application as its next release would be: it has one more column, and the migration that adds it."""
+    """Copy the application into ``folder`` as the next release, with a migration that adds one column."""
     ledger = folder / "ledger"
     shutil.copytree(TESTPROJECT / "ledger", ledger, ignore=shutil.ignore_patterns("__pycache__"))
     field = "models.CharField(max_length=40, null=True)"
@@ -102,10 +102,9 @@ def _edit(path: Path, pattern: str, replacement: str | Callable[[re.Match[str]],
 
 
 class Machine:
-    """One of the machines: its settings, and its two services, which ``starter`` starts, with a version of the
-    package.
+    """A machine with settings and two services, which ``starter`` starts with a particular version of the package.
 
-    ``web`` is a :mod:`~tests.process.pen`, which attaches to ``node``.
+    The service ``shop-web`` is a :mod:`~tests.process.pen`, which attaches to ``shop-node``.
     """
 
     def __init__(self, folder: Path, index: int, address: str, options: Mapping[str, Any], starter: Starter) -> None:
@@ -125,22 +124,22 @@ class Machine:
         return f"<machine {self.index} {self.address}>"
 
     def up(self) -> None:
-        """``systemctl start``."""
+        """Start both services, as ``systemctl start`` does."""
         for service in SERVICES:
             self.start(service)
 
     def down(self) -> None:
-        """``systemctl stop``."""
+        """Stop both services, as ``systemctl stop`` does."""
         for service in reversed(SERVICES):
             self.stop(service)
 
     def reload(self) -> None:
-        """``systemctl reload``."""
+        """Restart only the web service, as ``systemctl reload`` does."""
         self.stop("shop-web")
         self.start("shop-web")
 
     def start(self, service: str) -> None:
-        """Start one of the processes."""
+        """Start the process of one service."""
         assert service not in self.running, f"{self}: {service} runs"
         words, options = ["manage", "raft", "node"], self.options
         if service == "shop-web":
@@ -152,7 +151,7 @@ class Machine:
         self.running[service] = self.starter.start(words, environment, self.folder, self.folder / f"{service}.log")
 
     def stop(self, service: str) -> None:
-        """Stop one of the processes."""
+        """Stop one service with SIGTERM, if running, and assert a clean exit."""
         started = self.running.pop(service, None)
         if started is not None:
             started.send_signal(signal.SIGTERM)
@@ -160,21 +159,21 @@ class Machine:
             assert status == 0, f"{self}: {service} ended with {status}\n{self.tail()}"
 
     def kill(self) -> None:
-        """Both services end as when the machine burns down."""
+        """Kill both services with SIGKILL, as if the machine had failed."""
         for started in self.running.values():
             started.send_signal(signal.SIGKILL)
         while self.running:
             self.running.popitem()[1].wait(PATIENCE)
 
     def manage(self, *words: str, expected: int | None = 0) -> str:
-        """A command; what it prints. ``expected``: its exit status, None where that may be any."""
+        """Run a management command, assert the exit status ``expected`` (None allows any), and return the output."""
         status, printed = self.run(*words)
         told = f"{self}: {shlex.join(words)} ended with {status}\n{printed}"
         assert expected in {None, status}, f"{told}\n{self.tail()}"
         return printed
 
     def run(self, *words: str) -> tuple[int, str]:
-        """A command; its exit status, and what it prints."""
+        """Run a management command, and return the exit status and the output."""
         self._commands += 1
         output = self.folder / f"command{self._commands}"
         environment = self._environment(self.options)
@@ -182,7 +181,7 @@ class Machine:
         return status, output.read_text()
 
     def status(self) -> dict[str, Any] | None:
-        """``raft status``; None while nobody hosts the node."""
+        """Return the parsed output of ``raft status``, or None while no process hosts the node."""
         printed = self.manage("raft", "status", "--format", "json", expected=None)
         try:
             found: dict[str, Any] = json.loads(printed)
@@ -191,12 +190,12 @@ class Machine:
         return found
 
     def tail(self) -> str:
-        """The ends of its logs."""
+        """Return the last lines of each of the machine's logs."""
         logs = sorted(self.folder.glob("*.log"))
         return "\n".join(f"--- {log}\n" + "\n".join(log.read_text().splitlines()[-40:]) for log in logs)
 
     def written(self) -> list[Written]:
-        """What its web servers did, one after the other."""
+        """Return the writes that the machine's successive web servers attempted, in order."""
         return [write for record in self._records for write in _read(record)]
 
     def _environment(self, options: Mapping[str, Any]) -> dict[str, str]:
@@ -206,7 +205,7 @@ class Machine:
 
 @dataclass
 class Written:
-    """A write: when it began and when it was acknowledged (None: it was not), in seconds of the monotonic clock."""
+    """A write, with the monotonic times in seconds of the start and of the acknowledgement (None if none came)."""
 
     text: str
     began: float
@@ -227,7 +226,7 @@ def _read(record: Path) -> list[Written]:
 
 @dataclass
 class Step:
-    """A section while it is carried out."""
+    """The execution of one section of the runbook, with the start and end times."""
 
     name: str
     began: float
@@ -236,11 +235,11 @@ class Step:
 
 @dataclass
 class Crew:
-    """Does what the page says on the machines.
+    """The operator who carries out the runbook's commands on the machines.
 
-    ``present``, ``upgraded`` and ``deployed`` start processes with the package and the application of today, with the
-    next version of the package, and with the next release of the application, too.
-    ``stands_for`` has for what is written on the page (an address, a host, a folder) what it is here.
+    ``present`` starts processes with the current package and application, ``upgraded`` with the next version of the
+    package, and ``deployed`` also with the next release of the application. ``stands_for`` maps the addresses, hosts
+    and folders on the page to the ones used in the test.
     """
 
     book: Runbook
@@ -253,7 +252,7 @@ class Crew:
     steps: list[Step] = field(default_factory=list)
 
     def machine(self, address: str, **options: Any) -> Machine:
-        """A new machine, with the newest version that any other has."""
+        """Add and return a machine that runs the newest version found on any other machine."""
         versions = [self.present, self.upgraded, self.deployed]
         starter = max((each.starter for each in self.machines), key=versions.index, default=self.present)
         self.machines.append(Machine(self.folder, len(self.machines), address, options, starter))
@@ -261,7 +260,7 @@ class Crew:
 
     @property
     def desk(self) -> Machine:
-        """A machine outside of the group, where certificates are made."""
+        """A machine outside the cluster, on which certificates are created."""
         if self._desk is None:
             self._desk = Machine(self.folder, -1, "127.0.0.1:1", {}, self.present)
         return self._desk
@@ -269,19 +268,20 @@ class Crew:
     _desk: Machine | None = None
 
     def begin(self, name: str) -> None:
-        """A section begins, and the one before ends."""
+        """Record the end of the previous section and the start of the section ``name``."""
         self.end()
         self.steps.append(Step(name, time.monotonic()))
 
     def end(self) -> None:
-        """The section ends."""
+        """Record the end of the current section, if there is one."""
         if self.steps and not self.steps[-1].ended:
             self.steps[-1].ended = time.monotonic()
 
     def do(self, lines: Sequence[Line], here: Machine, *, expected: int | None = 0, **places: Machine) -> None:
-        """Carry out lines: on ``here``, or where the note says, as in ``on_the_new_machine=machine``.
+        """Run each line on ``here``, or on the machine named in the line's note.
 
-        ``expected``: the exit status of commands, None where that may be any.
+        A keyword such as ``on_the_new_machine=machine`` maps a note's words to a machine. ``expected`` is the
+        required exit status of the commands, or None to accept any status.
         """
         for line in lines:
             at = next((machine for note, machine in places.items() if note.replace("_", " ") in line.note), here)
@@ -298,7 +298,7 @@ class Crew:
                 probe = self._probe(line, at)
                 wait_until(f"{at}: {line.note}", lambda: probe() and at.run(*words)[0] == 0, PATIENCE, every=0.2)
             case "shop-manage" if expected == 0 and words[:2] in (["raft", "status"], ["raft", "verify"]):
-                # The leader, or a member, may be out of reach for a moment.
+                # The leader or another member may be briefly unreachable.
                 wait_until(f"{at}: {shlex.join(words)}", lambda: at.run(*words)[0] == 0, PATIENCE, every=0.2)
             case "shop-manage":
                 answers = ["--yes"] if tuple(words[:2]) in ANSWERED and "--into" not in words else []
@@ -314,7 +314,7 @@ class Crew:
                 raise AssertionError(f"nobody here knows {shlex.join(line.words)}")
 
     def _here(self, word: str, at: Machine) -> str:
-        """What stands on the page, as it is here."""
+        """Translate an address, host or path from the page into the one used in the test."""
         word = word.replace("/var/lib/shop", str(at.folder))
         for written in sorted(self.stands_for, key=len, reverse=True):
             if word == written or word.startswith(f"{written}/"):
@@ -323,7 +323,7 @@ class Crew:
         return word
 
     def _probe(self, line: Line, at: Machine) -> Callable[[], bool]:
-        """Whether the status is as the note says."""
+        """Return a function that checks the status against the "until" condition in the line's note."""
         until = line.note.partition("until ")[2]
         sought = 0
 
@@ -356,15 +356,18 @@ class Crew:
 
 
 def _sound(status: Mapping[str, Any] | None) -> bool:
-    """A leader, and all members in reach, each with a vote."""
+    """Return whether the status shows a leader, and every member as a reachable voter."""
     if status is None or not status["leader"] or not status["leader_reachable"]:
         return False
     return all(each["reachable"] and each["role"] in VOTING for each in status["members"])
 
 
 class Pause(NamedTuple):
-    """Of a step: how many seconds it took, how many writes were acknowledged, the most seconds that passed in the
-    whole group without one, and the most seconds that one of them took."""
+    """The effect of one step on writes. All times are in seconds.
+
+    ``seconds`` is the step's duration, ``writes`` the number of acknowledged writes, ``pause`` the longest time
+    without an acknowledgement in the whole cluster, and ``slowest`` the longest duration of an acknowledged write.
+    """
 
     name: str
     seconds: float
@@ -374,7 +377,7 @@ class Pause(NamedTuple):
 
 
 def pauses(steps: Sequence[Step], machines: Sequence[Machine]) -> list[Pause]:
-    """What the writes had to wait in each step."""
+    """Return how long writes had to wait during each step."""
     writes = [write for machine in machines for write in machine.written()]
     acknowledged = sorted((write.ended, write.began) for write in writes if write.ended is not None)
     told = []
@@ -389,13 +392,13 @@ def pauses(steps: Sequence[Step], machines: Sequence[Machine]) -> list[Pause]:
 
 
 def rows_in(path: Path) -> list[str]:
-    """What the web servers wrote that is in a file, which is sound."""
+    """Assert that a database file is intact, and return the texts that the web servers wrote to the file."""
     dump, sound = inspect_file(path)
     assert sound == "ok", (path, sound)
     return re.findall(r"^INSERT INTO \S*ledger_event\S* VALUES\(\d+,'([\d. ]+)'", dump, re.MULTILINE)
 
 
 def shutdown(machines: Sequence[Machine]) -> None:
-    """All end, whatever they do."""
+    """Kill the processes of all machines."""
     for machine in machines:
         machine.kill()

@@ -1,4 +1,4 @@
-"""The test project without what costs time at the start of each of many short commands: its pages and the admin."""
+"""Settings for the test project without the pages and the admin, which would slow the start of every command."""
 
 import os
 from pathlib import Path

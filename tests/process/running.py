@@ -1,4 +1,4 @@
-"""``manage.py runcluster`` on a copy of the test project, and what tests ask of it."""
+"""A harness that runs ``manage.py runcluster`` on a copy of the test project, and queries the nodes."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def until(condition: Callable[[], Any], what: Callable[[], str]) -> Any:
 
 
 class Cluster(Printing):
-    """A runcluster process and its output."""
+    """A runcluster process with captured output."""
 
     def __init__(self, project: Path, ports: int, *arguments: str) -> None:
         self.port = ports
@@ -42,7 +42,7 @@ class Cluster(Printing):
         super().__init__(
             [*command, *arguments],
             folder=project,
-            # What stands still for a moment, since the machine is busy, is not to lose the leadership.
+            # A leader that stalls briefly on a busy machine must not lose the leadership.
             environment={
                 "RAFTSQLITE_DEFAULT": '{"OPTIONS": {"election_timeout": 3}}',
                 "TESTPROJECT_DATA": str(project / "data"),
@@ -52,7 +52,7 @@ class Cluster(Printing):
         )
 
     def get(self, node: int, path: str, body: object = None) -> Any:
-        """JSON from a node (1 to 3), or None while it does not answer."""
+        """Return the JSON response of a node (1 to 3), or None if the request fails."""
         data = None if body is None else json.dumps(body).encode()
         url = f"http://127.0.0.1:{self.port + node - 1}{path}"
         try:
@@ -61,11 +61,11 @@ class Cluster(Printing):
         except urllib.error.HTTPError as error:
             error.close()
             return None
-        except (OSError, http.client.HTTPException, ValueError):  # also one that was killed in the midst of it
+        except (OSError, http.client.HTTPException, ValueError):  # includes a node killed during the response
             return None
 
     def ready(self) -> dict[int, int]:
-        """Wait until every node knows the leader; their process ids by number."""
+        """Wait until every node knows the leader, and return the process ids by node number."""
 
         def statuses() -> dict[int, int] | None:
             found = {node: self.get(node, "/node.json") for node in range(1, NODES + 1)}
@@ -77,7 +77,7 @@ class Cluster(Printing):
         return pids
 
     def leader(self) -> int:
-        """The number of the node that leads by its own word; waits for one."""
+        """Wait until a node claims to be the leader, and return that node's number."""
 
         def found() -> int | None:
             told = {node: self.get(node, "/node.json") for node in range(1, NODES + 1)}
@@ -86,12 +86,12 @@ class Cluster(Printing):
         return int(until(found, lambda: "nobody leads:\n" + "\n".join(self.lines)))
 
     def raft_address(self, node: int) -> str:
-        """The address of a node's member of the group."""
+        """Return a node's Raft address."""
         return f"127.0.0.1:{self.port + NODES + node - 1}"
 
     def events(self, node: int) -> list[str] | None:
         answer = self.get(node, "/api/events/")
-        # A set: a request that was given up may have been committed, and was then sent again as a new one.
+        # Remove duplicates: an abandoned request may have been committed, and then sent again as a new request.
         return None if answer is None else sorted(set(answer["events"]))
 
 

@@ -1,4 +1,4 @@
-"""The test project with the tests' own views beside its pages."""
+"""Settings for the test project that add the tests' views to the project's pages."""
 
 import faulthandler
 import signal
@@ -7,4 +7,4 @@ from project.settings import *  # noqa: F403
 
 ROOT_URLCONF = "tests.process.server_urls"
 
-faulthandler.register(signal.SIGRTMIN)  # servers use the others for themselves
+faulthandler.register(signal.SIGRTMIN)  # the servers use the other signals

@@ -1,4 +1,4 @@
-"""Views that no project should have, or that only the tests need."""
+"""Views that only the tests need, including one that hangs on purpose."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from django_raftsqlite import reads
 
 @csrf_exempt
 def hang(request: HttpRequest) -> JsonResponse:
-    """Stands still in the middle of a transaction that holds the write lease."""
+    """Sleep in the middle of a transaction that holds the write lease."""
     with transaction.atomic():
         Event.objects.create(text=json.loads(request.body)["text"])
         time.sleep(60)
@@ -28,7 +28,7 @@ def hang(request: HttpRequest) -> JsonResponse:
 
 @csrf_exempt
 async def aevents(request: HttpRequest) -> JsonResponse:
-    """As ledger.views.events, with the asynchronous ORM."""
+    """Create or list events like ledger.views.events, but with the asynchronous ORM."""
     if request.method == "POST":
         text = json.loads(request.body)["text"]
         event = await Event.objects.acreate(text=text)
@@ -41,14 +41,14 @@ async def aevents(request: HttpRequest) -> JsonResponse:
 
 
 async def abalances(request: HttpRequest) -> JsonResponse:
-    """As ledger.views.balances."""
+    """Return the balances like ledger.views.balances, but with the asynchronous ORM."""
     accounts = {pk: balance async for pk, balance in Account.objects.values_list("pk", "balance")}
     return JsonResponse({"total": sum(accounts.values()), "accounts": accounts})
 
 
 @csrf_exempt
 async def atransfers(request: HttpRequest) -> JsonResponse:
-    """As ledger.views.transfers: atomic() is for synchronous code, which runs in a thread."""
+    """Transfer money like ledger.views.transfers, but in a thread, because atomic() needs synchronous code."""
     wanted = json.loads(request.body)
     await sync_to_async(transfer)(wanted["source"], wanted["target"], wanted["amount"])
     return JsonResponse(await Account.objects.aaggregate(total=Sum("balance")))

@@ -1,4 +1,4 @@
-"""A web server that serves the test project, and clients that keep it busy and note what they were answered."""
+"""A web server for the test project, and clients that keep the server busy and record the responses."""
 
 from __future__ import annotations
 
@@ -23,31 +23,31 @@ from tests.support.processes import alive
 from .cluster import ROOT, TESTPROJECT, ClusterNode, Worker, node_environment, wait_until
 
 TIMEOUT = 15.0
-"""Seconds that what a request does may wait for the group (OPTIONS["timeout"]); less than REQUEST_TIMEOUT."""
+"""The seconds that a request may wait for the cluster (OPTIONS["timeout"]); less than REQUEST_TIMEOUT."""
 
 REQUEST_TIMEOUT = 20.0
-"""Seconds."""
+"""The seconds that a client waits for the web server's response."""
 
 CLOSING = 0.5
-"""Seconds that the kernel may take to close the connections of a process that has ended."""
+"""The seconds that the kernel may take to close the connections of a process that has exited."""
 
 OPENING = 1_000_000
-"""What the source of each pair of accounts holds at first."""
+"""The opening balance of the source account in each pair of accounts."""
 
 
 class Kill(NamedTuple):
-    """When a process was killed: the moments (monotonic seconds) before the signal, and when it was dead."""
+    """The monotonic times, in seconds, just before a process was killed and just after the process was dead."""
 
     before: float
     dead: float
 
     def explains(self, began: float, ended: float) -> bool:
-        """Whether a request of that time may have got no answer because of it."""
+        """Return whether this kill can explain an unanswered request that ran from ``began`` to ``ended``."""
         return began <= self.dead + CLOSING and self.before <= ended
 
 
 def kill(pid: int) -> Kill:
-    """kill -9, and wait for the end."""
+    """Send SIGKILL to a process, wait until the process is dead, and return both times."""
     before = time.monotonic()
     os.kill(pid, signal.SIGKILL)
     wait_until(f"process {pid} is dead", lambda: not alive(pid))
@@ -58,10 +58,10 @@ OWN_VIEWS = {"PYTHONPATH": f"{TESTPROJECT}:{ROOT}", "DJANGO_SETTINGS_MODULE": "t
 
 
 class Server:
-    """A server process with its workers, on a port of its own, as one of a node's processes.
+    """A web server process and the workers, which listen on a free port and use the settings of ``node``.
 
-    ``{port}`` in ``command`` is replaced. With ``ask`` it answers when it is made; else nobody has asked it anything.
-    Whoever makes it calls :meth:`destroy`.
+    ``{port}`` in ``command`` is replaced by the port. With ``ask``, the constructor waits until the server answers a
+    request; otherwise no request is sent. The creator must call :meth:`destroy`.
     """
 
     def __init__(
@@ -93,15 +93,15 @@ class Server:
 
     @property
     def pid(self) -> int:
-        """The process id of the server itself, whose children are the workers."""
+        """The process id of the server's main process, whose children are the workers."""
         return self._process.pid
 
     def children(self) -> list[int]:
-        """The process ids of the workers."""
+        """Return the process ids of the workers."""
         return [int(pid) for pid in Path(f"/proc/{self.pid}/task/{self.pid}/children").read_text().split()]
 
     def request(self, method: str, path: str, value: Any = None) -> tuple[int, Any]:
-        """Status and value of one request, on a connection of its own. Raises OSError, HTTPException."""
+        """Send a request on a new connection; return the status and value. Raises OSError or HTTPException."""
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=REQUEST_TIMEOUT)
         try:
             body = None if value is None else json.dumps(value)
@@ -116,9 +116,9 @@ class Server:
             return response.status, text.decode(errors="replace")
 
     def stop(self, timeout: float = 60.0) -> int:
-        """SIGTERM; its exit status.
+        """Send SIGTERM, wait for the server to exit, and return the exit status.
 
-        gunicorn waits half a minute for a worker that began too late to hear of it.
+        gunicorn waits half a minute for a worker that started too late to receive the signal.
         """
         self._process.terminate()
         try:
@@ -128,20 +128,20 @@ class Server:
             raise AssertionError("the server did not stop; its log has the stacks") from None
 
     def show_stacks(self) -> None:
-        """Have all threads' stacks written to the log."""
+        """Make the server and the workers write the stacks of all threads to the log."""
         for pid in (self.pid, *self.children()):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGRTMIN)
         time.sleep(1.0)
 
     def destroy(self) -> None:
-        """End it and its workers, whatever state they are in."""
+        """Kill the server and the workers with SIGKILL."""
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self._process.pid, signal.SIGKILL)
         self._process.wait()
 
     def tail(self) -> str:
-        """The end of its log."""
+        """Return the last lines of the server's log."""
         return "\n".join(self.log.read_text(errors="replace").splitlines()[-80:])
 
     def _answers(self) -> bool:
@@ -154,7 +154,7 @@ class Server:
 
 @dataclass
 class Answers:
-    """What one client was told. ``broken`` has, for each request without an answer, when it began and ended."""
+    """The responses that one client received. ``broken`` has the start, end and error of each unanswered request."""
 
     created: list[str] = field(default_factory=list)
     perhaps_created: list[str] = field(default_factory=list)
@@ -166,7 +166,7 @@ class Answers:
 
 
 def prepare(node: ClusterNode, clients: int) -> list[tuple[int, int]]:
-    """The tables, and two accounts for each client, as (source, target), by the node's own process."""
+    """Create the tables and two accounts per client in the node's process. Return the (source, target) ids."""
     node.call("migrate", wait=60)
     for number in range(clients):
         for name, balance in ((f"from {number}", OPENING), (f"to {number}", 0)):
@@ -177,8 +177,11 @@ def prepare(node: ClusterNode, clients: int) -> list[tuple[int, int]]:
 
 
 class Clients:
-    """Threads that send requests until told to stop: each writes events of its own, and moves money between two
-    accounts of its own, so that what was done twice, or not at all, shows in a balance."""
+    """Threads that send requests until stopped.
+
+    Each thread writes distinct events and moves money between a private pair of accounts, so that a duplicated or
+    lost transfer shows in a balance.
+    """
 
     def __init__(self, server: Server, pairs: Sequence[tuple[int, int]], *, api: str = "/api/") -> None:
         self._api = api
@@ -191,25 +194,25 @@ class Clients:
             thread.start()
 
     def done(self) -> int:
-        """Requests that were answered well so far."""
+        """Return the number of requests that have succeeded so far."""
         return sum(len(a.created) + a.moved + a.reads for a in self.answers)
 
     def stop(self) -> None:
-        """Return when all threads have ended."""
+        """Stop the threads, and wait until all have ended."""
         self._stop.set()
         for thread in self._threads:
             thread.join()
 
     @property
     def broken(self) -> int:
-        """Requests that got no answer."""
+        """The number of requests that got no response."""
         return sum(len(answers.broken) for answers in self.answers)
 
     def check(self, worker: Worker, kills: Sequence[Kill] = (), *, stopped: float = math.inf) -> None:
-        """What was acknowledged is there once, the rest at most once; what failed, failed with its worker.
+        """Assert that acknowledged writes exist once, other writes at most once, and ``kills`` explain all failures.
 
-        ``worker`` reads what is there now; ``stopped`` is the moment before the server itself was told to end: from
-        then on, a request may get no answer.
+        ``worker`` reads the current data. ``stopped`` is the time just before the server was signalled to stop; from
+        then on, a request may go unanswered.
         """
         texts = worker.call("texts", wait=60)
         balances = dict(worker.call("sql", query="select id, balance from ledger_account"))

@@ -1,11 +1,14 @@
-"""Processes of the test project that start in no time: forked off from one that has imported everything.
+"""A fork server that starts processes of the test project quickly, because the imports are already done.
 
-A runbook is a hundred short commands, each of which would import Django and this package first. This module, run as
-a program, has done that, for the package that its ``PYTHONPATH`` leads to. A line of its standard input is JSON:
-``{"id": 1, "words": ["manage", "raft", "status"], "environment": {}, "folder": "/", "output": "/dev/null"}``. It
-forks a process that runs ``manage.py``, or the module that the first word names. It answers ``{"id": 1, "pid": 2}``,
-and ``{"id": 1, "status": 0}`` when that has ended; ``{"id": 1, "signal": 9}`` sends it a signal. All end with its
-standard input.
+A runbook consists of about a hundred short commands, each of which would first import Django and this package. Run as
+a program, this module does the imports once, with the version of the package on ``PYTHONPATH``.
+
+Each line of standard input is JSON:
+``{"id": 1, "words": ["manage", "raft", "status"], "environment": {}, "folder": "/", "output": "/dev/null"}``.
+The server forks a child that runs ``manage.py``, or the module that the first word names. The server replies
+``{"id": 1, "pid": 2}`` at once, and ``{"id": 1, "status": 0}`` when the child has exited. The line
+``{"id": 1, "signal": 9}`` sends the child a signal. When standard input closes, the server kills all children and
+exits.
 """
 
 from __future__ import annotations
@@ -38,26 +41,26 @@ IMPORTED = [
 
 
 class Started:
-    """A process; as much of Popen as is needed."""
+    """A process started by the fork server, with the part of Popen's interface that the tests need."""
 
     def __init__(self, status: Future[int], send: Callable[[int], None]) -> None:
         self._status = status
-        self.send_signal = send  # without effect when it has ended
+        self.send_signal = send  # has no effect once the process has exited
 
     def wait(self, timeout: float) -> int:
-        """The exit status, negative for a signal. Raises TimeoutError."""
+        """Wait for the process and return the exit status, which is negative for a signal. Raises TimeoutError."""
         return self._status.result(timeout)
 
 
 class Starter:
-    """The test's end. ``path`` are the folders that Python code comes from. Any thread may start."""
+    """The test's client of a fork server. ``path`` lists the folders to import from. Any thread may call start()."""
 
     def __init__(self, path: Sequence[Path], settings: str, folder: Path) -> None:
         self.path = os.pathsep.join(map(str, path))
         self.settings = settings
         self._process = subprocess.Popen(
             [sys.executable, "-m", "tests.process.starter"],
-            cwd=folder,  # not where another version of the package is
+            cwd=folder,  # a folder from which no other version of the package can be imported
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             env={**os.environ, "PYTHONPATH": self.path},
@@ -71,7 +74,7 @@ class Starter:
         self._reader.start()
 
     def start(self, words: Sequence[str], environment: Mapping[str, str], folder: Path, output: Path) -> Started:
-        """Start a process; what it prints is added to ``output``."""
+        """Start a process whose output is appended to the file ``output``."""
         with self._mutex:
             self._number += 1
             number = self._number
@@ -93,7 +96,7 @@ class Starter:
         self._process.stdin.flush()
 
     def close(self) -> None:
-        """Everything it started ends."""
+        """Stop the fork server, which kills all remaining children."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         self._process.stdin.close()
@@ -116,7 +119,7 @@ class Starter:
 
 
 def main() -> None:
-    """Start what standard input says until it ends."""
+    """Serve the requests on standard input until the input ends."""
     for name in IMPORTED:
         import_module(name)
     wake, waker = os.pipe()
@@ -124,7 +127,7 @@ def main() -> None:
     os.set_blocking(wake, False)
     signal.set_wakeup_fd(waker)
     signal.signal(signal.SIGCHLD, lambda _number, _frame: None)
-    numbers: dict[int, int] = {}  # by process id, of those that were not waited for
+    numbers: dict[int, int] = {}  # request ids by process id, for children not yet reaped
     left = b""
     while True:
         ready, _, _ = select.select([0, wake], [], [])
@@ -161,7 +164,7 @@ def _tell(message: dict[str, int]) -> None:
 
 
 def _run(id: int, words: list[str], environment: dict[str, str], folder: str, output: str) -> None:
-    """The process itself: as a new one would be, and at its end."""
+    """Set up the forked child like a new process, run the command, and exit as the interpreter would."""
     status = 1
     try:
         signal.set_wakeup_fd(-1)

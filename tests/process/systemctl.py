@@ -1,7 +1,7 @@
-"""``systemctl`` for the hosts of :mod:`.hosts`: it reads a unit's file, and runs the service as that file says.
+"""A stand-in for ``systemctl`` on the hosts of :mod:`.hosts`, which runs a service as the unit file specifies.
 
-systemd itself would create control groups on the machine that runs the tests. A directive that this program does not
-know is an error. It runs as a script, with the standard library alone.
+The real systemd would create control groups on the machine that runs the tests. An unknown directive is an error.
+This module runs as a script, and uses only the standard library.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ ONLY = {
     "PrivateTmp": "yes",
     "ProtectSystem": "strict",
 }
-"""Directives of which one value is supported. OOMPolicy has no effect here."""
+"""The directives for which only one value is supported. OOMPolicy has no effect here."""
 READ = {
     *("User", "Group", "UMask", "WorkingDirectory", "EnvironmentFile", "Environment", "RuntimeDirectory"),
     *("ExecStart", "ExecReload", "RestartSec", "RestartPreventExitStatus", "TimeoutStartSec", "TimeoutStopSec"),
@@ -52,7 +52,7 @@ class Unit:
         self.notify = f"/run/{name}.notify"
 
     def spawn(self, directive: str, **more: str) -> subprocess.Popen[bytes]:
-        """Start a command as the unit's user, where it can write only what the unit allows."""
+        """Start a directive's command as the unit's user, with write access only where the unit allows."""
         given, user = self.given, pwd.getpwnam(self.given["User"])
         runtime = Path("/run", given["RuntimeDirectory"])
         runtime.mkdir(exist_ok=True)
@@ -127,7 +127,7 @@ class Unit:
 
 
 def restart_haproxy() -> None:
-    """Its unit is the distribution's, and not under test."""
+    """Start or reload HAProxy directly. HAProxy's unit comes from the distribution, and is not under test."""
     Path("/run/haproxy").mkdir(exist_ok=True)
     pid = Path("/run/haproxy.pid")
     old = ["-sf", *pid.read_text().split()] if pid.exists() else []

@@ -1,4 +1,4 @@
-"""A small Django project on three machines, each with an environment of its own into which pip installs a release."""
+"""A small Django project on three machines, each with a virtual environment into which pip installs a release."""
 
 from __future__ import annotations
 
@@ -98,14 +98,14 @@ def pip(*words: str | Path) -> None:
 
 
 def link_dependencies(folder: Path) -> None:
-    """Give an environment the Django and APSW of these tests, without a download and without this package."""
+    """Link the tests' dependencies, but not this package, into an environment, so that no download is needed."""
     for distribution in map(metadata.distribution, DEPENDENCIES):
         for name in {file.parts[0] for file in distribution.files or ()} - {"..", "__pycache__"}:
             (folder / name).symlink_to(str(distribution.locate_file(name)))
 
 
 class Machine:
-    """A copy of the project and its environment. It runs the node as a sidecar, and a web server beside it."""
+    """A copy of the project with a virtual environment, which runs a web server and the node as a sidecar."""
 
     def __init__(self, folder: Path, wheel: Path, options: dict[str, Any]) -> None:
         self.address: str = options["node"]
@@ -129,7 +129,7 @@ class Machine:
         hosting = f"hosting {self.address} ("
         before = self.log().count(hosting)
         self._start("raft", "node")
-        # A command or a web server that came first would host the node in the place of the sidecar.
+        # A command or web server that started first would host the node instead of the sidecar.
         eventually(lambda: self.log().count(hosting) > before, "the sidecar hosts the node", DEADLINE)
 
     def start(self) -> None:
@@ -148,7 +148,7 @@ class Machine:
             process.wait()
 
     def run(self, *words: str, exit_status: int = 0) -> str:
-        """Return the output of a command that has to end with that status."""
+        """Run a management command, assert that the exit status is ``exit_status``, and return the output."""
         command = [str(self._python), "manage.py", *words]
         done = subprocess.run(
             command, cwd=self._folder, env=self._environment, capture_output=True, text=True, check=False
@@ -161,7 +161,7 @@ class Machine:
         return found
 
     def ask(self, method: str, path: str) -> Any:
-        """Return the web server's answer, or None if it gave none or failed."""
+        """Return the web server's JSON response, or None if there was no response or an error."""
         connection = HTTPConnection("127.0.0.1", self._port, timeout=scaled(DEADLINE))
         try:
             connection.request(method, path)
@@ -173,7 +173,7 @@ class Machine:
             connection.close()
 
     def log(self) -> str:
-        """Return what its processes have written, without the requests that succeeded."""
+        """Return the output of the machine's processes, without the lines for successful requests."""
         return "\n".join(line for line in (self._folder / "log").read_text().splitlines() if '" 200 ' not in line)
 
     def _start(self, *words: str) -> None:

@@ -1,4 +1,4 @@
-"""A worker (see there) whose group is the database "files", with verbs that save and read uploads."""
+"""A :mod:`.worker` that uses the cluster as the database "files", with verbs that save and read uploads."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ PIECE = 64 * 1024
 
 
 class Generated(File):
-    """Bytes that cannot be compressed, and that are never in memory as a whole."""
+    """A file of incompressible bytes, generated in pieces so that the whole file is never in memory."""
 
     def __init__(self, seed, size):
         super().__init__(None)
@@ -45,7 +45,7 @@ def save(name, size):
 
 
 def read(name):
-    """The file's checksum, or None if there is no such file."""
+    """Return the file's checksum, or None if there is no such file."""
     try:
         with default_storage.open(name) as file:
             return checksum(file)
@@ -54,7 +54,7 @@ def read(name):
 
 
 def kill_at(write, pid, answered):
-    """Kill a process during the ``write``-th write from now: while it is under way, or when it is ``answered``."""
+    """Kill process ``pid`` at the ``write``-th write from now: after the reply if ``answered``, else in flight."""
     sender = gateway("files").batches
     send, count = sender.send, iter(range(1, 10**9))
 
@@ -65,7 +65,7 @@ def kill_at(write, pid, answered):
             if answered:
                 future.result()
             else:
-                time.sleep(random.uniform(0, 0.01))  # somewhere between this process and the majority's disks
+                time.sleep(random.uniform(0, 0.01))  # the write is on the way to the majority's disks
             os.kill(pid, signal.SIGKILL)
         return future
 
@@ -73,7 +73,7 @@ def kill_at(write, pid, answered):
 
 
 def sweep(seconds_later):
-    """Sweep as if time had passed, and return the numbers of files and chunks that are left."""
+    """Sweep as if ``seconds_later`` seconds had passed, and return the numbers of remaining files and chunks."""
     store = default_storage.store
     store.database.catch_up()
     store.database.write([("UPDATE raftsqlite_files SET expires = expires - ?", (seconds_later,))])
@@ -82,7 +82,7 @@ def sweep(seconds_later):
 
 
 def report_free(size):
-    """Make this node tell the others that its disk has so many bytes free."""
+    """Make this node report ``size`` bytes of free disk space to the other members."""
     os.statvfs = lambda _: SimpleNamespace(f_bavail=size, f_bfree=size, f_blocks=size, f_frsize=1)
 
 
@@ -98,11 +98,11 @@ VERBS = {
 
 
 def finish():
-    """Nothing runs in the background."""
+    """Do nothing, because this worker has no background work to stop."""
 
 
 def configure():
-    """Make the node that the cluster describes the database of the files."""
+    """Configure Django to use the node described in RAFTSQLITE_DEFAULT as the database "files"."""
     settings.configure(
         DATABASES={
             "default": {},

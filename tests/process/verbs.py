@@ -1,4 +1,4 @@
-"""What a worker can be told to do. Each verb runs in a session's thread, on that thread's connection."""
+"""The commands (verbs) that a test can send to a worker. Each runs on a session's thread and database connection."""
 
 from __future__ import annotations
 
@@ -34,37 +34,37 @@ _blocks = threading.local()
 
 
 def open_node() -> None:
-    """Open the node, and so host it if nobody does."""
+    """Open the node, and host the node if no other process does."""
     connection.ensure_connection()
 
 
 def status() -> dict[str, Any]:
-    """The node's own word."""
+    """Return the status that the node reports."""
     return registry.open_node(configure("default", connection.settings_dict).node).status()
 
 
 def migrate() -> None:
-    """The workloads' tables."""
+    """Create the workloads' tables."""
     call_command("migrate", "ledger", verbosity=0, interactive=False)
 
 
 def send_notice(payload: Any) -> None:
-    """On the one channel."""
+    """Send a notice on the tests' only channel."""
     notify("channel", payload)
 
 
 def listen_to_notices() -> None:
-    """From now on; :func:`hear_notices` gives them."""
+    """Start listening for notices, which :func:`hear_notices` then returns."""
     _blocks.listener = listen("channel")
 
 
 def hear_notices(number: int) -> list[Any]:
-    """So many payloads."""
+    """Wait for the next ``number`` notices, and return the payloads."""
     return [notice.payload for notice in islice(_blocks.listener, number)]
 
 
 def back_up(folder: str) -> None:
-    """`raft backup`, into a folder."""
+    """Run `raft backup` into a folder."""
     call_command("raft", "backup", folder, verbosity=0)
 
 
@@ -74,24 +74,24 @@ def raft(words: list[str]) -> None:
 
 
 def create(text: str) -> int:
-    """One autocommit row; its primary key."""
+    """Insert one event in autocommit mode, and return the primary key."""
     return int(Event.objects.create(text=text).pk)
 
 
 def count(text: str, level: Level | None = None) -> int:
-    """How often the row is there."""
+    """Return the number of events with the given text."""
     with contextlib.nullcontext() if level is None else reads(level):
         return Event.objects.filter(text=text).count()
 
 
 def newest(level: Level, max_staleness: float | None = None, token: str | None = None) -> int:
-    """The greatest primary key of the events, or 0."""
+    """Return the greatest primary key of the events, or 0."""
     with reads(level, max_staleness=max_staleness) if token is None else reads(session=token):
         return Event.objects.order_by("-pk").values_list("pk", flat=True).first() or 0
 
 
 def token(version: int | None = None) -> str:
-    """What this node has, for ``newest()`` on another one; or what it would have at that version."""
+    """Return a session token for ``newest()`` on another node: for this node's current state, or for ``version``."""
     if version is None:
         return session_token()
     ((lineage,),) = sql("SELECT lineage FROM _raftsqlite_state")
@@ -99,7 +99,7 @@ def token(version: int | None = None) -> str:
 
 
 def visit(path: str, data: dict[str, Any] | None = None, cookies: dict[str, str] | None = None) -> dict[str, Any]:
-    """What a browser gets: GET, or POST of ``data``; with all its ``cookies`` afterwards."""
+    """Send a GET, or a POST of ``data``, as a browser would. Return the status, the body and all cookies."""
     client = Client()
     client.cookies.load(cookies or {})
     response = client.get(path) if data is None else client.post(path, data, content_type="application/json")
@@ -108,23 +108,23 @@ def visit(path: str, data: dict[str, Any] | None = None, cookies: dict[str, str]
 
 
 def texts() -> list[str]:
-    """Every event."""
+    """Return the text of every event."""
     return list(Event.objects.values_list("text", flat=True))
 
 
 def balances(level: Level | None = None) -> dict[str, int]:
-    """Every account's balance, by name."""
+    """Return every account's balance, by name."""
     with contextlib.nullcontext() if level is None else reads(level):
         return dict(Account.objects.values_list("name", "balance"))
 
 
 def accounts() -> dict[str, int]:
-    """Primary keys of the accounts money moves between, by name."""
+    """Return the primary keys of the accounts used for transfers, by name."""
     return dict(account_rows().values_list("name", "pk"))
 
 
 def open_accounts(number: int) -> None:
-    """Accounts for the transfers, and the two counters."""
+    """Create ``number`` accounts for the transfers, and the two counters."""
     with transaction.atomic():
         for n in range(number):
             Account.objects.create(name=f"account {n}", balance=OPENING_BALANCE)
@@ -133,26 +133,26 @@ def open_accounts(number: int) -> None:
 
 
 def sql(query: str, parameters: list[Any] | None = None) -> Any:
-    """Run one statement; its rows, if it gives any."""
+    """Run one statement, and return the rows, or None if the statement has no result set."""
     with connection.cursor() as cursor:
         cursor.execute(query, parameters or [])
         return cursor.fetchall() if cursor.description else None
 
 
 def begin() -> None:
-    """Enter atomic()."""
+    """Enter an atomic() block."""
     block = transaction.atomic()
     block.__enter__()
     _blocks.open = [*getattr(_blocks, "open", []), block]
 
 
 def commit() -> None:
-    """Leave atomic()."""
+    """Leave the innermost atomic() block normally."""
     _blocks.open.pop().__exit__(None, None, None)
 
 
 def undo() -> None:
-    """Leave atomic() by an exception that nobody else hears of."""
+    """Roll back the innermost atomic() block with an exception, and suppress that exception."""
     with contextlib.suppress(Undone):
         error = Undone()
         if not _blocks.open.pop().__exit__(Undone, error, None):
@@ -160,56 +160,56 @@ def undo() -> None:
 
 
 def lock_account(name: str) -> int:
-    """select_for_update() of one account; its balance."""
+    """Read one account with select_for_update(), and return the balance."""
     return int(Account.objects.select_for_update().get(name=name).balance)
 
 
 def set_balance(name: str, balance: int) -> None:
-    """Save one account."""
+    """Update one account's balance."""
     Account.objects.filter(name=name).update(balance=balance)
 
 
 def die_at(point: str, marker: str) -> None:
-    """kill -9 of this process, by itself, when a transaction that holds ``marker`` gets to that point of its way."""
+    """Make this process die by SIGKILL when a transaction that contains ``marker`` reaches ``point``."""
     fatal.arm(point, marker)
 
 
 def fork() -> int:
-    """Fork a child that does nothing but live; its process id."""
+    """Fork a child that only sleeps, and return the child's process id."""
     return fatal.fork_sleeper()
 
 
 def open_lists(keys: list[str]) -> None:
-    """Empty lists for the histories."""
+    """Create an empty list for each key, for use by the histories."""
     Series.objects.bulk_create([Series(name=key) for key in keys])
 
 
 def lists(keys: list[str], level: Level) -> dict[str, list[str]]:
-    """The lists of the histories."""
+    """Return the histories' lists for ``keys``, read at ``level``."""
     with reads(level):
         return read_lists(keys)
 
 
 def start_load(path: str, **options: Any) -> None:
-    """Begin to work; see workloads."""
+    """Start the load's threads; see :mod:`.workloads`."""
     global _load  # noqa: PLW0603 - one load per process
     assert _load is None
     _load = Load(Path(path), **options)
 
 
 def append(padding: int = 0) -> bool:
-    """Add one write to the history of the running load, and return whether it was acknowledged."""
+    """Add one write to the history of the running load, and return whether the write was acknowledged."""
     assert _load is not None
     return _load.append(padding)
 
 
 def sabotage_reads() -> None:
-    """Answer the load's reads from the local file, whatever their level. The checkers have to notice that."""
+    """Serve the load's reads from the local file at every read level. The checkers must detect this fault."""
     histories.reads = lambda _level: reads("local")
 
 
 def stop_load() -> None:
-    """Stop working, and return when every thread has."""
+    """Stop the load, and wait until all of the load's threads have ended."""
     global _load
     load, _load = _load, None
     if load is not None:
@@ -217,26 +217,26 @@ def stop_load() -> None:
 
 
 def count_up(name: str) -> None:
-    """Begin to count; see counting."""
+    """Start counting; see :mod:`.counting`."""
     global _counting  # noqa: PLW0603 - one for each process
     _counting = Counting(name)
 
 
 def stop_counting() -> dict[str, Any]:
-    """The last number, and what the reader saw."""
+    """Stop counting, and return the last number and the reader's observations."""
     assert _counting is not None
     return _counting.stop()
 
 
 def hold_lease(seconds: float) -> None:
-    """A transaction that has the write lease for so long."""
+    """Run a transaction that holds the write lease for ``seconds``."""
     with transaction.atomic():
         Event.objects.create(text="long")
         time.sleep(seconds)
 
 
 def finish() -> None:
-    """The process ends."""
+    """Stop the load before the process exits."""
     stop_load()
 
 

@@ -18,7 +18,7 @@ USER, PASSWORD = "admin", "only for this test"
 
 
 class Browser:
-    """Keeps its cookies. One thread at a time uses it."""
+    """An HTTP client that keeps cookies. Only one thread at a time may use a browser."""
 
     def __init__(self, hosts: Hosts, address: str) -> None:
         self.address = address
@@ -26,11 +26,11 @@ class Browser:
         self._thread = ThreadPoolExecutor(1, initializer=hosts.enter_network)
 
     def ask(self, path: str, form: Mapping[str, str] | None = None) -> tuple[int, str]:
-        """Return the status, and the redirect's target or the page. The status is 0 without an answer."""
+        """Send a request; return the status, and the redirect's target or the page. Status 0 means no response."""
         return self._thread.submit(self._ask, path, form).result()
 
     def log_in(self) -> bool:
-        """Log in anew, and return whether that worked."""
+        """Clear the cookies, log in, and return whether the login succeeded."""
         self._cookies.clear()
         form = {"username": USER, "password": PASSWORD, "next": "/admin/"}
         return (
@@ -72,12 +72,12 @@ class Browser:
 
 
 class Writer:
-    """A thread that adds groups in the admin. ``acknowledged`` has the names of those that the site confirmed."""
+    """A thread that adds auth groups in the admin. ``acknowledged`` names the groups that the site confirmed."""
 
     def __init__(self, browser: Browser) -> None:
         self.acknowledged: list[str] = []
         self.turn = threading.Lock()
-        """Whoever holds it keeps the writer from writing."""
+        """A lock that a test can hold to pause the writer."""
         self._browser = browser
         self._over = threading.Event()
         self._thread = threading.Thread(target=self._write)

@@ -1,12 +1,12 @@
-"""A node process of the test project that does what its standard input says.
+"""A node process of the test project that runs the commands on standard input.
 
-One JSON object a line: ``{"id": 1, "session": "main", "verb": "create", "args": {...}}``, answered on standard output
-by ``{"id": 1, "ok": value}`` or ``{"id": 1, "error": [class, text]}``. Each session is a thread with a database
-connection of its own, which runs its commands in turn, so that a transaction may stay open between two commands.
-The process ends cleanly at the end of its standard input, so that it never outlives the test.
+Each line is one JSON object: ``{"id": 1, "session": "main", "verb": "create", "args": {...}}``. The reply on standard
+output is ``{"id": 1, "ok": value}`` or ``{"id": 1, "error": [class, text, reason]}``. Each session is a thread with a
+separate database connection and runs commands in order, so that a transaction can stay open between two commands. The
+process exits cleanly when standard input closes, and so never outlives the test.
 
-``TEST_DIE_AT`` (JSON, ``[point, marker]``) is the verb ``die_at``, before the node is opened.
-``TEST_DIAL`` (JSON, ``{"host:port": [host, port]}``) sends connections to a peer through a proxy.
+``TEST_DIE_AT`` (JSON, ``[point, marker]``) runs the verb ``die_at`` before the node is opened.
+``TEST_DIAL`` (JSON, ``{"host:port": [host, port]}``) routes connections to a peer through a proxy.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ LOG_FORMAT = "%(asctime)s %(levelname)s %(name)s [%(threadName)s] %(message)s"
 
 
 def through_proxies(routes: dict[str, list[Any]]) -> None:
-    """Let this process reach the addresses in ``routes`` at other ones. The node itself knows nothing of it."""
+    """Redirect this process's asyncio connections to the addresses in ``routes``, transparently to the node."""
     create_connection = BaseEventLoop.create_connection
 
     def routed(loop: Any, factory: Any, host: Any = None, port: Any = None, **options: Any) -> Any:
@@ -43,7 +43,7 @@ Verbs = dict[str, Callable[..., Any]]
 
 
 class Session:
-    """A thread that runs the commands it is given, one after the other."""
+    """A thread that runs the submitted commands one after another."""
 
     def __init__(self, name: str, verbs: Verbs, answer: Callable[[dict[str, Any]], None]) -> None:
         self._verbs = verbs
@@ -74,12 +74,12 @@ class Session:
 
 
 def main(module: str) -> None:
-    """Serve until standard input ends. ``module`` has the verbs, and ``finish()`` for the end."""
+    """Serve commands until standard input ends. ``module`` provides ``VERBS``, and ``finish()`` for the shutdown."""
     faulthandler.register(signal.SIGUSR1, all_threads=True)
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the test, which then stops its processes
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the test, which then stops the workers
     through_proxies(json.loads(os.environ.get("TEST_DIAL", "{}")))
 
-    gc.disable()  # imports make no garbage, and hundreds of these processes would look for it
+    gc.disable()  # imports create no garbage, so collecting would waste time in hundreds of workers
     import django
 
     django.setup()
@@ -95,7 +95,7 @@ def main(module: str) -> None:
         verbs.VERBS["die_at"](*json.loads(deadly))
     mutex = threading.Lock()
     out = os.fdopen(os.dup(1), "w")
-    os.dup2(2, 1)  # a stray print must not look like an answer
+    os.dup2(2, 1)  # stray output must not be mistaken for a reply
 
     def answer(message: dict[str, Any]) -> None:
         with mutex:

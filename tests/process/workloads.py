@@ -1,8 +1,9 @@
-"""What the node processes do while the tests inject faults, and the files that say how it went.
+"""The work that the node processes do while the tests inject faults, and the files that record the outcomes.
 
-A worker thread writes a line before each attempt (``try``) and one after it: ``yes`` (acknowledged), ``no`` (surely
-not executed), ``unknown``, or ``wrong`` with what must never happen; ``seen`` is a check that a reader made. A line
-is one write(2) on a descriptor with O_APPEND, so that kill -9 loses no line whose attempt it did not also end.
+A worker thread writes one line before each attempt (``try``) and one afterwards: ``yes`` (acknowledged), ``no``
+(certainly not executed), ``unknown``, or ``wrong`` with a description of the violation. ``seen`` records a check that
+a reader made. Each line is a single write(2) on a descriptor with O_APPEND, so kill -9 can lose only the line of an
+attempt that the kill also interrupted.
 """
 
 from __future__ import annotations
@@ -32,14 +33,14 @@ OPENING_BALANCE = 1000
 BULK = 5
 PAUSE_AFTER_FAILURE = 0.05
 SLOW, ABORTED = 0.01, 0.03
-"""Shares of the transfers that stand still in the middle, and that are rolled back at the end."""
+"""The fractions of transfers that stall in the middle, and that are rolled back at the end."""
 
 
 _watched = threading.local()
 
 
 class Protocol:
-    """The lines of one process's load; any thread may write."""
+    """The file that records the outcomes of one process's load. Any thread may write."""
 
     def __init__(self, path: Path) -> None:
         self._descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
@@ -52,10 +53,10 @@ class Protocol:
 
 
 class Load:
-    """Threads that work until told to stop; ``kinds`` maps the methods below to how many run each.
+    """Threads that work until stopped. ``kinds`` maps each kind of work (a method below) to a number of threads.
 
-    ``history`` has the file, the node and the start of what is recorded by the kind of that name. Each thread rests
-    for ``rest`` seconds on average after each operation.
+    ``history`` gives the file, the node and the start time for the history that the kind "recorded" writes. Each
+    thread rests for ``rest`` seconds on average after each operation.
     """
 
     def __init__(
@@ -99,7 +100,7 @@ class Load:
             self._recorder.close()
 
     def append(self, padding: int) -> bool:
-        """Add one recorded write in the calling thread, and return whether it was acknowledged."""
+        """Add one recorded write in the calling thread, and return whether the write was acknowledged."""
         return self._histories.append(f"{self._tag}.probe.{next(self._appends)}", padding)
 
     def _run(self, kind: str, who: str, rng: random.Random) -> None:
@@ -118,7 +119,7 @@ class Load:
             connection.close()
 
     def _attempt(self, kind: str, text: str, action: Callable[[], Any]) -> bool:
-        """Run a write that must never be repeated under the same ``text``; True when it is acknowledged."""
+        """Run a write and record the outcome; return whether the write was acknowledged. Never reuse a ``text``."""
         self._protocol.write("try", kind, text)
         try:
             action()
@@ -138,7 +139,7 @@ class Load:
     # Kinds of work ----------------------------------------------------------------------------------------
 
     def _insert(self, text: str, rng: random.Random) -> None:
-        """One row, by an autocommit statement, in atomic(), or in atomic() behind a savepoint that is undone."""
+        """Insert one row, either in autocommit mode or in atomic() with a savepoint that is rolled back."""
 
         def alone() -> None:
             Event.objects.create(text=text)
@@ -157,11 +158,11 @@ class Load:
                     row.save()
 
         if self._attempt("insert", text, rng.choice([alone, alone, together])) and rng.random() < 0.2:
-            # Own process, local reads: always seen.
+            # A local read in the same process must always see an acknowledged write.
             try:
                 found = Event.objects.filter(text=text).count()
             except Unavailable as error:
-                if error.reason != "suspect":  # found meanwhile: no read is served before the file is sound again
+                if error.reason != "suspect":  # a file that has become suspect serves no reads until repaired
                     raise
                 return
             self._protocol.write("seen", "insert", text)
@@ -169,18 +170,18 @@ class Load:
                 self._protocol.write("wrong", "insert", text, f"seen {found} times right after its acknowledgement")
 
     def _bulk(self, text: str, rng: random.Random) -> None:
-        """Rows that are there together or not at all."""
+        """Insert several rows that must exist together or not at all."""
         rows = [Event(text=f"bulk {text} {number}/{BULK}") for number in range(BULK)]
         self._attempt("bulk", text, lambda: Event.objects.bulk_create(rows))
 
     def _bump(self, text: str, rng: random.Random) -> None:
-        """Add 1 where a statement that is applied twice cannot hide: nothing in it is unique."""
+        """Add 1 to a counter. No unique constraint could mask this statement being applied twice."""
         account = "a" if rng.random() < 0.5 else "b"
         action = Account.objects.filter(name=f"counter {account}").update
         self._attempt(f"bump {account}", text, lambda: action(balance=F("balance") + 1))
 
     def _transfer(self, text: str, rng: random.Random) -> None:
-        """Move money, and note it in the same transaction."""
+        """Move money between two accounts, and record the transfer as an event in the same transaction."""
         accounts = self._accounts()
         source, target = rng.sample(accounts, 2)
         amount = rng.randint(1, 50)
@@ -199,21 +200,21 @@ class Load:
         self._attempt("transfer", f"transfer {source} {target} {amount} {text}", move)
 
     def _recorded(self, text: str, rng: random.Random) -> None:
-        """Whatever an application does, recorded."""
+        """Run a random operation of a typical application, and record the operation in the history."""
         self._histories.work(text, rng)
 
     def _looking(self, text: str, rng: random.Random) -> None:
-        """Only the reads of the recorded work."""
+        """Run only a read operation of the recorded work."""
         self._histories.read(text, rng)
 
     def _audit(self, text: str, rng: random.Random) -> None:
-        """Whatever is read, however: the total is what it was at the start."""
+        """Check, with a random read level and method, that the balances add up to the expected amount."""
         level: Level = rng.choice(LEVELS)
         try:
             with reads(level):
                 how, total, expected = rng.choice([self._sum, self._rows, self._history])()
         except Exception as error:
-            # Local reads go on whatever happens to the group.
+            # Local reads must succeed in any state of the cluster.
             if level == "local" or not isinstance(error, Unavailable):
                 self._protocol.write("wrong", "audit", text, f"{level}: {type(error).__name__}: {error}")
             self._stop.wait(PAUSE_AFTER_FAILURE)
@@ -224,7 +225,7 @@ class Load:
         self._stop.wait(rng.random() * 0.01)
 
     def _watch(self, text: str, rng: random.Random) -> None:
-        """Local reads never fail nor go back, and a transaction sees one state, whatever the node does meanwhile."""
+        """Check that local reads never fail or go back in time, and that a transaction sees a single state."""
         seen = getattr(_watched, "newest", 0)
         try:
             with transaction.atomic():
@@ -259,18 +260,18 @@ class Load:
         return self._pks
 
     def _sum(self) -> tuple[str, int, int]:
-        """One statement."""
+        """Return a label, the total balance read in one statement, and the expected total."""
         total = account_rows().aggregate(total=Sum("balance"))["total"]
         return "sum", total, OPENING_BALANCE * len(self._accounts())
 
     def _rows(self) -> tuple[str, int, int]:
-        """A statement per row, within one snapshot."""
+        """Return a label, the total balance read row by row in one snapshot, and the expected total."""
         with transaction.atomic():
             total = sum(Account.objects.get(pk=pk).balance for pk in self._accounts())
         return "row by row", total, OPENING_BALANCE * len(self._accounts())
 
     def _history(self) -> tuple[str, int, int]:
-        """Balances and events of one snapshot belong together."""
+        """Return a label, one account's balance, and the balance that the events of the same snapshot imply."""
         with transaction.atomic():
             pk = random.choice(self._accounts())
             balance = Account.objects.get(pk=pk).balance
@@ -281,17 +282,17 @@ class Load:
 
 
 def judge(kind: str, text: str, error: Exception) -> tuple[str, str, str, str]:
-    """What an error promises about its attempt, by its class: what may happen under faults, and what may not."""
+    """Return the record for a failed attempt: "no" if the error's class rules out execution, else "wrong"."""
     return "no" if isinstance(error, SURELY_NOT) else "wrong", kind, text, f"{type(error).__name__}: {error}"
 
 
 def account_rows() -> Any:
-    """The accounts that money moves between."""
+    """Return a queryset of the accounts used for transfers."""
     return Account.objects.filter(name__startswith="account")
 
 
 def flow(texts: Any) -> dict[int, int]:
-    """What the transfers in ``texts`` add to each account."""
+    """Return the net amount that the transfers in ``texts`` add to each account."""
     change: dict[int, int] = {}
     for text in texts:
         _, source, target, amount, _ = text.split(" ", 4)
