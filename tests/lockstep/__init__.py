@@ -1,7 +1,8 @@
-"""Two versions of the code do the same, step by step, and are compared after each step.
+"""Harnesses that run two versions of the code on the same input, and compare the versions after each step.
 
-``applying`` has both apply one committed log; ``members`` has both play one member of a Raft group. The other version
-is a class of this checkout, or the same one of another checkout (``checkout``), side by side in one process:
+In ``applying``, both versions apply one committed log. In ``members``, both act as one member of a Raft cluster. The
+second version is either a class of this checkout, or the same class of another checkout, which ``checkout`` loads
+into the same process:
 
     git worktree add ../before main
     python -m tests.lockstep ../before --seeds 100

@@ -19,7 +19,7 @@ from .members import in_lockstep, play
 
 
 def main() -> int:
-    if os.environ.get("PYTHONHASHSEED") != "0":  # the order of sets of strings is part of a run
+    if os.environ.get("PYTHONHASHSEED") != "0":  # a run depends on the iteration order of sets of strings
         os.environ["PYTHONHASHSEED"] = "0"
         os.execv(sys.executable, [sys.executable, "-m", "tests.lockstep", *sys.argv[1:]])
     parser = argparse.ArgumentParser(prog="python -m tests.lockstep", description=__doc__)

@@ -1,4 +1,4 @@
-"""One committed log, applied by two state machines: after each entry, all that they hold and say must be the same."""
+"""A check that two state machines have the same state and outcomes after each entry of one committed log."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ import apsw
 from .checkout import Checkout
 
 Entry = tuple[int, int, bytes]
-"""Index, term and payload."""
+"""The index, term and payload of a log entry."""
 
 RESTARTS = 0.05
-"""How often the other machine is closed and opened again between two entries."""
+"""The probability that the second state machine is closed and reopened before an entry."""
 
 
 class Difference(AssertionError):
-    """What the two do not agree on."""
+    """The two versions behaved differently."""
 
 
 def machines(checkout: Checkout) -> Callable[[Path], Any]:
-    """What opens a file with a checkout's state machine."""
+    """Return a function that opens a database file with the checkout's state machine."""
     kind = checkout["sqlite.replay.machine"].StateMachine
     return lambda path: kind(path, (), durable=False)
 
@@ -37,8 +37,10 @@ def compare(
     folder: Path,
     chance: random.Random,
 ) -> int:
-    """Apply the log with both; the other one is restarted at random, which must not matter. Returns how many entries
-    were compared. Raises Difference with the first entry after which they differ, and in what.
+    """Apply the log to both state machines, and return the number of entries compared.
+
+    The second machine is restarted at random, which must not affect the result. Raise Difference at the first entry
+    after which the machines differ, naming the values that differ.
     """
     first, second = one(folder / "one"), other(folder / "other")
     count = 0
@@ -63,10 +65,10 @@ def compare(
 
 
 def _after(machine: Any, index: int, term: int, payload: bytes) -> dict[str, Any]:
-    """What a state machine says and holds after an entry, by name."""
+    """Apply an entry, and return the outcomes and the machine's resulting state, keyed by name."""
     try:
         outcomes = repr(machine.apply(index, term, payload))
-    except Exception as error:  # both may refuse it, with the same words
+    except Exception as error:  # both machines may reject the entry, but with the same message
         outcomes = f"{type(error).__name__}: {error}"
     return {
         "outcomes": outcomes,
@@ -80,7 +82,7 @@ def _after(machine: Any, index: int, term: int, payload: bytes) -> dict[str, Any
 
 
 def tables(path: Path) -> dict[str, str]:
-    """A hash of the rows of each table in a file, our own and shadow tables included, and of the schema."""
+    """Return a hash of the rows of each table in a file, including the schema, internal tables and shadow tables."""
     found: dict[str, str] = {}
     with closing(apsw.Connection(str(path), flags=apsw.SQLITE_OPEN_READONLY)) as connection:
         names: Any = connection.execute(

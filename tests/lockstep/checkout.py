@@ -1,4 +1,4 @@
-"""The package of another checkout, beside this one's in the same process."""
+"""A loader that imports another checkout's package into the same process as this checkout's package."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from types import ModuleType
 PACKAGE = "django_raftsqlite"
 
 _ONCE = ("common.unhooked", "sqlite.determinism.clock", "sqlite.forking", "sqlite.determinism.vfs")
-"""What there is once in a process, since SQLite or APSW knows it by its name."""
+"""The modules that all checkouts in a process share, because SQLite or APSW knows their objects by name."""
 
 
 def _name_in(folder: Path, name: str) -> str:
@@ -22,7 +22,7 @@ def _name_in(folder: Path, name: str) -> str:
 
 
 class Checkout:
-    """The modules below ``root``; those of this checkout if it is None."""
+    """The package's modules in the checkout at ``root``, or in this checkout if ``root`` is None."""
 
     def __init__(self, root: Path | None = None) -> None:
         self.name = PACKAGE if root is None else f"{PACKAGE}_{root.resolve().name}"
@@ -30,7 +30,7 @@ class Checkout:
             self._load(root / PACKAGE)
 
     def __getitem__(self, name: str) -> ModuleType:
-        """A module by its name within the package, as ``"raft.storage.log"``."""
+        """Import and return a module by its name within the package, such as ``"raft.storage.log"``."""
         (folder,) = import_module(self.name).__path__
         return import_module(f"{self.name}.{_name_in(Path(folder), name)}")
 

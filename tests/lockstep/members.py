@@ -1,6 +1,7 @@
-"""Two replicas play one member of a Raft group: each call is made to both, at the same time and with the same luck.
+"""A harness in which two replicas act as one member of a Raft cluster.
 
-After each of them both must have said, stored and handed over the same. Only the first one's messages leave.
+Each call is made to both replicas, at the same virtual time and with the same random state. After each call, both
+must have sent, stored and delivered the same data. Only the first replica's messages reach the network.
 """
 
 from __future__ import annotations
@@ -27,13 +28,13 @@ from .applying import Difference
 from .checkout import Checkout
 
 PARTS = frozenset({"admission", "handover", "installation", "membership"})
-"""What a replica has for others to call."""
+"""The attributes of a replica that hold components whose methods are called from outside the replica."""
 
 
 class Pair:
-    """In the place of a replica: the one that takes part, and ``other``, its shadow.
+    """A stand-in for a replica that forwards calls to ``one``, the active replica, and to ``other``, the shadow.
 
-    The shadow has a log of its own, which begins as a copy of the first one's.
+    The shadow has a separate log, which begins as a copy of the active replica's log.
     """
 
     def __init__(
@@ -103,7 +104,7 @@ class Pair:
         return first, second
 
     def call(self, one: Callable[..., Any], other: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
-        """Call both, and compare what they have become."""
+        """Call both methods, compare the states of the replicas, and return the first method's result."""
         theirs = [self._members.decode(a.index, a.encode()) if isinstance(a, Members) else a for a in arguments]
         first, _ = self._both(lambda: one(*arguments, **options), lambda: other(*theirs, **options))
         mine, shadow = (state(replica) for replica in self.pair)
@@ -114,7 +115,7 @@ class Pair:
 
 
 class _Part:
-    """The same part of both."""
+    """A proxy for the same component of both replicas."""
 
     def __init__(self, pair: Pair, one: Any, other: Any) -> None:
         self.__dict__.update(_pair=pair, _one=one, _other=other)
@@ -143,7 +144,7 @@ def _outcome(step: Callable[[], Any]) -> Any:
 
 
 def _error(outcome: Any) -> str:
-    """Which kind it is, if it is one: those of another checkout are other classes."""
+    """Return the class name of an exception, or "" for any other outcome. Classes differ between checkouts."""
     return type(outcome).__name__ if isinstance(outcome, Exception) else ""
 
 
@@ -158,7 +159,7 @@ def _copy(log: RaftLog, path: Path, kind: type) -> Any:
 
 
 def state(replica: Any) -> dict[str, Any]:
-    """What a replica must remember, on its disk and in memory."""
+    """Return the replica's state, on disk and in memory, on which both versions must agree."""
     raft, log = replica._raft, replica.log
     others = sorted(raft._progress)
     return {
@@ -185,8 +186,9 @@ def state(replica: Any) -> dict[str, Any]:
 
 @contextmanager
 def in_lockstep(checkout: Checkout, other: type | None = None) -> Iterator[Callable[..., Any]]:
-    """What makes the members of a :class:`~tests.support.simulation.Simulation`: pairs of this checkout's Replica and
-    of the other's, or ``other``.
+    """Yield a replica factory for a :class:`~tests.support.simulation.Simulation`.
+
+    The factory pairs this checkout's Replica with ``other``, which defaults to the Replica of ``checkout``.
     """
     mine = Checkout()
     kind = other or checkout["raft.member.replica"].Replica
@@ -198,12 +200,12 @@ def in_lockstep(checkout: Checkout, other: type | None = None) -> Iterator[Calla
 
 
 def _hash(member: Any) -> int:
-    """Sets of members are gone through in the order of their hashes, which must not be addresses in memory."""
+    """Hash a member by id, so that the iteration order of sets of members does not depend on memory addresses."""
     return zlib.crc32(member.id.encode())
 
 
 def play(simulation: Simulation, seconds: float) -> int:
-    """Let all happen to a group that can, at random. Returns how much was committed."""
+    """Run random operations and faults on the cluster for ``seconds``, and return the number of committed entries."""
     chance = random.Random(f"play {simulation.seed}")
     end = simulation.now + seconds
     number = 0
