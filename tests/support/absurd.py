@@ -1,6 +1,6 @@
-"""Statements that nobody should write, and that somebody will: each with what it needs, as a short script.
+"""A generator of absurd SQL statements, each in a short script together with the necessary setup.
 
-What they do is decided by the seed alone. Things that a script makes are named ``made``.
+The seed alone determines the scripts. Schema objects that a script creates are named ``made``.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ _TEXTS = (
     "0x",
 )
 _BYTES = (b"", b"\x00", b"\xff\xfe", b"\x8c" * 40, b"\xff" * 70)
-# With the names of another one, of SQLite's and of Django's functions, and of those of the test.
+# These functions are called in addition to those of SQLite and Django. The test defines some, and others must fail.
 _STRANGE = ("fail", "odd", "sour_sum", "load_extension", "no_such_function")
 _COLLATIONS = ("NOCASE", "RTRIM", "sour", "missing")
 _AGGREGATES = ("sum", "group_concat", "json_group_array", "json_group_object", "STDDEV_POP", "median", "sour_sum")
@@ -83,7 +83,7 @@ _NEVER = " + ".join(f"x{n}.column1" for n in range(16)) + " < 0"
 
 
 class Absurdities:
-    """Scripts without an end; ``functions`` are the names and numbers of arguments of those that can be called."""
+    """An endless source of scripts. ``functions`` lists the name and argument count of each available function."""
 
     def __init__(self, seed: int, functions: list[tuple[str, int]]) -> None:
         self._chance = random.Random(seed)
@@ -91,7 +91,7 @@ class Absurdities:
         self._parameters: list[Any] = []
 
     def script(self) -> list[Spoken]:
-        """Statements of which the last one is the absurd one, if not all are."""
+        """Return a random script. The last statement is absurd, and the earlier statements may be absurd too."""
         makers: tuple[tuple[int, Callable[[], list[str]]], ...] = (
             (40, self._writes),
             (14, self._definitions),
@@ -107,7 +107,7 @@ class Absurdities:
         script: list[Spoken] = []
         self._parameters = []
         for sql in maker():
-            # What is bound belongs to the last statement: the makers write the others without.
+            # All parameters belong to the last statement: the makers use no placeholders in the earlier statements.
             script.append((sql, ()))
         return [*script[:-1], (script[-1][0], tuple(self._parameters))]
 
@@ -280,7 +280,7 @@ class Absurdities:
         ]
 
     def _failures(self) -> list[str]:
-        """Of functions that somebody else wrote."""
+        """Return a script in which a user-defined function or collation misbehaves."""
         call = f"{self._one('fail', 'odd')}({self._chance.randrange(9)})"
         return self._one(
             lambda: [f"UPDATE t SET a = {call}"],

@@ -1,7 +1,7 @@
-"""One member alone with its messages: the bare library, and ours, driven by the same directed schedule.
+"""Harnesses that drive a single member with scripted messages, to compare plain pysyncobj with the Replica.
 
-``Bare`` is pysyncobj's SyncObj as it comes, on a transport that only keeps what is sent; ``Shell`` is a Replica on a
-real log. Both take messages of pysyncobj's own shape; Shell adds the stamps that a correct peer of ours would add.
+``Bare`` is pysyncobj's unmodified SyncObj on a transport that only records sent messages. ``Shell`` is a Replica on a
+real log. Both accept messages in pysyncobj's format, and Shell adds the fields that a correct peer would add.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ Entry = tuple[bytes, int, int]
 
 
 class Clock:
-    """pysyncobj's clock, standing still until it is moved."""
+    """A replacement for pysyncobj's clock that advances only when a test changes ``now``."""
 
     def __init__(self) -> None:
         self.now = 1000.0
@@ -39,7 +39,7 @@ class Clock:
 
 @contextmanager
 def standing_clock() -> Iterator[Clock]:
-    """Put a Clock in the place of pysyncobj's."""
+    """Replace pysyncobj's clock with a Clock for the duration of the block."""
     clock, real = Clock(), library.monotonicTime
     library.monotonicTime = clock
     try:
@@ -51,7 +51,7 @@ def standing_clock() -> Iterator[Clock]:
 def append_entries(
     term: int, prev: tuple[int, int], entries: list[Entry] | None = None, *, commit: int = 1
 ) -> Message:
-    """A leader's message; ``prev`` is (index, term)."""
+    """Return a leader's AppendEntries message. ``prev`` is the index and term of the preceding entry."""
     return {
         "type": "append_entries",
         "term": term,
@@ -64,17 +64,17 @@ def append_entries(
 
 
 def acknowledge(index: int) -> Message:
-    """A follower's reply: it has all up to ``index``."""
+    """Return a follower's reply that acknowledges all entries up to ``index``."""
     return {"type": "next_node_idx", "next_node_idx": index + 1, "reset": False, "success": True}
 
 
 def reset(next_index: int) -> Message:
-    """A follower's reply: go on from ``next_index``."""
+    """Return a follower's rejection, which makes the leader resume from ``next_index``."""
     return {"type": "next_node_idx", "next_node_idx": next_index, "reset": True, "success": False}
 
 
 class _Drawer(Transport):
-    """A transport that keeps what is sent."""
+    """A transport that records messages instead of sending them."""
 
     is_ready = True
 
@@ -142,7 +142,7 @@ class Bare(SyncObj):
         return self._put(value)
 
     def command(self, value: object) -> bytes:
-        """The command that :meth:`put` appends."""
+        """Return the command that :meth:`put` appends to the log."""
         return b"\x00" + pysyncobj.pickle.dumps((self._methodToID["put_v0"], (value,)))
 
     @property
@@ -156,7 +156,7 @@ class Bare(SyncObj):
         self.drawer._onMessageReceived(Node(peer), message)
 
     def tick(self) -> None:
-        """A tick in which no queued command is sent through the pipe, which is off."""
+        """Run one tick with pysyncobj's pipe notifier disabled, so that no queued command goes through the pipe."""
         real, library.PIPE_NOTIFIER_ENABLED = library.PIPE_NOTIFIER_ENABLED, False
         try:
             self.doTick(0)
@@ -172,7 +172,7 @@ class Bare(SyncObj):
             library.PIPE_NOTIFIER_ENABLED = real
 
     def elect(self, clock: Clock) -> None:
-        """Become the leader with the votes of all."""
+        """Become the leader with the votes of all peers."""
         clock.now += 10
         self.tick()
         for node in sorted(self.otherNodes, key=str):
@@ -200,12 +200,12 @@ class Bare(SyncObj):
 
 
 def member_id(peer: str) -> bytes:
-    """The id of the log of a scripted peer."""
+    """Return the member id of a scripted peer's log."""
     return peer.encode() * 16
 
 
 class Shell:
-    """Our member, driven by hand."""
+    """A Replica on a real log, driven by hand."""
 
     def __init__(
         self,
@@ -251,7 +251,7 @@ class Shell:
         return [message for _, message in self.sent if message["type"] == kind]
 
     def hand(self, peer: str, message: Message) -> None:
-        """A message arrives, and the driver did not flush yet."""
+        """Fill in a message's missing fields and deliver the message to the replica, without flushing."""
         message = dict(message)
         if message["type"] in QUESTIONS:
             self._seq += 1
@@ -271,13 +271,13 @@ class Shell:
         self.replica.tick()
 
     def wake(self, clock: Clock) -> None:
-        """Let the election timeout pass, in ticks that are not late."""
+        """Let the election timeout pass, in steps so short that no tick is late."""
         for _ in range(40):
             clock.now += self.config.heartbeat / 2
             self.tick()
 
     def campaign(self, clock: Clock) -> None:
-        """Hold an election: PreVote is won."""
+        """Win the PreVote round, and thus start an election in the next term."""
         term = self.term
         self.wake(clock)
         for peer in self.peers:
@@ -285,7 +285,7 @@ class Shell:
         assert self.term == term + 1
 
     def elect(self, clock: Clock) -> None:
-        """Become the leader with the votes of all."""
+        """Become the leader with the votes of all peers."""
         self.campaign(clock)
         for peer in self.peers:
             self.receive(peer, {"type": "response_vote"})

@@ -1,4 +1,4 @@
-"""A clock that a test moves by hand, in place of the machine's."""
+"""Clocks that a test advances by hand, as replacements for the system's clocks."""
 
 from __future__ import annotations
 
@@ -13,19 +13,22 @@ import pytest
 from django_raftsqlite.common import clock
 
 patches = pytest.MonkeyPatch()
-"""Undone after each test by tests/conftest.py."""
+"""The patches that install the test's clocks. tests/conftest.py undoes the patches after each test."""
 _OURS = {"monotonic", "boottime"}
 
 
 class _Time(threading.local):
-    """The real clocks. Other threads, such as those of a node that an earlier test started, keep them."""
+    """A thread-local stand-in for the ``time`` module, which falls back on the real clocks.
+
+    Other threads, such as the threads of a node that an earlier test started, keep the real clocks.
+    """
 
     def __getattr__(self, name: str) -> Any:
         return getattr(clock if name in _OURS else time, name)
 
 
 def set_time(*classes: type, **functions: Callable[..., float]) -> None:
-    """Replace these functions of ``time`` and of the package's clock in the modules of these classes."""
+    """Replace the given functions of ``time`` and of the package's clock in the modules that define ``classes``."""
     replaced = _Time()
     vars(replaced).update(functions)
     for each in classes:
@@ -36,7 +39,7 @@ def set_time(*classes: type, **functions: Callable[..., float]) -> None:
 
 
 class Clock:
-    """The monotonic clock returns ``now`` in the modules of these classes."""
+    """A clock that makes ``monotonic()`` and ``boottime()`` return ``now`` in the modules that define ``classes``."""
 
     def __init__(self, *classes: type, now: float = 1000.0) -> None:
         self.now = now

@@ -1,6 +1,6 @@
-"""How long tests wait before they give up: ``RAFTSQLITE_DEADLINE_FACTOR=3`` suits a slow or busy machine.
+"""The scaling of timeouts in tests. ``RAFTSQLITE_DEADLINE_FACTOR=3`` suits a slow or busy machine.
 
-The helpers that wait scale the seconds which they are given, so their callers do not.
+Helpers that wait apply the factor themselves, so callers pass unscaled seconds.
 """
 
 from __future__ import annotations
@@ -11,5 +11,5 @@ FACTOR = float(os.environ.get("RAFTSQLITE_DEADLINE_FACTOR") or 1)
 
 
 def scaled(seconds: float) -> float:
-    """Return the seconds to wait for something that has to happen."""
+    """Return the scaled timeout for an event that must happen."""
     return seconds * FACTOR

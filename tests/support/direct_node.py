@@ -1,4 +1,4 @@
-"""A node without Raft: what is submitted is applied at once, in the caller's thread."""
+"""A node without Raft, which applies each submitted write at once in the caller's thread."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ SQLITE_CONSTRAINT_FOREIGNKEY = 787
 
 
 class DirectWatcher:
-    """Has no thread: a test says when others wait."""
+    """A transaction watcher without a thread. A test calls :meth:`others_wait` to simulate waiting writers."""
 
     id = "direct"
 
@@ -61,14 +61,17 @@ class DirectWatcher:
 
 
 class DirectNode:
-    """A state machine, a scratch, and a lock as the write lease: a :class:`~django_raftsqlite.node.api.Node`.
+    """A :class:`~django_raftsqlite.node.api.Node` made of a state machine, a scratch, and a lock as the write lease.
 
-    For testing what stands above a node: every write is applied before the call returns, and everything that
-    fails, fails the same way each time. ``submitted`` holds every transaction that was applied, ``barriers`` counts
-    read barriers, ``limits`` and ``reached`` hold what reads demanded otherwise. ``fail_next`` (an exception) is
-    raised by the next submit, begin, commit or read that demands something, in place of doing it.
-    ``foreign(sql)`` commits as another node would: without the lease, which a holder then loses (or, with ``moved``,
-    as an earlier transaction of the holder's node would).
+    This class serves tests of the layers above a node. Every write is applied before the call returns, and every
+    failure is deterministic.
+
+    ``submitted`` holds every transaction that was applied, and ``barriers`` counts read barriers. ``limits`` and
+    ``reached`` hold the staleness limits and the versions that reads demanded. If ``fail_next`` is set to an
+    exception, the next submit, begin, commit, lock request or read with such a demand raises that exception instead.
+
+    ``foreign(sql)`` commits without the lease, as another node would, and an open session then loses the lease. With
+    ``moved``, the commit counts as an earlier transaction of the session's own node.
     """
 
     def __init__(self, config: NodeConfig) -> None:
@@ -202,7 +205,7 @@ class DirectNode:
         self._machine.close()
         self.readers.close()
 
-    # ---- for tests
+    # ---- helpers for tests
 
     @property
     def base(self) -> Base:
@@ -214,16 +217,16 @@ class DirectNode:
         return self._lease.locked()
 
     def foreign(self, sql: str, parameters: Sequence[Any] = (), *, moved: bool = False) -> None:
-        """Commit one statement from elsewhere; a session that is open has lost its place."""
+        """Commit one statement as another writer. An open session gets LeaseLost, or Moved if ``moved`` is true."""
         holder = self._holder
         if holder is not None:
             holder.revoke(Moved() if moved else LeaseLost("another transaction was committed first"))
         self.apply(Transaction(self._request(), 1, (Statement(sql, tuple(parameters) or None, 0, 0),)))
 
-    # ---- for the session
+    # ---- methods that DirectSession uses
 
     def apply(self, transaction: Transaction, seen: SeenChanges | None = None) -> Result:
-        """Apply; raises as the node's API says."""
+        """Apply a transaction and return the result. Raise the exceptions that the node's API specifies."""
         return result_of(self.outcome(transaction, seen))
 
     def outcome(self, transaction: Transaction, seen: SeenChanges | None = None) -> Outcome:
@@ -302,7 +305,7 @@ class DirectSession:
         self._scratch.rollback()
 
     def allow(self, allowance: Allowance) -> None:
-        pass  # nobody takes this lease away
+        pass  # this lease never expires
 
     @property
     def in_transaction(self) -> bool:
@@ -327,7 +330,7 @@ class DirectSession:
             self._node.give_back()
 
     def revoke(self, error: Exception) -> None:
-        """Scratch is rolled back under it, as apply does; ``error`` is what it finds next."""
+        """Roll the scratch back, as applying an entry does, and make the session's next operation raise ``error``."""
         self._lost = error
         self._scratch.rollback()
 
@@ -341,7 +344,7 @@ class DirectSession:
 
 
 def result_of(outcome: Outcome) -> Result:
-    """What a decided request gives its author."""
+    """Return the result of a decided request, or raise the exception that the request's author would get."""
     if outcome.status is Status.DONE:
         return outcome.result or Result()
     if outcome.status is Status.ERROR:

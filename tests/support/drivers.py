@@ -1,4 +1,4 @@
-"""Members of a group in one process, on loopback ports: real drivers, logs, sockets and threads."""
+"""A Raft cluster in one process, with real drivers, logs, threads and loopback sockets."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ T = TypeVar("T")
 
 
 def free_addresses(count: int) -> tuple[str, ...]:
-    """Loopback addresses whose ports nobody has, in ascending order."""
+    """Return loopback addresses with unused ports, in ascending order."""
     return tuple(sorted(f"127.0.0.1:{port}" for port in free_ports(count)))
 
 
 def wait_until(condition: Callable[[], T], what: str, *, seconds: float = 15.0) -> T:
-    """The first true value of ``condition``; AssertionError, with ``what``, after the deadline."""
+    """Return the first true value of ``condition``. On timeout, raise AssertionError that mentions ``what``."""
     deadline = time.monotonic() + scaled(seconds)
     while not (value := condition()):
         assert time.monotonic() < deadline, f"not within {scaled(seconds):g} s: {what}"
@@ -35,10 +35,10 @@ def wait_until(condition: Callable[[], T], what: str, *, seconds: float = 15.0) 
 
 
 class Member(Listener):
-    """One member, which can be stopped and started again on the same log.
+    """A member that can be stopped and restarted on the same log.
 
-    ``applied`` is what a state machine would hold: (index, payload) in order, and as a real one it survives a
-    restart of the driver; ``messages`` and ``views`` are what the driver told.
+    ``applied`` stands in for a state machine: the list holds (index, payload) pairs in order, and survives a restart
+    of the driver. ``messages`` and ``views`` record the messages and views that the driver reported.
     """
 
     def __init__(self, config: RaftConfig, facts: dict[str, str] | None = None) -> None:
@@ -80,7 +80,7 @@ class Member(Listener):
         return [payload for _, payload in list(self.applied) if payload]
 
     def on_loop(self, fn: Callable[[RaftDriver], T]) -> T:
-        """What ``fn(driver)`` returns when it is run on the driver's loop."""
+        """Run ``fn(driver)`` on the driver's loop, and return the result."""
         assert self.driver is not None
         driver = self.driver
         box: list[T] = []
@@ -117,12 +117,12 @@ class Member(Listener):
 
 
 class Group:
-    """Members of one group; a context manager that stops them all."""
+    """The members of one cluster. As a context manager, the cluster stops all members on exit."""
 
     def __init__(self, folder: Path, count: int = 3, **settings: Any) -> None:
         settings.setdefault("secret", "a secret of the tests")
         settings.setdefault("election_timeout", 0.3)
-        settings.setdefault("durable", False)  # how long a disk takes is not what the tests are about
+        settings.setdefault("durable", False)  # the tests must not depend on the speed of the disk
         addresses = free_addresses(count)
         self.members = [
             Member(RaftConfig(address, addresses, folder / f"n{number}.raft" / "log", **settings))
@@ -146,11 +146,11 @@ class Group:
         return [member for member in self.members if member.driver is not None]
 
     def leader(self, *, other_than: str | None = None) -> Member:
-        """Wait for an established leader that all living members agree on."""
+        """Wait until all running members agree on an established leader, and return that leader."""
         return self.leader_of(self.alive, other_than=other_than)
 
     def leader_of(self, members: list[Member], *, other_than: str | None = None) -> Member:
-        """Wait for an established leader that these members agree on; failed ones have no say."""
+        """Wait until ``members`` agree on an established leader, and return that leader. Ignore failed members."""
 
         def find() -> Member | None:
             views = [(member, member.view) for member in members]
@@ -164,27 +164,27 @@ class Group:
         return wait_until(find, "a leader that all agree on")
 
     def commit(self, payload: bytes) -> Member:
-        """Propose until a leader took it and applied it; the payload must be unique. Returns the leader."""
+        """Propose a unique payload until a leader has accepted and applied the payload, and return that leader."""
         while True:
             leader = self.leader()
             place = leader.propose(payload)
             if place is None:
-                continue  # another one leads by now
+                continue  # the leader has changed meanwhile
             what = f"something is committed in the place of {payload!r}"
             if wait_until(lambda index=place[0]: self._at(index), what) == payload:  # type: ignore[misc]
                 wait_until(lambda leader=leader: payload in leader.payloads, f"{payload!r} is applied")  # type: ignore[misc]
                 return leader
 
     def _at(self, index: int) -> bytes | None:
-        """What a member has applied at an index; of Raft's own entries that they are such."""
+        """Return the payload that any running member applied at ``index``, ``b"-"`` for Raft's own entry, or None."""
         return next((said or b"-" for member in self.alive for at, said in list(member.applied) if at == index), None)
 
     def everywhere(self, payload: bytes) -> None:
-        """Wait until all living members have applied the payload."""
+        """Wait until all running members have applied the payload."""
         for member in self.alive:
             wait_until(lambda member=member: payload in member.payloads, f"{member.address} applied {payload!r}")
 
 
 def other_settings(member: Member, **changes: Any) -> Member:
-    """The same member with other settings."""
+    """Return a new Member with the configuration of ``member``, modified by ``changes``."""
     return Member(replace(member.config, **changes), member.facts)

@@ -1,4 +1,4 @@
-"""A database as text, to be compared between nodes."""
+"""Text dumps of databases, for comparisons between nodes."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ import apsw.shell
 
 
 def dump(path: Path) -> str:
-    """All that a replicated file holds but what is the node's own: `.dump`, and the planner's statistics.
+    """Return the `.dump` output and planner statistics of a replicated file, without the node's internal tables.
 
-    Reads through APSW, which is the only library that may touch a file that a node of this process has open.
+    The file is read through APSW, the only library that may touch a file that a node of this process has open.
     """
     copy = apsw.Connection(":memory:")
     try:
-        # A copy, since `.dump` takes the write lock for itself.
+        # Dump a copy, because `.dump` takes the write lock.
         source = apsw.Connection(str(path), flags=apsw.SQLITE_OPEN_READONLY)
         try:
             source.set_busy_timeout(5000)
@@ -48,5 +48,5 @@ def _dump(connection: apsw.Connection) -> str:
     output = io.StringIO()
     apsw.shell.Shell(stdout=output, stderr=output, db=connection).command_dump(names)
     text = output.getvalue()
-    # Before it stand versions, the time and the user.
+    # Skip the header, which contains version numbers, the time and the user.
     return text[text.index("PRAGMA page_size") :] + "".join(f"\n{name} {rows}" for name, rows in statistics)

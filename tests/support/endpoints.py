@@ -1,4 +1,4 @@
-"""Transports of several members on one asyncio loop, and the strangers and impostors that come to them."""
+"""Transports of several members on one asyncio loop, and raw clients that pose as strangers or as members."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ SECRET = "a secret of the tests"
 
 
 async def until(condition: Callable[[], Any], what: str, *, seconds: float = 10.0) -> None:
-    """Wait for a condition on the loop; AssertionError, with ``what``, after the deadline."""
+    """Wait on the loop for a condition. On timeout, raise AssertionError with the description ``what``."""
     deadline = asyncio.get_running_loop().time() + scaled(seconds)
     while not condition():
         assert asyncio.get_running_loop().time() < deadline, f"not within {scaled(seconds):g} s: {what}"
@@ -41,7 +41,7 @@ async def until(condition: Callable[[], Any], what: str, *, seconds: float = 10.
 
 
 def identity_of(config: RaftConfig, **facts: str) -> Identity:
-    """What the driver would make of the configuration."""
+    """Return the identity that the driver would derive from the configuration."""
     return Identity(
         address=config.address,
         others=frozenset(config.others),
@@ -53,9 +53,9 @@ def identity_of(config: RaftConfig, **facts: str) -> Identity:
 
 
 class Endpoint(Receiver):
-    """A member's transport that writes down what it tells: ("up", peer), ("down", peer), (peer, message).
+    """A member's transport that records ("up", peer), ("down", peer) and (peer, message) in ``events``.
 
-    ``reject``: a message type for which the handler raises, as the replica does for what no member sends.
+    The handler raises the exception ``reject`` for messages of type "bad", as a replica does for invalid messages.
     """
 
     def __init__(self, config: RaftConfig, *, reject: Exception | None = None, **options: Any) -> None:
@@ -88,14 +88,14 @@ class Endpoint(Receiver):
 
 
 async def joined(*endpoints: Endpoint) -> None:
-    """Wait until all of them have sessions with each other."""
+    """Wait until each endpoint has a session with every other endpoint."""
     for one in endpoints:
         others = {other.address for other in endpoints if other is not one}
         await until(lambda one=one, others=others: others <= one.transport.connected, f"{one.address} is connected")
 
 
 async def still_talk(one: Endpoint, other: Endpoint) -> None:
-    """Both directions work, on sessions that never ended."""
+    """Assert that messages arrive in both directions, and that the session has never been interrupted."""
     for source, target in ((one, other), (other, one)):
         marker = {"type": "marker", "n": len(target.events)}
         assert source.send(target, marker)
@@ -104,7 +104,7 @@ async def still_talk(one: Endpoint, other: Endpoint) -> None:
 
 
 class Caller:
-    """A raw client: a stranger, or an impostor that knows how to speak."""
+    """A raw client, which acts as a stranger or as an impostor that knows the protocol."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader = reader
@@ -133,7 +133,7 @@ class Caller:
         self.write(self.encoder.encode(message))
 
     async def hear(self) -> dict[str, Any]:
-        """The next message that is not a keepalive."""
+        """Return the next message that is not a keepalive."""
         while not (length := struct.unpack(">I", await self.reader.readexactly(4))[0]):
             pass
         message = msgpack.unpackb(await self.reader.readexactly(length))
@@ -141,7 +141,7 @@ class Caller:
         return message
 
     async def closed(self) -> list[dict[str, Any]]:
-        """Wait until the other side has closed the connection; what it said before."""
+        """Wait until the other side closes the connection, and return the messages received until then."""
         said = []
         with contextlib.suppress(asyncio.IncompleteReadError, OSError):
             while True:
@@ -149,7 +149,7 @@ class Caller:
         return said
 
     async def shake(self, identity: Identity, dial: str) -> None:
-        """Authenticate as the member ``identity`` speaks of."""
+        """Authenticate to the member at ``dial`` as the member that ``identity`` describes."""
         handshake = Handshake(identity, dial=dial)
         self.say(handshake.start())
         while not handshake.done:
@@ -159,17 +159,17 @@ class Caller:
 
 
 def lines(caplog: pytest.LogCaptureFixture) -> list[str]:
-    """The log lines of the Raft layer."""
+    """Return the captured log messages of the Raft layer."""
     return [record.getMessage() for record in caplog.records if record.name == "django_raftsqlite.raft"]
 
 
 def listen_to_the_log(caplog: pytest.LogCaptureFixture) -> None:
-    """Record from INFO on."""
+    """Capture the Raft layer's log messages of level INFO and above."""
     caplog.set_level(logging.INFO, "django_raftsqlite.raft")
 
 
 class Authority:
-    """A certificate authority of the tests."""
+    """A certificate authority for tests."""
 
     def __init__(self, folder: Path, name: str) -> None:
         self.folder = folder / name
@@ -183,7 +183,7 @@ class Authority:
         )
 
     def issue(self, *names: str) -> tuple[Path, Path]:
-        """A certificate for hosts (DNS names or IP addresses), and its key: paths."""
+        """Issue a certificate for the given DNS names or IP addresses, and return the certificate and key paths."""
         key = ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "member")])
         certificate = self._certificate(key, subject, names=names)

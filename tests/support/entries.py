@@ -1,4 +1,4 @@
-"""What is in log entries, written down a second time: so that a change of the format fails a test."""
+"""A second implementation of the encoding of log entries, so that a change of the format fails a test."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from django_raftsqlite.sqlite.entry import Transaction, statement_to_builtins, t
 
 
 def encode_transaction(transaction: Transaction) -> bytes:
-    """Encode a whole transaction at once, as its author does piece by piece."""
+    """Encode a whole transaction at once. The production code builds the same bytes incrementally."""
     fields = (
         *transaction_head(transaction),
         [statement_to_builtins(statement) for statement in transaction.statements],

@@ -1,4 +1,4 @@
-"""A small SQLite extension that does what ICU's does: it replaces functions, and registers collations through SQL."""
+"""A small SQLite extension that, like the ICU extension, replaces functions and registers collations through SQL."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ int invisible(sqlite3 *db, char **error, const sqlite3_api_routines *api) {
 
 
 def build(folder: Path) -> str:
-    """Compile the extension, and return its path. Skips the test on a machine that cannot."""
+    """Compile the extension and return the library's path. Skip the test if the compiler or headers are missing."""
     if not shutil.which("cc") or not Path("/usr/include/sqlite3ext.h").exists():
         pytest.skip("needs a C compiler and SQLite's headers (libsqlite3-dev)")
     path = folder / "fold.so"

@@ -1,4 +1,4 @@
-"""Forked children whose failures are the test's."""
+"""Helpers that run checks in forked child processes, and fail the test when a check fails."""
 
 from __future__ import annotations
 
@@ -18,20 +18,21 @@ DEADLINE = 30.0
 
 
 class Hung(AssertionError):
-    """The child did not end in time."""
+    """The child process did not exit in time."""
 
 
 def fork() -> int:
-    """os.fork(), as user code calls it, without the warning about threads."""
+    """Call os.fork() as user code does, but suppress the warning about threads."""
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", DeprecationWarning)
         return os.fork()
 
 
 class Child:
-    """``check`` running in a forked child; as a context manager, which joins it, or kills it when its block fails.
+    """A forked child process that runs ``check``.
 
-    ``ends_by_itself``: by SystemExit, so that the interpreter is torn down.
+    As a context manager, the object joins the child on exit, or kills the child if the block raised an exception.
+    With ``ends_by_itself``, the child exits through SystemExit, so that the interpreter is torn down.
     """
 
     def __init__(self, check: Callable[[], Any], *, ends_by_itself: bool = False) -> None:
@@ -45,7 +46,7 @@ class Child:
         try:
             os.close(receive)
             check()
-        except SystemExit:  # of a child of this one
+        except SystemExit:  # raised in a process that this child has forked
             raise
         except BaseException:
             os.write(send, traceback.format_exc().encode())
@@ -67,7 +68,7 @@ class Child:
             self._finish()
 
     def join(self, timeout: float = DEADLINE) -> None:
-        """Return when it ended well. Raises AssertionError with its traceback, or Hung."""
+        """Wait for the child to exit. Raise AssertionError with the child's traceback, or Hung on timeout."""
         timeout = scaled(timeout)
         deadline = time.monotonic() + timeout
         failure = b""
@@ -95,5 +96,5 @@ class Child:
 
 
 def in_child(check: Callable[[], Any], timeout: float = DEADLINE) -> None:
-    """Run ``check`` in a forked child; its failure is raised here."""
+    """Run ``check`` in a forked child, and raise AssertionError in the parent if the check fails."""
     Child(check).join(timeout)

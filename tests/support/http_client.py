@@ -1,4 +1,4 @@
-"""A client of the HTTP API without a network: it calls the WSGI application."""
+"""A client of the HTTP API that calls the WSGI application directly, without a network."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from django_raftsqlite.http.wsgi import application
 
 
 class Answer(NamedTuple):
-    """What came back."""
+    """An HTTP response."""
 
     status: int
     headers: Mapping[str, str]
@@ -32,14 +32,14 @@ class Answer(NamedTuple):
 
 
 class Client:
-    """Sends requests to an API, with ``headers`` of its own."""
+    """A client that sends requests to an API, and adds ``headers`` to each request."""
 
     def __init__(self, api: Api, **headers: str) -> None:
         self._application = application(api)
         self._headers = headers
 
     def ask(self, method: str, path: str, body: bytes = b"", **headers: str) -> Answer:
-        """One request; ``headers`` as Content_Type="..."."""
+        """Send one request and return the response. Header names use underscores, as in ``Content_Type="..."``."""
         path, _, query = path.partition("?")
         sent = {"Host": "127.0.0.1:4001"} | self._headers | headers
         environ = {
@@ -65,22 +65,22 @@ class Client:
         return Answer(int(began[0].split()[0]), dict(began[1]), content)
 
     def post(self, path: str, *statements: Any, **headers: str) -> Answer:
-        """Statements, as JSON."""
+        """Send the statements as JSON in a POST request, and return the response."""
         return self.ask("POST", path, json.dumps(statements).encode(), **headers)
 
     def execute(self, *statements: Any) -> Any:
-        """The results of writes."""
+        """Execute write statements and return the results."""
         return self.post("/db/execute", *statements).results
 
     def rows(self, sql: str) -> Any:
-        """The rows of a SELECT."""
+        """Return the rows of a SELECT."""
         (result,) = self.post("/db/query", sql).results
         assert "error" not in result, result
         return result.get("values", [])
 
 
 def users_file(folder: Path, *users: Mapping[str, Any]) -> Path:
-    """A file of users."""
+    """Write ``users.json`` into the folder, and return the file's path."""
     path = folder / "users.json"
     path.write_text(json.dumps(users))
     return path

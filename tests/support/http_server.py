@@ -1,4 +1,4 @@
-"""``manage.py raft http`` as a process."""
+"""A harness that runs ``manage.py raft http`` in a subprocess."""
 
 from __future__ import annotations
 
@@ -22,8 +22,10 @@ TIMEOUT = scaled(20.0)
 
 
 class HTTPServer:
-    """A server at ``bind`` or on a free port; to be used in a ``with``. ``settings`` are its node's, else it has one
-    of its own in ``folder``. It may be killed and started again, at the same address.
+    """A context manager that runs an HTTP server at ``bind``, or on a free port.
+
+    ``settings`` configure the server's node. By default, the server has a separate database in ``folder``. The server
+    may be killed and restarted at the same address.
     """
 
     def __init__(self, folder: Path, bind: str | None = None, settings: Mapping[str, Any] | None = None) -> None:
@@ -47,7 +49,7 @@ class HTTPServer:
         self.kill()
 
     def start(self) -> None:
-        """Start it, and do not wait for it."""
+        """Start the server process without waiting for the server to listen."""
         with self._log.open("wb") as log:
             self._process = subprocess.Popen(
                 [sys.executable, "manage.py", "raft", "http", "--bind", self._bind],
@@ -63,19 +65,22 @@ class HTTPServer:
         return self._process.pid
 
     def kill(self) -> None:
-        """kill -9."""
+        """Kill the server with SIGKILL, and wait for the process to exit."""
         assert self._process is not None
         self._process.kill()
         self._process.wait()
 
     def stop(self, number: signal.Signals = signal.SIGTERM) -> int:
-        """End it by a signal; its exit status."""
+        """Send a signal to the server, wait for the process to exit, and return the exit status."""
         assert self._process is not None
         self._process.send_signal(number)
         return self._process.wait(TIMEOUT)
 
     def ask(self, path: str, *statements: Any, **headers: str) -> tuple[int, Any]:
-        """Status and answer of a GET, or with statements of a POST. Raises OSError and HTTPException."""
+        """Send a GET request, or a POST request if there are statements, and return the status and the body.
+
+        Raise OSError or HTTPException if the connection fails.
+        """
         connection = HTTPConnection("127.0.0.1", self.port, timeout=MAX_READ_SECONDS + TIMEOUT)
         try:
             if statements:

@@ -1,4 +1,4 @@
-"""A name server on loopback that answers with the SRV records it was told."""
+"""A DNS server on loopback that answers with SRV records that a test sets."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ import dns.rrset
 
 
 class NameServer:
-    """Answers over UDP until :meth:`close`. ``questions`` were asked so far; ``silent``: it answers none."""
+    """A DNS server that answers over UDP until :meth:`close` is called.
+
+    ``questions`` counts the queries received. While ``silent`` is true, the server sends no answers.
+    """
 
     def __init__(self, name: str) -> None:
         self.name = name.rstrip(".") + "."
@@ -39,7 +42,7 @@ class NameServer:
         return f"127.0.0.1:{self._socket.getsockname()[1]}"
 
     def tell(self, addresses: Iterable[str]) -> None:
-        """From now on, these ("host:port") are the hosts of the service."""
+        """Replace the SRV records of the service with the given "host:port" addresses."""
         pairs = [address.rpartition(":") for address in addresses]
         self._records = [f"10 10 {port} {host}." for host, _, port in pairs]
 

@@ -1,4 +1,4 @@
-"""Real nodes of one group in this process, on loopback ports, for tests that need threads and sockets."""
+"""A cluster of real nodes in this process, on loopback ports, for tests that need threads and sockets."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ DEADLINE = 20.0
 
 
 def eventually(check: Callable[[], Any], what: str, deadline: float = DEADLINE) -> Any:
-    """What ``check`` returns once it is true; fails with ``what`` when the deadline (seconds) passes first."""
+    """Return the first true value of ``check``. Fail with the description ``what`` after ``deadline`` seconds."""
     end = monotonic() + scaled(deadline)
     while True:
         value = check()
@@ -32,12 +32,12 @@ def eventually(check: Callable[[], Any], what: str, deadline: float = DEADLINE) 
 
 
 def statement(sql: str, *parameters: Any) -> Statement:
-    """A statement of now."""
+    """Return a Statement whose time and random seed come from the current time."""
     return Statement(sql, parameters, time.time_ns() // 1_000_000, time.time_ns() & (2**63 - 1))
 
 
 class Group:
-    """``count`` nodes of one group below ``folder``; addresses are kept over restarts."""
+    """A cluster of ``count`` nodes with files in ``folder``. The nodes keep the same addresses across restarts."""
 
     def __init__(self, folder: Path, count: int, **settings: Any) -> None:
         self.peers = tuple(f"127.0.0.1:{port}" for port in free_ports(count))
@@ -68,7 +68,7 @@ class Group:
         return [node for node in self.nodes if not node.closed]
 
     def leader(self) -> int:
-        """The number of the node that leads, when all open nodes agree."""
+        """Wait until all open nodes agree on an open leader, and return the leader's number."""
 
         def agreed() -> list[int]:
             leaders = {node.status()["leader"] for node in self.open_nodes()}
@@ -79,12 +79,12 @@ class Group:
         return number
 
     def follower(self) -> int:
-        """The number of an open node that does not lead."""
+        """Return the number of an open node that is not the leader."""
         leader = self.leader()
         return next(n for n, node in enumerate(self.nodes) if n != leader and not node.closed)
 
     def settle(self) -> dict[str, Any]:
-        """Wait until all open nodes have applied the same and agree on it; that state."""
+        """Wait until all open nodes have applied all committed entries and agree, and return one node's status."""
 
         def same() -> list[dict[str, Any]]:
             told = [node.status() for node in self.open_nodes()]
@@ -96,7 +96,10 @@ class Group:
         return status
 
     def quiet(self) -> dict[str, Any]:
-        """Wait until the leader has nothing more to write of its own: it has heard of all members. Then settle."""
+        """Wait until the leader has no more internal entries to write, then return the result of :meth:`settle`.
+
+        The leader is done once the ids of all members are known and the newest protocol is in use.
+        """
 
         def known() -> bool:
             leader = self.host(self.leader())
@@ -113,7 +116,7 @@ class Group:
 
 @contextlib.contextmanager
 def group(folder: Path, count: int, **settings: Any) -> Iterator[Group]:
-    """A started group that is closed at the end."""
+    """Yield a started cluster, and close the cluster at the end of the block."""
     made = Group(folder, count, **settings)
     try:
         made.start()
@@ -123,13 +126,13 @@ def group(folder: Path, count: int, **settings: Any) -> Iterator[Group]:
 
 
 def write(node: Any, sql: str, *parameters: Any, timeout: float = 10.0) -> Result:
-    """An autocommit write on a node."""
+    """Execute an autocommit write on a node, and return the result."""
     result: Result = node.submit(statement(sql, *parameters), {}, solo=False, timeout=timeout)
     return result
 
 
 def read(node: ProcessNode, sql: str, *parameters: Any) -> list[tuple[Any, ...]]:
-    """A local read on a node."""
+    """Execute a local read on a node, and return the rows."""
     reader = node.readers.acquire()
     try:
         return list(reader.execute(sql, parameters))

@@ -1,4 +1,4 @@
-"""The blocks of code in the documentation, for the tests that run them."""
+"""Helpers that extract code blocks from the documentation, so that tests can run the examples."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ DOCS = Path(__file__).resolve().parents[2] / "docs"
 
 
 def blocks(page: str, language: str) -> list[str]:
-    """Return a page's blocks in one language, including those within lists."""
+    """Return a page's code blocks in one language, including blocks within lists."""
     found = re.findall(r"^ *```(\S*)\n(.*?)^ *```$", (DOCS / page).read_text(), re.M | re.S)
     return [dedent(block) for written_in, block in found if written_in == language]
 
 
 def commands(page: str) -> list[list[str]]:
-    """Return the words of each line for the shell, without comments."""
+    """Return the words of each shell command on a page, without comments."""
     lines = "".join(blocks(page, "")).replace("\\\n", " ").splitlines()
     return [words for line in lines if (words := shlex.split(line, comments=True))]

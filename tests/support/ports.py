@@ -7,20 +7,23 @@ import random
 import socket
 
 FIRST, EACH, WORKERS = 10_000, 5_000, 4
-"""Below those that the system takes for outgoing connections (ip_local_port_range), and others in each worker of
-pytest-xdist: a port that a test has, and does not listen on at the moment, is nobody else's."""
+"""The first port, the number of ports for each pytest-xdist worker, and the number of workers.
+
+The ports lie below the system's range for outgoing connections (ip_local_port_range), and each worker has a separate
+range. No other process therefore takes a test's port while the test is not listening on that port.
+"""
 
 _given: set[int] = set()
 _system = random.SystemRandom()
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that nobody listens on, none of which this process has got before."""
+    """Return ports that are not in use, and that this process has not allocated before."""
     return [free_range(1) for _ in range(count)]
 
 
 def free_range(count: int) -> int:
-    """The first of ``count`` such ports in a row."""
+    """Allocate ``count`` consecutive ports that are unused and not yet allocated, and return the first port."""
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")) % WORKERS
     firsts = range(FIRST + worker * EACH, FIRST + (worker + 1) * EACH - count)
     for first in _system.sample(firsts, len(firsts)):

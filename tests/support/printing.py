@@ -1,4 +1,4 @@
-"""A child process whose lines can be waited for."""
+"""A child process whose output lines a test can wait for."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from .deadlines import scaled
 
 
 class Printing:
-    """``command`` in a process of its own, with ``environment`` over this one's. ``deadline``: seconds of each wait.
+    """A child process that runs ``command``, with ``environment`` added to this process's environment.
 
-    ``lines`` has what it printed so far, to standard output and error; a thread adds to it until nobody holds the
-    output any more. Whoever makes one ends it by :meth:`close`. ``own_session``: signals from the terminal are not
-    for it.
+    ``deadline`` is the timeout of each wait, in seconds. ``lines`` holds the standard output and standard error so
+    far. A thread appends to the list until every process has closed the output pipe. With ``own_session``, the child
+    receives no signals from the terminal. The creator of the object must call :meth:`close`.
     """
 
     def __init__(
@@ -56,7 +56,7 @@ class Printing:
         self.lines.extend(line.rstrip("\n") for line in self._process.stdout)
 
     def wait_for(self, pattern: str, *, since: int = 0) -> str:
-        """The first line, from the line ``since`` on, in which the regular expression is found."""
+        """Wait for and return the first line, from index ``since`` onward, that matches the regular expression."""
         end = time.monotonic() + self._deadline
         while True:
             ended = not self._reader.is_alive()
@@ -68,19 +68,22 @@ class Printing:
             time.sleep(0.01)
 
     def end(self, number: int) -> int:
-        """Send a signal; the exit status."""
+        """Send a signal, wait for the process to exit, and return the exit status."""
         self._process.send_signal(number)
         return self.wait()
 
     def wait(self) -> int:
-        """Wait until it has ended, and all who hold its output; the exit status, negative for a signal."""
+        """Wait until the process has exited and the output pipe is closed, and return the exit status.
+
+        The status is negative if a signal ended the process.
+        """
         status = self._process.wait(self._deadline)
         self._reader.join(self._deadline)
         assert not self._reader.is_alive(), "somebody still holds the output: an orphan"
         return status
 
     def close(self) -> None:
-        """Kill it if it runs. May be called again."""
+        """Kill the process if still running, and close the output pipe. Repeated calls are allowed."""
         if self._process.poll() is None:
             self._process.kill()
         self.wait()

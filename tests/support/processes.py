@@ -1,4 +1,4 @@
-"""What tests ask of other processes."""
+"""Helpers that inspect other processes."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 
 def alive(pid: int) -> bool:
-    """Whether a process runs: it exists, and is no zombie, which has ended without its parent having looked."""
+    """Return whether a process exists and is not a zombie."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
     except OSError:

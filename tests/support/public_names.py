@@ -1,7 +1,7 @@
-"""Reads the public names of the package's root modules and services, with their parameters, from source files.
+"""A reader that extracts the public names and parameters of the root modules and services from source files.
 
-``python -m tests.support.public_names [CHECKOUT...]`` adds the names of each checkout to :data:`PINNED`. It never
-removes a line.
+``python -m tests.support.public_names [CHECKOUT...]`` adds the names of each checkout to :data:`PINNED`. The command
+never removes a line.
 """
 
 from __future__ import annotations
@@ -14,7 +14,10 @@ from pathlib import Path
 PACKAGE = "django_raftsqlite"
 ROOT = Path(__file__).parents[2]
 PINNED = ROOT / "tests/fixtures/public_names.txt"
-"""Each line has a module, a name and, for a function, its parameters. Those after ``*`` are keyword-only."""
+"""The file of pinned names. Each line has a module, a name and, for a function, the parameters.
+
+Parameters after ``*`` are keyword-only.
+"""
 SERVICES = ("admin", "cache", "channels", "dbapi", "http", "jobs", "storage")
 
 
@@ -46,7 +49,7 @@ def defined_publicly(path: Path) -> list[str]:
 
 
 def exported(path: Path) -> list[str]:
-    """Return a file's ``__all__``. Without one, all that the file defines publicly counts."""
+    """Return a file's ``__all__``, or all public names that the file defines if there is no ``__all__``."""
     stated = definitions(path).get("__all__")
     return defined_publicly(path) if stated is None else ast.literal_eval(stated.value)
 

@@ -1,4 +1,4 @@
-"""Folders for files that need not last."""
+"""Temporary folders for files that need not be durable."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 
 @contextmanager
 def scratch_folder() -> Iterator[Path]:
-    """One that goes at the end of the block; in memory, if the system has such a place."""
+    """Yield a temporary folder, in memory if ``/dev/shm`` exists, and remove the folder at the end of the block."""
     base = Path("/dev/shm") if Path("/dev/shm").is_dir() else None
     folder = Path(tempfile.mkdtemp(prefix="raftsqlite-", dir=base))
     try:

@@ -1,4 +1,4 @@
-"""Chance in tests: the same in each run, except in `make soak`."""
+"""Random seeds for tests. The seeds are the same in each run, except in `make soak`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ SOAK = "RAFTSQLITE_SOAK_SECONDS" in os.environ
 
 
 def choose_seed() -> int:
-    """Return and print the seed of the running test: RAFTSQLITE_SEED, a new one in a soak, or one of its name."""
+    """Print and return the running test's seed.
+
+    The seed is RAFTSQLITE_SEED if set, a random number in a soak run, and otherwise a checksum of the test's name.
+    """
     name = os.environ.get("PYTEST_CURRENT_TEST", "")
     seed = int(os.environ.get("RAFTSQLITE_SEED") or (secrets.randbits(32) if SOAK else zlib.crc32(name.encode())))
     print(f"RAFTSQLITE_SEED={seed}")

@@ -1,7 +1,7 @@
-"""Replicas alone on a scripted network with virtual time, for directed tests of the shell.
+"""A simulation of replicas without nodes, on a scripted network with virtual time, for directed tests of Raft.
 
-Random schedules of whole nodes are in ``tests/simulation``. The logs are real files without fsync; a crash drops what
-was not synced, since closing a log rolls it back.
+Random schedules of whole nodes are in ``tests/simulation``. The logs are real files without fsync. A crash drops the
+writes that were not synced, because closing a log rolls back the open transaction.
 """
 
 from __future__ import annotations
@@ -25,11 +25,14 @@ from django_raftsqlite.raft.storage.log import LogFault, RaftLog
 
 
 class PowerCut(Exception):
-    """The member dies in the middle of what it is doing."""
+    """A simulated power failure, which kills a member in the middle of an operation."""
 
 
 class BreakableLog(RaftLog):
-    """A log whose disk can be told to fail: at the next sync, with what was to be synced on the disk or not."""
+    """A log whose next sync of pending writes fails if ``broken`` is set.
+
+    The pending writes reach the disk only if ``broken`` is "after the write".
+    """
 
     broken: str | None = None
 
@@ -42,9 +45,10 @@ class BreakableLog(RaftLog):
 
 
 class Member:
-    """One member: its disk (log and state), and its replica while it runs.
+    """A simulated member: a log and a state on disk, and a replica while the member is running.
 
-    ``state`` is what it was handed, index by index; ``kept`` is how much of it surely survives a crash.
+    ``state`` holds the term and payload of each delivered entry, in index order. The first ``kept`` entries of
+    ``state`` are certain to survive a crash.
     """
 
     def __init__(self, simulation: Simulation, address: str, log: Path, **config: Any) -> None:
@@ -95,11 +99,11 @@ class Member:
 
 
 class Simulation:
-    """The network, the clock and the members. Use as a context manager: it owns pysyncobj's clock meanwhile.
+    """A simulated network, clock and set of members. Use as a context manager, which replaces pysyncobj's clock.
 
-    After every event the safety properties of the Raft paper (figure 3) are checked: one leader per term, a committed
-    entry never changes on any member, a leader has all that was committed before its term; and what is committed is
-    on the disks of a majority.
+    After every event, the simulation checks the safety properties of the Raft paper (figure 3): each term has at most
+    one leader, a committed entry never changes on any member, and a leader has all entries that were committed in
+    earlier terms. Each committed entry must also be on the disks of a majority.
     """
 
     def __init__(
@@ -208,7 +212,7 @@ class Simulation:
             self._tick_in(address, member.config.heartbeat / 2)
 
     def _tick_in(self, address: str, seconds: float) -> None:
-        """Have time pass for a member then, unless something has it pass before; as its driver does."""
+        """Schedule a member's next tick in ``seconds``, replacing the tick scheduled before, as a driver does."""
         member = self.members[address]
         member.due = due = self.now + seconds
         self._at(seconds, lambda: self._tick(address) if member.due == due else None)
@@ -216,7 +220,10 @@ class Simulation:
     # Members
 
     def act(self, address: str, action: Callable[[Replica], Any]) -> Any:
-        """Let a member that runs do something; it dies if its power or its disk fails."""
+        """Run an action on a member's replica, and return the result, or None if the member is down.
+
+        The member crashes if a power failure or a disk failure occurs during the action.
+        """
         member = self.members[address]
         if member.replica is None:
             return None
@@ -233,12 +240,12 @@ class Simulation:
         return None
 
     def leader(self) -> str | None:
-        """The leader of the highest term among the members that run."""
+        """Return the address of the running leader with the highest term, or None if there is no leader."""
         leading = [(m.replica.term, a) for a, m in self.members.items() if m.replica and m.replica.is_leader]
         return max(leading)[1] if leading else None
 
     def elect(self) -> str:
-        """Wait for an established leader."""
+        """Wait for an established leader, and return the leader's address."""
 
         def established() -> bool:
             leader = self.leader()
@@ -250,14 +257,14 @@ class Simulation:
         return leader
 
     def propose(self, payload: bytes, address: str | None = None) -> tuple[int, int] | None:
-        """Propose to a member (the leader if none is named) and flush it, as its driver does."""
+        """Propose a payload to a member (by default the leader) and flush the replica, as a driver does."""
         address = address or self.elect()
         position: tuple[int, int] | None = self.act(address, lambda replica: replica.propose(payload))
         self.act(address, lambda replica: replica.flush())
         return position
 
     def crash(self, address: str) -> None:
-        """Kill a member: unsynced writes of its log are lost, and the newest part of its state may be."""
+        """Kill a member. Unsynced log writes are lost, and the state beyond ``kept`` may be lost too."""
         member = self.members[address]
         member.replica = None
         member.dies_in = None
@@ -265,12 +272,12 @@ class Simulation:
         member.kept = len(member.state)
         for pair, session in self._sessions.items():
             if address in pair:
-                # What it sent before it died may still arrive.
+                # Messages that the member sent before the crash may still arrive.
                 self._at(self.random.uniform(0, 0.02), lambda pair=pair, session=session: self._lose(pair, session))
         self._reopen(member)
 
     def restart(self, address: str) -> None:
-        """Start a member that is down, from what its disk holds."""
+        """Restart a stopped member from the log and state on disk."""
         member = self.members[address]
         for pair in [pair for pair in self._sessions if address in pair]:
             self._disconnect(pair)
@@ -288,7 +295,7 @@ class Simulation:
         self._connect_all(address)
 
     def wipe(self, address: str) -> None:
-        """A member loses its disk, and is started again with an empty one."""
+        """Replace a member's disk with an empty disk, and restart the member."""
         if self.members[address].running:
             self.crash(address)
         member = self.members[address]
@@ -299,7 +306,7 @@ class Simulation:
         self.restart(address)
 
     def change(self, make: Callable[[Members], Members]) -> int:
-        """Have the leader change the members, as soon as it can; the index of the entry."""
+        """Make the leader change the membership as soon as possible, and return the index of the entry."""
         done: list[int] = []
 
         def try_it() -> bool:
@@ -315,7 +322,7 @@ class Simulation:
         return done[0]
 
     def voters(self) -> set[str]:
-        """Who votes, by what the leader has committed."""
+        """Return the voters of the leader's committed configuration, or an empty set if there is no leader."""
         leader = self.leader()
         if leader is None:
             return set()
@@ -336,25 +343,25 @@ class Simulation:
         return [frozenset((a, b)) for n, a in enumerate(self.addresses) for b in self.addresses[n + 1 :]]
 
     def cut(self, a: str, b: str) -> None:
-        """Break the link between two members; what is under way is lost."""
+        """Break the link between two members. Messages in flight are lost."""
         pair = frozenset((a, b))
         self._cut.add(pair)
         self._disconnect(pair)
 
     def isolate(self, address: str) -> None:
-        """Cut a member off from all others."""
+        """Break the links between a member and all other members."""
         for other in self.addresses:
             if other != address:
                 self.cut(address, other)
 
     def heal(self) -> None:
-        """Mend all links."""
+        """Restore all links."""
         self._cut.clear()
         for pair in self._pairs():
             self._at(self.random.uniform(*self.reconnect), lambda pair=pair: self._connect(pair))
 
     def reset(self, a: str, b: str) -> None:
-        """Break the session between two members, whose link is good: another one follows."""
+        """End the session between two members and schedule a reconnect, leaving the link intact."""
         self._disconnect(frozenset((a, b)))
         self._at(self.random.uniform(*self.reconnect), lambda: self._connect(frozenset((a, b))))
 
@@ -363,7 +370,7 @@ class Simulation:
             return
         one, other = (self[each] for each in sorted(pair))
         if _group(one) != _group(other) and one.admission.begins == other.admission.begins:
-            # The handshake fails, and is tried again.
+            # The handshake fails and is retried.
             self._at(self.random.uniform(0.1, 0.2), lambda: self._connect(pair))
             return
         self._session_count += 1
@@ -384,7 +391,7 @@ class Simulation:
             self._disconnect(pair)
 
     def transmit(self, source: str, target: str, message: dict[str, Any]) -> bool:
-        """Send through the present session: in order, at most once, after a delay."""
+        """Send a message through the current session: in order, at most once, and after a delay."""
         session = self._sessions.get(frozenset((source, target)))
         if session is None:
             return False
@@ -403,7 +410,7 @@ class Simulation:
         return True
 
     def _chance(self, source: str, target: str) -> random.Random:
-        """Of one link and direction, so that what others send does not change it."""
+        """Return the random generator for one direction of a link, which traffic on other links does not affect."""
         found = self._link_random.get((source, target))
         if found is None:
             found = self._link_random[source, target] = random.Random(f"{self.seed} {source} {target}")
@@ -414,18 +421,18 @@ class Simulation:
         if self._sessions.get(frozenset((source, target))) != session:
             return
         if self.now < member.stalled_until:
-            # It lies in the socket until the loop runs again, behind the tick that is due.
+            # The message waits in the socket until the loop resumes, and is handled after the overdue tick.
             self._at(member.stalled_until - self.now + 1e-3, lambda: self._deliver(session, source, target, wire))
             return
         self.act(target, lambda replica: replica.receive(source, msgpack.unpackb(wire)))
-        # A driver drains what its sockets hold before it flushes.
+        # A driver reads all pending messages from the sockets before flushing.
         drain = self.random.choice(self.drains)
         self._at(drain, lambda: self.act(target, lambda replica: replica.flush()))
 
     # Safety
 
     def committed_on(self, member: Member, index: int, term: int, payload: bytes) -> None:
-        """A member was handed a committed entry."""
+        """Record that a committed entry was delivered to a member, and check agreement and durability."""
         known = self.committed.setdefault(index, (term, payload))
         assert known == (term, payload), (
             f"seed {self.seed}: entry {index} was {known} and is {(term, payload)} on {member.address}"
@@ -439,7 +446,7 @@ class Simulation:
             )
 
     def _enough(self, member: Member, index: int, holders: set[str]) -> bool:
-        """Whether these are a majority of a configuration that was in force at the entry, or came after it."""
+        """Return whether ``holders`` are a majority of the configuration in force at ``index``, or of a later one."""
         known = member.log._configurations
         at = member.log.members_at(index)
         return any(members.quorum(holders) for members in known if members.index >= at.index)
@@ -447,12 +454,15 @@ class Simulation:
     # Compaction and snapshots
 
     def compact(self, address: str) -> None:
-        """Drop the log of a member as far as its state surely survives a crash."""
+        """Truncate the start of a member's log, as far as the member's state is certain to survive a crash."""
         member = self.members[address]
         self.act(address, lambda replica: replica.compact(member.kept))
 
     def snapshot(self, source: str, target: str) -> bool:
-        """Have a member take the state of another, as it is on its disk; False when it is not newer."""
+        """Begin to install the durable state of ``source`` on ``target``, and return whether the installation began.
+
+        The installation does not begin if the target is down, or if the source's state is not newer.
+        """
         giver, taker = self.members[source], self.members[target]
         taken = giver.state[: giver.kept]
         if taker.replica is None or not taken:
@@ -464,8 +474,8 @@ class Simulation:
 
         def install() -> None:
             if taker.replica is not incarnation:
-                return  # it crashed before
-            # From here on its file is the new one, whether its log hears of it or not.
+                return  # the member crashed before the installation
+            # From here on the member has the new state, even if a crash prevents the log from recording that.
             taker.state, taker.kept = list(taken), index
             if self.random.random() < 0.2:
                 self.crash(target)
@@ -476,7 +486,7 @@ class Simulation:
         return True
 
     def _holds(self, member: Member, index: int, term: int) -> bool:
-        """Whether an entry is on the member's disk, as such or as a part of its state."""
+        """Return whether an entry is on the member's disk, either in the log or as part of the state."""
         if index < member.log.first_index:
             return index <= member.kept and member.state[index - 1][0] == term
         return member.log.durable_index >= index and member.log.term_at(index) == term
@@ -497,7 +507,7 @@ class Simulation:
     def _check_complete(self, address: str, replica: Replica) -> None:
         for index in range(len(self.commit_terms) - 1, 0, -1):
             if self.commit_terms[index] < replica.term:
-                # Equal term at one index means equal logs up to it.
+                # Two logs with the same term at an index are identical up to that index.
                 held = replica.term_at(index) if index >= replica.first_index else self.committed[index][0]
                 assert held == self.committed[index][0], (
                     f"seed {self.seed}: {address} leads term {replica.term} without committed entry {index}"
@@ -505,12 +515,12 @@ class Simulation:
                 return
 
     def describe(self) -> str:
-        """All members in a line each, for failure messages."""
+        """Return one line of description for each member, for failure messages."""
         return "\n".join(
             f"  {a}: {m.replica.view if m.replica else 'down'}, state {len(m.state)}" for a, m in self.members.items()
         )
 
 
 def _group(replica: Replica) -> bytes:
-    """The id of the group that a member's log knows of; empty for none."""
+    """Return the cluster id stored in a replica's log, or empty bytes if there is none."""
     return replica.log.get_meta(CLUSTER) or b""

@@ -1,4 +1,4 @@
-"""A disk that fails to write what it was given, once: SQLite's own fsync of a file returns an error."""
+"""A simulated disk failure, in which one of SQLite's own fsync calls returns an error."""
 
 from __future__ import annotations
 
@@ -28,8 +28,11 @@ class _File(ctypes.Structure):
 
 @contextmanager
 def failing_sync(connection: apsw.Connection, *, of_wal: bool = True) -> Iterator[list[int]]:
-    """The next fsync that the connection does of its WAL, or of the database, fails; those after it succeed, as they
-    do when the system has told of an error. Gives the result codes so far."""
+    """Make the connection's next fsync of the WAL fail, or of the database file if ``of_wal`` is false.
+
+    Later calls succeed, as real calls do once the operating system has reported an error. Yield a list that collects
+    the result code of each call.
+    """
     found = ctypes.c_void_p()
     which = apsw.SQLITE_FCNTL_JOURNAL_POINTER if of_wal else apsw.SQLITE_FCNTL_FILE_POINTER
     connection.file_control("main", which, ctypes.addressof(found))

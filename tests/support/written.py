@@ -1,4 +1,4 @@
-"""Rows that name the one before them, so that a database shows whether it is of one history."""
+"""A workload in which each row names the preceding row, so that a database that mixes histories can be detected."""
 
 from __future__ import annotations
 
@@ -22,11 +22,14 @@ _NAME = re.compile(rb"<\d+>")
 
 
 class Mixed(AssertionError):
-    """A row is behind another one here than there."""
+    """A row has different predecessors in two places, which shows that histories were mixed."""
 
 
 class Written:
-    """``behind`` has for each row the one before it; ``acknowledged`` are those that must be somewhere."""
+    """A record of the rows that a test has written.
+
+    ``behind`` maps each row to the preceding row. ``acknowledged`` holds the rows that must survive on some node.
+    """
 
     def __init__(self) -> None:
         self._count = 0
@@ -34,12 +37,12 @@ class Written:
         self.acknowledged: set[str] = set()
 
     def name(self) -> str:
-        """That of another row."""
+        """Return a unique name for a new row."""
         self._count += 1
         return f"<{self._count}>"
 
     def acknowledge(self, name: str, behind: str | None, where: str) -> None:
-        """Its author was told that it is there. Raises Mixed."""
+        """Record that the write of a row was acknowledged. Raise Mixed if the row had another predecessor before."""
         self._place(name, behind, where)
         self.acknowledged.add(name)
 
@@ -49,7 +52,10 @@ class Written:
             raise Mixed(f"histories are mixed: {name} is behind {behind} on {where}, and {known} elsewhere")
 
     def rows(self, database: Path, *, waiting: bool = True) -> list[str]:
-        """What a database holds, which must be one history; ``waiting``: with the -wal beside it. Raises Mixed."""
+        """Return the names of a database's rows in order. Raise Mixed unless the rows belong to one history.
+
+        With ``waiting``, the -wal file beside the database is read too.
+        """
         found = _read(database, _ROWS, waiting=waiting)
         before = None
         for name, behind in found:
@@ -60,7 +66,7 @@ class Written:
         return [name for name, _ in found]
 
     def on_disk(self, database: Path, *, waiting: bool = True) -> set[str]:
-        """What a node's database and log hold. Raises Mixed."""
+        """Return the names of the rows in a node's database and log. Raise Mixed if the database mixes histories."""
         commands = _read(_log(database), "SELECT command FROM entry")
         for (salt,) in _read(_log(database), "SELECT value FROM meta WHERE key = 'flat_salt'"):
             with suppress(FileNotFoundError):
@@ -70,13 +76,13 @@ class Written:
 
 
 def members(database: Path) -> Members:
-    """Who the members of a node's group are, by its log."""
+    """Return the members of a node's cluster, according to the node's log."""
     found = _read(_log(database), "SELECT idx, members FROM members ORDER BY idx DESC LIMIT 1")
     return Members.decode(*found[0]) if found else Members.none()
 
 
 def listed(names: Iterable[str]) -> str:
-    """In their order."""
+    """Return the row names in numerical order, separated by spaces."""
     return " ".join(sorted(names, key=lambda name: int(name[1:-1])))
 
 
@@ -85,7 +91,7 @@ def _log(database: Path) -> Path:
 
 
 def _read(path: Path, sql: str, *, waiting: bool = True) -> list[tuple]:  # type: ignore[type-arg]
-    """What a database holds whose process is dead, has been stopped, or stands still; the files stay as they are."""
+    """Query a copy of a database whose process is dead, stopped or idle. The original files stay unchanged."""
     if not path.exists():
         return []
     with scratch_folder() as folder:
@@ -98,4 +104,4 @@ def _read(path: Path, sql: str, *, waiting: bool = True) -> list[tuple]:  # type
                 connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
                 return connection.execute(sql).fetchall()
         except apsw.Error:
-            return []  # empty, or nobody's
+            return []  # the database is empty, or is not a node's database

@@ -1,8 +1,7 @@
-"""Histories of concurrent operations, and checkers that say what no correct database could have answered.
+"""Histories of concurrent operations, and checkers that find results that no correct database could have returned.
 
-In the spirit of Elle (Kingsbury and Alvaro, VLDB 2020): lists that are only appended to, whose every value is unique,
-show in what order the transactions took effect; see :mod:`.lists`. :mod:`.bank` is the workload whose total is
-constant.
+:mod:`.lists` follows Elle (Kingsbury and Alvaro, VLDB 2020): append-only lists of unique values reveal the order in
+which transactions took effect. :mod:`.bank` checks a workload of transfers whose total balance is constant.
 """
 
 from __future__ import annotations

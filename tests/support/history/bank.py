@@ -1,4 +1,4 @@
-"""Checks a bank history: money is moved, never made or lost."""
+"""The checker for bank histories, in which money is transferred but never created or lost."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ def check_bank(
     final: Mapping[str, int],
     notes: Iterable[str] | None = None,
 ) -> list[Anomaly]:
-    """What is wrong with the history; the empty list if nothing is.
+    """Return the anomalies in the history, or an empty list if the history is correct.
 
-    Every audit has the total of the ``opening`` balances, and no account below zero; the ``final`` balances are those
-    after all acknowledged transfers, none that failed, and some of those whose outcome is unknown. ``notes`` are the
-    names that the transfers left behind in the same transactions: they tell which of the unknown ones were done.
-    Raises ValueError when there are too many unknown ones to try, and no notes.
+    Every audit must show the total of the ``opening`` balances, and no negative balance. The ``final`` balances must
+    result from all acknowledged transfers, no failed transfer, and some subset of the transfers with unknown outcome.
+    ``notes`` are the operation names that the transfers wrote in the same transactions, and so show which of the
+    unknown transfers took effect. Without notes, raise ValueError if there are too many subsets to try.
     """
     operations = list(operations)
     found = [anomaly for operation in operations for anomaly in _check_audits(operation, opening)]
@@ -87,7 +87,7 @@ def _sum(operations: Iterable[Operation], names: list[str]) -> tuple[int, ...]:
 
 
 def _reachable(unknown: list[Operation], names: list[str], wanted: tuple[int, ...]) -> set[tuple[int, ...]]:
-    """What some of the unknown ones can add up to; not all of it when ``wanted`` is found before."""
+    """Return the balance changes that subsets of the unknown transfers can cause. Stop once ``wanted`` is found."""
     found = {(0,) * len(names)}
     for operation in unknown:
         if wanted in found:

@@ -1,4 +1,4 @@
-"""Who must come before whom, and the shortest contradiction in it."""
+"""The dependency graph of operations, and the search for short cycles in that graph."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ import networkx as nx
 from .record import Anomaly, Operation
 
 Kind = str
-"""``ww``, ``wr``, ``rw`` as in Adya's thesis; ``rt`` is real time: one ended before the other began."""
+"""The kind of an edge: ``ww``, ``wr`` or ``rw`` as in Adya's thesis, or ``rt`` for order in real time.
+
+An ``rt`` edge means that one operation ended before the other began.
+"""
 
 SEARCHES: tuple[frozenset[Kind], ...] = (
     frozenset({"ww"}),
@@ -18,13 +21,13 @@ SEARCHES: tuple[frozenset[Kind], ...] = (
     frozenset({"ww", "wr", "rw"}),
     frozenset({"ww", "wr", "rw", "rt"}),
 )
-"""From the worst to the mildest, so that a cycle is named by the worst it shows."""
+"""The edge kinds of each search, ordered by severity, so that a cycle is named after the most severe anomaly."""
 
-MAX_STARTS = 300  # of a knot of thousands, a short cycle will do
+MAX_STARTS = 300  # limits the search in a huge component, where a short cycle is as useful as the shortest
 
 
 class Dependencies:
-    """Edges between operations; each has, by kind, the reason for it."""
+    """A graph of dependencies between operations. Each edge stores one reason for each kind of dependency."""
 
     def __init__(self, kinds: Collection[Kind]) -> None:
         self._kinds = frozenset(kinds)
@@ -32,7 +35,7 @@ class Dependencies:
         self._edges: dict[tuple[str, str], dict[Kind, str]] = {}
 
     def add(self, before: Operation, after: Operation, kind: Kind, reason: str) -> None:
-        """``before`` must take effect before ``after``."""
+        """Record that ``before`` must take effect before ``after``."""
         if kind not in self._kinds or before.name == after.name:
             return
         for operation in (before, after):
@@ -45,7 +48,7 @@ class Dependencies:
                 yield before, after, kind
 
     def anomalies(self) -> list[Anomaly]:
-        """One cycle for each knot of operations that cannot be ordered."""
+        """Return one cycle, as an anomaly, for each strongly connected component of several operations."""
         found: list[Anomaly] = []
         told: set[str] = set()
         for kinds in SEARCHES:
@@ -80,7 +83,7 @@ def _name(kinds: list[Kind]) -> str:
 def _shortest_cycle(graph: nx.DiGraph) -> list[str]:
     best: list[str] | None = None
     for start in itertools.islice(graph, MAX_STARTS):
-        # The path back from each successor; in a strongly connected graph there is one.
+        # The graph is strongly connected, so a path leads from each successor back to the start.
         back = nx.single_target_shortest_path(graph, start)
         for successor in graph.successors(start):
             if best is None or len(back[successor]) < len(best):

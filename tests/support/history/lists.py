@@ -1,16 +1,17 @@
-"""Checks a list-append history for strict serializability and exactly-once.
+"""The checker that tests list-append histories for strict serializability and exactly-once execution.
 
-Lists only grow and every value is appended once, so a list that was read tells which transactions came before it and
-in what order. From that follow, for the operations that happened:
+Lists only grow and every value is appended once, so a read shows which transactions preceded the reader, and in which
+order. This yields the following edges between the operations that took effect:
 
-- ``ww``: the writers of neighbouring values of a list, in their order;
-- ``wr``: the writer of the last value that was read, before its reader;
-- ``rw``: the reader of a list, before the writer of what came next in it;
-- ``rt``: an operation that was acknowledged, before one that began later.
+- ``ww``: the writer of a value precedes the writer of the next value in the list;
+- ``wr``: the writer of the last value that was read precedes the reader;
+- ``rw``: the reader of a list precedes the writer of the next value in that list;
+- ``rt``: an acknowledged operation precedes any operation that began later.
 
-A cycle is a contradiction. Stale reads are serializable (a snapshot of some committed state), never older than what
-the same node has answered before; whatever begins after a stale read comes after it. An operation with an unknown
-outcome happened if somebody saw a value of it. What failed for sure must never be seen.
+A cycle is a contradiction. A stale read must be serializable (a snapshot of some committed state), and never older
+than an earlier answer of the same node. An operation that begins after a stale read has ended is ordered after that
+read. An operation with an unknown outcome took effect if a read saw one of its values. The values of an operation
+that definitely failed must never be seen.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ EDGE_KINDS = ("ww", "wr", "rw", "rt")
 
 
 def check_lists(operations: Iterable[Operation], *, edges: Collection[str] = EDGE_KINDS) -> list[Anomaly]:
-    """What is wrong with the history; the empty list if nothing is. ``edges`` is for tests of this checker."""
+    """Return the anomalies in the history, if any. ``edges`` lets tests of this checker select kinds of edges."""
     return _Lists(sorted(operations, key=lambda operation: operation.invoked), edges).check()
 
 
@@ -53,10 +54,10 @@ class _Lists:
     def _wrong(self, kind: str, text: str, *operations: Operation) -> None:
         self._anomalies.append(Anomaly(kind, text, operations))
 
-    # What happened ----------------------------------------------------------------------------------------
+    # Operations that took effect --------------------------------------------------------------------------
 
     def _find_happened(self) -> list[Operation]:
-        """All that was acknowledged, and what of the unknown was seen by something that happened."""
+        """Return the acknowledged operations and, transitively, the unknown operations whose values were read."""
         happened = {op.name: op for op in self._operations if op.outcome == "ok" and op.steps}
         looking = list(happened.values())
         while looking:
@@ -71,7 +72,7 @@ class _Lists:
     # One list, one operation ------------------------------------------------------------------------------
 
     def _check_within(self, operation: Operation) -> None:
-        """A transaction sees its own appends, and otherwise what it saw before."""
+        """Check that a transaction sees its own appends, and that repeated reads show no other changes."""
         expected: dict[str, tuple[str, ...]] = {}
         own: dict[str, tuple[str, ...]] = defaultdict(tuple)
         for step in operation.steps:
@@ -112,7 +113,7 @@ class _Lists:
     # All lists of a key -----------------------------------------------------------------------------------
 
     def _find_orders(self) -> None:
-        """The longest list that was read of each key has its order; the others must be beginnings of it."""
+        """Take each key's order from the longest list that was read, and check that all other reads are prefixes."""
         reads: dict[str, list[tuple[Operation, tuple[str, ...]]]] = defaultdict(list)
         for operation in self._happened:
             for read in _answered(operation):
@@ -131,9 +132,9 @@ class _Lists:
                 self._wrong("incompatible order", text, operation, longest)
 
     def _check_lost(self) -> None:
-        """An acknowledged append that nobody saw, though somebody looked later."""
+        """Report acknowledged appends that no read saw, although a strict read of the key began later."""
         looked: dict[str, Operation] = {}
-        for operation in self._happened:  # the last one to begin wins
+        for operation in self._happened:  # the reader that began last wins
             if _strict(operation):
                 looked.update({read.key: operation for read in _answered(operation)})
         for operation in self._happened:
@@ -158,7 +159,7 @@ class _Lists:
             known = [(value, writer) for value in order if (writer := self._writers.get((key, value)))]
             for (_, before), (value, after) in itertools.pairwise(known):
                 self._graph.add(before, after, "ww", f"{value} follows in {key}")
-            # Lists only grow: what no list has comes after all that the longest one has.
+            # Lists only grow, so a value that no read saw comes after all values of the longest list.
             unseen = [
                 (value, operation)
                 for operation in self._happened
@@ -198,9 +199,9 @@ class _Lists:
                 self._graph.add(reader, after, "rw", f"it read {key} without {value}")
 
     def _connect_times(self) -> None:
-        """Edges from what had ended when another began, but those that follow from others."""
+        """Add an ``rt`` edge where one operation ended before another began, omitting edges implied by others."""
         events = [(op.invoked, 0, op) for op in self._happened]
-        # Nobody knows when an unknown one took effect, or that it has.
+        # An operation with an unknown outcome gets no end event, because it may take effect at any later time.
         events += [(op.completed, 1, op) for op in self._happened if op.completed is not None and op.outcome == "ok"]
         recent: dict[str, Operation] = {}
         of_node: dict[str, dict[str, Operation]] = defaultdict(dict)
@@ -237,7 +238,7 @@ def _append(operation: Operation, key: str, value: str) -> Append:
 
 
 def _appended(operation: Operation, key: str) -> list[str]:
-    """What it leaves in the list, in order."""
+    """Return the values that the operation appends to the key and does not undo, in order."""
     return [
         step.value for step in operation.steps if isinstance(step, Append) and step.key == key and not step.undone
     ]
@@ -248,7 +249,7 @@ def _answered(operation: Operation) -> list[Read]:
 
 
 def _seen(operation: Operation) -> dict[str, tuple[str, ...]]:
-    """What it saw of each key that was there before it."""
+    """Return the values that the operation first read from each key, excluding the operation's own appends."""
     seen: dict[str, tuple[str, ...]] = {}
     for read in _answered(operation):
         assert read.values is not None
@@ -258,5 +259,5 @@ def _seen(operation: Operation) -> dict[str, tuple[str, ...]]:
 
 
 def _strict(operation: Operation) -> bool:
-    """Whether it must see all that was acknowledged before it began."""
+    """Return whether the operation must see all writes that were acknowledged before the operation began."""
     return not operation.stale or any(isinstance(step, Append) for step in operation.steps)

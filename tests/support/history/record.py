@@ -1,4 +1,4 @@
-"""What was attempted, when, and how it ended: written down so that kill -9 of the process loses nothing."""
+"""Records of operations with times and outcomes, written so that a SIGKILL of the process loses no record."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from pathlib import Path
 from typing import Any, Literal
 
 Outcome = Literal["ok", "failed", "unknown"]
-"""Acknowledged; surely without effect; perhaps done, now or later."""
+"""The outcome of an operation: acknowledged, definitely without effect, or possibly applied now or later."""
 
 
 @dataclass(frozen=True)
 class Append:
-    """Append ``value``, which is used once in the whole history. ``undone``: by a savepoint that was rolled back."""
+    """A step that appends ``value``, which is unique in the history. ``undone`` marks a rollback to a savepoint."""
 
     key: str
     value: str
@@ -26,7 +26,7 @@ class Append:
 
 @dataclass(frozen=True)
 class Read:
-    """Read the whole list; ``values`` is None where no answer was recorded."""
+    """A step that reads a whole list. ``values`` is None if no answer was recorded."""
 
     key: str
     values: tuple[str, ...] | None = None
@@ -34,7 +34,7 @@ class Read:
 
 @dataclass(frozen=True)
 class Transfer:
-    """Move money between two accounts."""
+    """A step that moves money between two accounts."""
 
     source: str
     target: str
@@ -43,7 +43,7 @@ class Transfer:
 
 @dataclass(frozen=True)
 class Audit:
-    """Read all balances at once; None where no answer was recorded."""
+    """A step that reads all balances at once. ``balances`` is None if no answer was recorded."""
 
     balances: tuple[tuple[str, int], ...] | None = None
 
@@ -54,11 +54,11 @@ _STEPS: dict[str, type[Step]] = {kind.__name__: kind for kind in (Append, Read, 
 
 @dataclass(frozen=True)
 class Operation:
-    """One transaction, or one statement outside of any.
+    """One transaction, or one statement outside a transaction.
 
-    ``process`` is what does one thing after the other (a thread); ``node`` is where it did it. ``invoked`` and
-    ``completed`` are nanoseconds of a clock that all processes share. ``stale`` marks reads that may be of any past
-    state that the node has not gone beyond. ``how`` is for the reader of a report.
+    ``process`` names the sequential client (a thread), and ``node`` names the node that the client used. ``invoked``
+    and ``completed`` are nanoseconds on a clock that all processes share. ``stale`` marks reads that may return any
+    past state that the node has not yet moved beyond. ``how`` is a description for the reader of a report.
     """
 
     name: str
@@ -84,7 +84,7 @@ class Operation:
 
 @dataclass(frozen=True)
 class Anomaly:
-    """Something no strictly serializable database could have answered; ``operations`` are those involved."""
+    """A result that no strictly serializable database could have returned, with the ``operations`` involved."""
 
     kind: str
     text: str
@@ -95,14 +95,16 @@ class Anomaly:
 
 
 def report(anomalies: Sequence[Anomaly], limit: int = 10) -> str:
-    """The first anomalies as text for people."""
+    """Return a readable description of the first ``limit`` anomalies."""
     more = [f"... and {len(anomalies) - limit} more"] if len(anomalies) > limit else []
     return "\n".join([f"{len(anomalies)} anomalies", *map(str, anomalies[:limit]), *more])
 
 
 class Recorder:
-    """Writes operations to a file; any thread may. One write(2) per line on a descriptor with O_APPEND: what was
-    invoked is in the file before it can have an effect, also when the process is killed a moment later.
+    """A writer that records operations in a file. Any thread may call the methods.
+
+    Each line takes one write(2) on a descriptor with O_APPEND. An invocation is therefore in the file before the
+    operation can have an effect, even if the process is killed a moment later.
 
     ``tag`` must differ between all processes whose files are read together.
     """
@@ -114,14 +116,14 @@ class Recorder:
         self._count = itertools.count(1)
 
     def invoke(self, process: str, steps: Sequence[Step], *, stale: bool = False, how: str = "") -> str:
-        """An operation begins; its name, for :meth:`complete`."""
+        """Record the start of an operation, and return the operation's name for :meth:`complete`."""
         name = f"{self._tag}#{next(self._count)}"
         plan = [[type(step).__name__, *_fields(step)] for step in steps]
         self._write(["invoke", name, f"{self._tag}.{process}", self._node, time.monotonic_ns(), stale, how, plan])
         return name
 
     def complete(self, name: str, outcome: Outcome, answers: dict[int, Any] | None = None, detail: str = "") -> None:
-        """It ended. ``answers`` are what its reads and audits gave, by their place among the steps."""
+        """Record the end of an operation. ``answers`` maps the position of each read or audit step to the result."""
         self._write(["complete", name, time.monotonic_ns(), outcome, answers or {}, detail])
 
     def close(self) -> None:
@@ -132,7 +134,7 @@ class Recorder:
 
 
 def load(paths: Iterable[Path]) -> list[Operation]:
-    """The operations in these files; one that was never completed has an unknown outcome."""
+    """Return the operations recorded in the files. An operation that never completed has an unknown outcome."""
     begun: dict[str, list[Any]] = {}
     ended: dict[str, list[Any]] = {}
     for path in paths:

@@ -1,4 +1,4 @@
-"""Makes Python on Linux lack what it lacks on macOS, in every process that has this folder in its PYTHONPATH.
+"""An emulation of Python's limitations on macOS, for every Linux process that has this folder in PYTHONPATH.
 
 Each F_FULLFSYNC appends the file's path to the file that ``MACOS_SYNCS`` names. A call that would succeed on macOS
 and do the wrong thing appends a line that begins with "wrong". C libraries, such as SQLite, still see Linux.
@@ -58,7 +58,7 @@ def refuse_linux_path(path):
 
 
 class Checked:
-    """A function with a check before it. Like a built-in function, it does not become a method in a class."""
+    """A wrapper that runs a check before a function and, like a built-in function, never binds as a method."""
 
     def __init__(self, function, check):
         self._function, self._check = function, check
@@ -69,7 +69,7 @@ class Checked:
 
 
 def before(module, *names):
-    """Have the decorated function called before each of these functions, with the same arguments."""
+    """Return a decorator that installs a check before each named function. The check gets the same arguments."""
 
     def decorate(check):
         for name in names:
@@ -136,7 +136,7 @@ def with_short_path(method):
 
 
 def shutdown(self, how):
-    """Refuse for a listener, so that its accept() goes on waiting."""
+    """Fail with ENOTCONN on a listening socket, as macOS does, so that a pending accept() keeps waiting."""
     if self.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
         raise failure(errno.ENOTCONN)
     _socket.socket.shutdown(self, how)
@@ -152,7 +152,7 @@ for module, names in ABSENT.items():
     for name in names.split():
         with contextlib.suppress(AttributeError):
             delattr(module, name)
-sys.modules.pop("selectors", None)  # it has chosen epoll already
+sys.modules.pop("selectors", None)  # the module has already chosen epoll
 fcntl.F_FULLFSYNC, fcntl.fcntl = F_FULLFSYNC, control
 socket.socket.bind = with_short_path(_socket.socket.bind)
 socket.socket.connect = with_short_path(_socket.socket.connect)
@@ -160,5 +160,5 @@ socket.socket.shutdown = shutdown
 ctypes.CDLL.__getitem__ = symbol
 multiprocessing.set_start_method("spawn")
 sys.modules["_scproxy"] = types.SimpleNamespace(_get_proxies=dict, _get_proxy_settings=dict)  # for urllib
-sysconfig.get_config_vars()  # it finds them by sys.platform
+sysconfig.get_config_vars()  # cache the variables now, because the lookup depends on sys.platform
 sys.platform = "darwin"
