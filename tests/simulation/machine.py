@@ -87,10 +87,10 @@ class Applying(StateMachine):
             self.machine.simulation.poisons.check(self.machine, work.request, at_commit=False)
 
     @contextmanager
-    def group(self, *, brief: bool = False) -> Iterator[None]:
+    def batch(self, *, brief: bool = False) -> Iterator[None]:
         """Record a batch's entries as applied only after the commit, because the batch may still be aborted."""
         self._uncommitted = []
-        with super().group(brief=brief):
+        with super().batch(brief=brief):
             yield
         for applied in self._uncommitted:
             self.machine.simulation.checks.applied(self.machine, applied)

@@ -86,7 +86,9 @@ def ranked(scenario: Scenario, priorities: Sequence[int] | None = None) -> Itera
         hand_over(own, heir, term)
 
     with (
-        mock.patch.multiple(preference, STEADY=STEADY, LONGEST_WAIT=LONGEST_WAIT, PATIENCE=0.5),
+        mock.patch.multiple(
+            preference, STEADY_SECONDS=STEADY, MAX_WAIT_SECONDS=LONGEST_WAIT, HANDOVER_TIMEOUT_SECONDS=0.5
+        ),
         mock.patch.object(preference.Preference, "_hand_over", watched),
         scratch_folder() as folder,
         simulation.prepared(folder, lambda place: Ranked(scenario, place, priorities)) as made,
