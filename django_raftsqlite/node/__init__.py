@@ -58,7 +58,7 @@ The remaining files come last, and assemble those parts:
 - ``reopening``: reopens a node whose log failed on a full disk.
 - ``process``: the node object that all connections of one process share.
 - ``exactly_once``: numbers and resends a process's requests, so that each is executed once.
-- ``fences``: the locks that all writes of a process depend on.
+- ``fences``: the cluster-wide locks that must be held for any write of this process to be applied.
 - ``watcher``: notifies a concurrent transaction when it should give up its turn.
 - ``registry``: the open nodes of this process.
 """

@@ -72,9 +72,10 @@ class ArchiveConfig:
 
 
 class Named(NamedTuple):
-    """The result of a member lookup. ``found`` is whether the ``addresses`` may found a cluster.
+    """The addresses that a lookup of members returned.
 
-    If they may not, ``search`` can give the reason.
+    ``found`` says whether the nodes at these ``addresses`` may create a new cluster. If they may not, ``search`` can
+    give the reason.
     """
 
     addresses: frozenset[str]
@@ -87,10 +88,10 @@ class Discovery(Protocol):
 
     @property
     def expect(self) -> int | None:
-        """The number of founders; None if this node only joins."""
+        """The number of nodes that together create the cluster, or None if this node only joins one."""
 
     def look(self) -> frozenset[str] | Named:
-        """Return the current addresses, however many. May block for seconds, and may raise any exception."""
+        """Look up the members' addresses, and return all that exist now. May block for seconds, or raise anything."""
 
     def __str__(self) -> str:
         """Return a description of the source for messages."""
@@ -120,7 +121,7 @@ class NodeConfig:
     ``lease_timeout``, ``durable``
         With None, an idle holder keeps the write lease. With False, nothing is fsynced. Both are for test databases.
     ``fixed_lease_timeout``
-        The settings name ``lease_timeout``, which then also applies to transactions that have requested a lock.
+        Whether the user set ``lease_timeout``. If so, it also applies to transactions that have requested a lock.
     ``apply_timeout``
         The longest time by which deadlines are extended while one long statement is being applied.
     ``max_transaction_bytes``, ``wal_limit``
@@ -199,12 +200,15 @@ class NodeConfig:
 
 
 class Allowance(NamedTuple):
-    """The limits, in seconds, on how long a transaction may keep the write lease from others.
+    """The time limits, in seconds, for a transaction that holds the write lease and so blocks other writers.
 
-    ``wanted`` limits a statement while others wait, unless the statement is sure to end or follows a schema change.
-    ``at_most`` limits a statement even if no other waits, and is finite for an autocommit write on scratch.
-    ``idle`` limits a pause between statements while others wait, but only if longer than ``lease_timeout``.
-    ``step_aside`` is the pause after which a concurrent transaction should give up its turn if others wait.
+    - ``wanted`` is the longest time that a statement may run while other writers wait. A statement is exempt if it
+      is sure to end, or follows a schema change.
+    - ``at_most`` is the longest time that a statement may run even if no writer waits. This limit is finite for an
+      autocommit write that runs on scratch.
+    - ``idle`` is the longest time between two statements while other writers wait. The node's ``lease_timeout``
+      applies instead if that is longer.
+    - ``step_aside`` is the idle time after which a concurrent transaction should give up its turn to waiting writers.
     """
 
     wanted: float = inf
@@ -217,10 +221,11 @@ UNLIMITED = Allowance()
 
 
 class Author(NamedTuple):
-    """The owner of a session.
+    """A description of the transaction, process and thread that opened a write session.
 
-    ``transaction`` is an id that all sessions of one transaction share. ``age`` is the seconds since the transaction
-    began. ``watcher`` names the :class:`Watcher` of a concurrent transaction.
+    A transaction opens a new session for each new attempt, and ``transaction`` is the id that those sessions
+    share. ``age`` is the seconds since the transaction began. For a concurrent transaction, ``watcher`` is the id of
+    the :class:`Watcher` to notify when other writers wait.
     """
 
     transaction: str = ""
@@ -234,21 +239,22 @@ NOBODY = Author()
 
 
 class Moved(Exception):
-    """The entries on which a transaction on scratch was based have been applied.
+    """The node has rolled back a transaction's work on scratch, in order to apply earlier log entries.
 
-    The caller must :meth:`~WriteSession.resume` the session and run the statements again.
+    The transaction was based on those entries, and still holds the write lease. The caller must call
+    :meth:`~WriteSession.resume` and run the statements again.
     """
 
 
 class LeaseLost(Exception):
-    """A transaction lost its place on scratch, for the reason in the message.
+    """A transaction lost the write lease, or the state that it was based on is outdated. The message says why.
 
-    The caller must begin a new session and run the statements again.
+    Nothing was committed. The caller must begin a new session and run the statements again.
     """
 
 
 class Ended(OperationalError):
-    """The transaction was ended from outside, and must not be begun again. The message says by whom."""
+    """An operator has ended the transaction, which must not be retried automatically. The message names who did."""
 
 
 class _Session(Protocol):
@@ -256,11 +262,11 @@ class _Session(Protocol):
 
     @property
     def base(self) -> Base:
-        """The state on which the transaction is based."""
+        """The identity of the database state that the transaction's statements run against."""
 
     @property
     def claim(self) -> bytes:
-        """The 16 bytes that identify the session's hold on the write lease."""
+        """The 16-byte id under which this node requested the write lease that the session uses."""
 
     def execute(self, statement: Statement) -> Result:
         """Run a read, a write or a SAVEPOINT command on scratch.
@@ -270,16 +276,25 @@ class _Session(Protocol):
         """
 
     def repeat(self, statements: Sequence[Statement]) -> list[Result | StatementError]:
-        """Run statements again, and return the result or error of each. Raises Moved, LeaseLost, HostLost."""
+        """Run a transaction's earlier statements again on scratch, and return the result or error of each.
+
+        Raises Moved, LeaseLost or HostLost.
+        """
 
     def resume(self) -> None:
-        """Begin again on the newest state, as after Moved, and update ``base``. Raises LeaseLost, HostLost."""
+        """Start an empty transaction on the newest state under the same write lease, and update ``base``.
+
+        This is needed after Moved, which means that the node rolled scratch back. Raises LeaseLost or HostLost.
+        """
 
     def allow(self, allowance: Allowance) -> None:
-        """Replace the allowance that the session began with. Raises LeaseLost, HostLost."""
+        """Replace the session's time limits for running statements and for idling. Raises LeaseLost or HostLost."""
 
     def step_aside(self) -> None:
-        """Record that the transaction will continue after this session has ended. Raises LeaseLost, HostLost."""
+        """Record that the transaction is only giving up the turn, and will continue in a later session.
+
+        Raises LeaseLost or HostLost.
+        """
 
     @property
     def in_transaction(self) -> bool:
@@ -300,19 +315,23 @@ class WriteSession(_Session, Protocol):
     """
 
     def commit(self, statements: Sequence[Statement], *, timeout: float, fences: Sequence[Fence] = ()) -> None:
-        """Replicate the net writes with this session's base, and return when they are applied on this node.
+        """Replicate the transaction's writes, and return when this node has applied them.
 
-        The writes are applied only if the locks in ``fences`` are held; otherwise LockLost is raised. A violated
-        deferred foreign key raises StatementError (SQLITE_CONSTRAINT_FOREIGNKEY). That error and Moved leave the
-        session open, and every other result ends the session.
+        ``statements`` are the writes that were not rolled back to a savepoint. The cluster applies them only if the
+        database is still in the state ``base``, and the locks in ``fences`` are still held. A lost lock raises
+        LockLost.
 
-        Also raises LeaseLost (the base is gone; certainly not committed), Unavailable, LeaseTimeout (certainly not
-        committed) or CommitOutcomeUnknown. Never raises HostLost, because a host that ends meanwhile is replaced.
+        A violated deferred foreign key raises StatementError (SQLITE_CONSTRAINT_FOREIGNKEY). That error and Moved
+        leave the session open, and every other result ends the session.
+
+        LeaseLost (``base`` is outdated), Unavailable and LeaseTimeout mean that nothing was committed. After
+        CommitOutcomeUnknown, the writes may have been committed. HostLost is never raised, because a host that ends
+        meanwhile is replaced.
         """
 
 
 class Watcher(Protocol):
-    """A notifier of concurrent transactions that should give up their turn; see :class:`~.watcher.TurnWatcher`."""
+    """An object that notifies this process's idle concurrent transactions when they should give up their turn."""
 
     id: str
 
@@ -353,10 +372,13 @@ class Node(Protocol):
     ) -> Result:
         """Replicate one autocommit statement, and return its result once it is applied on this node.
 
+        A ``solo`` statement gets a log entry of its own. ``definitions`` is the version number of the schema under
+        which the caller checked the statement. ``fences`` lists the locks that must still be held when the write is
+        applied.
+
         The request is resent under the same id when the leader or the host changes. Raises StatementError,
         Unavailable or LeaseTimeout (certainly not executed), or CommitOutcomeUnknown (the timeout expired). Raises
-        LeaseLost (certainly not executed) if the schema's number is no longer ``definitions``, and LockLost if a lock
-        in ``fences`` is lost.
+        LeaseLost (certainly not executed) if the schema has changed, and LockLost if one of the locks was lost.
         """
 
     def submit_groups(
@@ -368,11 +390,12 @@ class Node(Protocol):
         definitions: int | None,
         fences: Sequence[Fence] = (),
     ) -> list[list[Answer]]:
-        """Replicate several writes in one request. Return their answers, up to the first error in each group.
+        """Replicate several groups of writes in one request, and return a list of results for each group.
 
-        ``groups`` has the number of statements in each group, and a group is kept entirely or not at all. All
-        statements must qualify as direct writes under the schema with the number ``definitions``. Raises the same
-        errors as :meth:`submit`; StatementError means that one statement rolled back all the others.
+        ``groups`` has the number of statements in each group. Each group is atomic, and its results end at its first
+        error. All statements must be direct writes, and ``definitions`` is the version number of the schema under
+        which the caller checked that. Raises the same errors as :meth:`submit`; StatementError means that one
+        statement rolled back all the others.
         """
 
     def ordered(self) -> Node:
@@ -382,12 +405,12 @@ class Node(Protocol):
         """
 
     def request_lock(self, request: LockRequest, *, timeout: float, claim: bytes | None = None) -> tuple[int, str]:
-        """Have the cluster decide a lock request. Return the token and a description of whose turn it is.
+        """Send a request about a cluster-wide lock. Return the fencing token, and a description of who has the lock.
 
-        The token is 0 if the caller did not get the lock. The request waits for no other write, except for the
-        transaction that holds the write lease. If ``claim`` is that transaction's claim, the request does not wait,
-        and the transaction is run again. Raises the same errors as :meth:`submit`, and NotSupportedError while a
-        member's protocol lacks locks.
+        The token is 0 if the caller did not get the lock. The request waits only for the transaction that holds the
+        write lease. To avoid waiting for itself, that transaction passes its session's ``claim``; the transaction is
+        then run again afterwards. Raises the same errors as :meth:`submit`, and NotSupportedError while a member's
+        protocol version has no locks.
         """
 
     def begin(
@@ -400,10 +423,10 @@ class Node(Protocol):
         allowance: Allowance = UNLIMITED,
         author: Author = NOBODY,
     ) -> WriteSession:
-        """Take the write lease and open scratch at the newest state.
+        """Wait for the write lease, and return a session that runs a transaction on the newest state, on scratch.
 
-        ``reason`` is the first statement's text, for messages and the status. ``allowance`` applies to each
-        statement. Raises LeaseTimeout, Unavailable, HostLost (no host answers in time), or Ended.
+        ``reason`` is the first statement's text, for messages and the status. ``allowance`` holds the time limits for
+        each statement. Raises LeaseTimeout, Unavailable, HostLost (no host answers in time), or Ended.
         """
 
     def read_barrier(self, *, timeout: float) -> None:
@@ -420,24 +443,28 @@ class Node(Protocol):
         """
 
     def reach(self, lineage: bytes, version: int, *, timeout: float) -> bool:
-        """Wait until this node has applied a state that was seen somewhere in the cluster, and return True.
+        """Wait until this node has applied at least ``version`` of the database's ``lineage``, and return True.
 
-        Return False if the node has applied everything that is committed and the state is not in that history,
-        because the state came from another cluster or this one was restored. Raises Unavailable, HostLost.
+        The caller has seen that version on some node. Return False if this node has applied all committed entries
+        without reaching the version. The version then came from another cluster, or from before a restore. Raises
+        Unavailable or HostLost.
         """
 
     def status(self) -> NodeStatus:
         """Return the status that `manage.py raft status` shows, in built-in types only."""
 
     def figures(self) -> dict[str, Any]:
-        """Return the node's counts and measurements for all of its processes, in built-in types only.
+        """Return the node's metrics, which cover all of its processes, in built-in types only.
 
-        ``counters`` and ``writes`` (by result) hold numbers, ``histograms`` the results of
-        :meth:`~.figures.Histogram.to_builtins`, and ``recent`` the points of :class:`~.figures.Recent`.
+        ``counters`` holds counts by name, and ``writes`` counts the writes by result. ``histograms`` holds the
+        bounds, counts and sum of each histogram. ``recent`` is a time series of the last minutes.
         """
 
     def note(self, what: str, count: int = 1) -> None:
-        """Count an event of this process, one of :data:`~.figures.NOTES`. Never waits or raises."""
+        """Add ``count`` to this process's counter ``what``, such as "cache_hits". Never waits or raises.
+
+        :data:`~.figures.NOTES` lists the counters.
+        """
 
     def close(self) -> None:
         """Stop hosting the node, or detach from the host. Idempotent."""
@@ -451,17 +478,18 @@ class BackendSession(_Session, Protocol):
     """
 
     def seal(self) -> None:
-        """End the statements and leave scratch, but keep the lease until :meth:`commit` or :meth:`rollback`.
+        """Finish running statements and free scratch, but keep the write lease until COMMIT or ROLLBACK.
 
-        This serves a transaction whose commit needs more than one request. Raises like :meth:`commit` for a violated
-        deferred foreign key, and when the lease is lost.
+        This is for a large transaction, whose parts must be sent before the COMMIT. Raises like :meth:`commit` if a
+        deferred foreign key is violated, or if the lease is lost.
         """
 
     def commit(self, request: Request, *, timeout: float) -> Outcome:
-        """Execute the request like :meth:`Backend.execute`. The request's ``lease`` is this session's claim.
+        """Send the session's encoded COMMIT to the cluster, and return the outcome as :meth:`Backend.execute` does.
 
-        A violated deferred foreign key raises StatementError (SQLITE_CONSTRAINT_FOREIGNKEY) before anything is sent.
-        That error and Moved leave the session open, and every other result ends the session.
+        ``request.lease`` must be this session's ``claim``. A violated deferred foreign key raises StatementError
+        (SQLITE_CONSTRAINT_FOREIGNKEY) before anything is sent. That error and Moved leave the session open, and every
+        other result ends the session.
         """
 
 
@@ -509,32 +537,35 @@ class Backend(Protocol):
     ) -> BackendSession: ...
 
     def next_to_step_aside(self, watcher: str, *, timeout: float) -> str:
-        """Wait until a transaction with this watcher is idle in its turn while others wait, and return its id.
+        """Wait until one of a watcher's concurrent transactions should give up the turn, and return its id.
 
-        Return an empty string when the timeout expires.
+        A transaction should do so when idle while other writers wait. ``watcher`` is the id of a process's
+        :class:`Watcher`. Return an empty string when the timeout expires.
         """
 
     def permit_reads(self, *, timeout: float) -> None:
-        """Wait until this node's file may be read; see :class:`~.serving.Serving`.
+        """Wait until this node's file is up to date enough to be read, which may take a while after a start.
 
-        A process needs to call this only once. Raises Unavailable.
+        :class:`~.serving.Serving` has the rules. A process needs to call this only once. Raises Unavailable.
         """
 
     def require_content(self, *, timeout: float) -> None:
-        """Raise Unavailable if the node has never caught up with its cluster, and does not do so soon.
+        """Wait until a new node has caught up with its cluster for the first time, or raise Unavailable.
 
-        Unlike :meth:`permit_reads`, this does not wait for founders that are slow to start.
+        Unlike :meth:`permit_reads`, this does not wait for the other nodes of a new cluster if they are slow to
+        start.
         """
 
     def availability(self) -> Availability:
-        """Return whether a write can expect an answer."""
+        """Return "leader" if the node can write, "election" if a leader is expected soon, and otherwise "down"."""
 
     def read_barrier(self, *, timeout: float) -> None: ...
 
     def staleness(self, limit: float, *, timeout: float) -> float:
-        """Return by how many seconds this node may lag behind the cluster's commits, which is at most ``limit``.
+        """Wait until this node lags at most ``limit`` seconds behind the cluster, and return an upper bound of the
+        lag.
 
-        Waits and raises like :meth:`Node.limit_staleness`.
+        The leader is consulted only if the lag may be larger. Raises Unavailable or HostLost.
         """
 
     def reach(self, lineage: bytes, version: int, *, timeout: float) -> bool: ...
@@ -565,16 +596,17 @@ class Backend(Protocol):
         """
 
     def retry(self, *, timeout: float) -> str:
-        """Have a stuck node retry its next entry at once, and return a description of the result.
+        """Have a node that failed to apply a log entry try again at once, and return a description of the result.
 
         Raises Unavailable if the entry fails again, or is not applied in time.
         """
 
     def abort(self, index: int, position: int, by: str, *, timeout: float) -> str:
-        """Abort the request that the status lists as undecided, and return a description of the result.
+        """Have the cluster abort a request that no reachable voter has applied. Return a description of the result.
 
-        ``by`` names the requester. Raises OperationalError if the request was applied meanwhile, and Unavailable if
-        nothing is decided in time.
+        The request is number ``position`` in log entry ``index``, as the status shows under "undecided". ``by`` names
+        who orders the abort. Raises OperationalError if the request was applied meanwhile, and Unavailable if nothing
+        is decided in time.
         """
 
     def end_transaction(self, name: str, by: str, *, timeout: float) -> str:
@@ -597,7 +629,7 @@ class Backend(Protocol):
     def figures(self) -> dict[str, Any]: ...
 
     def note(self, counts: Mapping[str, int]) -> None:
-        """Add the counts that a process has collected since its last call. Keys outside NOTES are ignored."""
+        """Add a process's counts, such as cache hits, to the node's metrics. Unknown counters are ignored."""
 
     def close(self) -> None:
         """Stop hosting, or detach. Idempotent."""

@@ -47,11 +47,12 @@ _all: weakref.WeakSet[Backends] = weakref.WeakSet()
 
 
 class Backends:
-    """The successive backends through which this process uses one node.
+    """The holder of this process's current backend for one node, which opens a new backend when the host is lost.
 
-    A backend is opened on first use: the process takes the folder's lock and hosts the node, or attaches to the
-    lock's holder. When the hosting process ends, the next backend is opened at once, so the node has a host as long
-    as any process may host. The read-only connections to the node's file outlive these changes.
+    A backend is either the node itself, hosted in this process, or a connection to the hosting process. The first use
+    opens one: the process takes the folder's lock and hosts the node, or attaches to the lock's holder. When the
+    hosting process ends, the next backend is opened at once, so the node has a host as long as any process may host.
+    The read-only connections to the node's file outlive these changes.
 
     No backend is opened after :meth:`close` (``closed``), and a forked child (``mine`` is false) has no backend at
     all. ``may_read`` says that a host has permitted this process to read.
@@ -146,7 +147,7 @@ class Backends:
         return self.call_idempotent(status, monotonic() + timeout)
 
     def note(self, what: str, count: int = 1) -> None:
-        """Count an event of this process. The count reaches the host within seconds."""
+        """Add ``count`` to this process's counter ``what``. The counts are sent to the host within seconds."""
         with self._notes_mutex:
             self._notes[what] += count
 
@@ -164,7 +165,10 @@ class Backends:
                 self._notes.update(notes)
 
     def close(self, farewell: Callable[[Backend], object]) -> None:
-        """Stop hosting, or detach. Idempotent. ``farewell`` is called with the backend first, unless that is lost."""
+        """Stop hosting the node, or detach from the host. Idempotent.
+
+        If the backend still works, ``farewell(backend)`` is called before the backend is closed.
+        """
         self.flush_notes()
         self.closed = True
         with self._mutex:
@@ -292,7 +296,11 @@ class Backends:
         return None if readers is None else readers.oldest_snapshot()
 
     def _succeed(self) -> None:
-        """Open the next backend after the host has ended, so that the node gets a host even if all processes idle."""
+        """Host the node or attach to its new host, after the old host has ended. Keep trying until that works.
+
+        This happens without waiting for a query, so that the node stays in the cluster even if all processes are
+        idle.
+        """
         while not self.closed:
             try:
                 self.current()

@@ -62,7 +62,7 @@ T = TypeVar("T")
 
 
 class Calls:
-    """The operations of a :class:`~django_raftsqlite.node.api.Backend` that this process hosts, as documented there.
+    """The methods with which a hosted node implements :class:`~.api.Backend`. That protocol documents them.
 
     Most methods pass work to the loop thread, and wait with a deadline for the loop or the apply thread to answer.
     All methods except :meth:`settle` run on callers' threads, many at the same time. The subclass
@@ -140,7 +140,10 @@ class Calls:
         self._driver.leave(self._leader_client.submit, attempt)
 
     def commit(self, request: Request, *, timeout: float, sent: Callable[[], None]) -> Outcome:
-        """Execute a session's COMMIT like :meth:`execute`. ``sent`` is called once the request is queued in order."""
+        """Send a session's COMMIT to the leader, and wait for the outcome.
+
+        ``sent`` is called as soon as the request is queued, when no later COMMIT can overtake the request.
+        """
         attempt = PendingRequest(request, self._deadline_clock.now() + timeout)
         return self._execute(attempt, timeout, lambda: self._group_commit.send(attempt, sent))
 
@@ -203,7 +206,10 @@ class Calls:
         return left + ABORT_GRACE_SECONDS if all_there else left
 
     def _need_room(self, request: Request) -> None:
-        """Refuse a new write that deletes nothing, while the disk has no space to record an abort of that write."""
+        """Raise Unavailable for a new write if the disk is so full that an abort of the write could not be recorded.
+
+        Lock requests and writes that delete something are still accepted.
+        """
         if not self._reserve.lacking or request.sent or request.kind is ItemKind.LOCK:
             return
         if cleanup_in(request.item) is Cleanup.NONE:
@@ -227,7 +233,10 @@ class Calls:
         return self.begin_turn(turn, pragmas, timeout=timeout)
 
     def begin_turn(self, turn: Turn, pragmas: Mapping[str, int], *, timeout: float) -> LocalSession:
-        """Implement :meth:`begin`, also for an attached process. ``turn`` must not have been queued yet."""
+        """Wait until ``turn`` holds the write lease, and return a session that runs the transaction on scratch.
+
+        The transaction may belong to this process or to an attached one. ``turn`` must not have been queued yet.
+        """
         turn.who = f"node {self.config.address}, {turn.who}"
         left = self._serving.countdown(timeout)
         began = monotonic()
@@ -477,7 +486,8 @@ class Calls:
     def _await_protocol(self, protocol: int, left: Callable[[], float]) -> dict[str, int | None] | None:
         """Wait until the cluster uses this protocol version, and return None.
 
-        Return the blocking members instead if one is known not to support the version, or if the timeout expires.
+        Give up if the timeout expires, or if a member is known not to support the version. In that case, return the
+        members that prevent the upgrade, each with its newest version (None if unknown).
         """
         while self._protocol.used < protocol:
             lacking = self._call_on_loop(lambda: self._protocol.blockers(protocol)) or {}
@@ -507,7 +517,11 @@ class Calls:
         return answer.wait(self.config.timeout)
 
     def settle(self, outcomes: Outcomes) -> None:
-        """Pass applied outcomes to the waiting requests, and confirm receipts and opened origins; see Host."""
+        """Pass the outcomes of applied requests to the threads that wait for them.
+
+        Also notify the members that wait for this node to apply an entry, and the callers whose origin or backup is
+        now registered.
+        """
         for request, outcome in outcomes:
             self._requests.settle(request, outcome)
         if self._receipts.owed:

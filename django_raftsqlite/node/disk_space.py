@@ -1,4 +1,4 @@
-"""Accounting of the members' disk space, so that the leader refuses a write before any member gets stuck on it."""
+"""Tracking of the members' free disk space, so that the leader can refuse a write that they could not store."""
 
 from __future__ import annotations
 
@@ -25,22 +25,29 @@ if TYPE_CHECKING:
 MIB = 1024 * 1024
 
 SHARE = 8
-"""The divisor that gives the floor and the Raft log each a share of the space that the node has or could have."""
+"""The floor and the Raft log's size limit are each 1/SHARE of the disk space that is available to the node."""
 MIN_FLOOR_BYTES = 2 * MIB
 MAX_FLOOR_BYTES = 64 * MIB
 MIN_LIMIT_BYTES = MIB
-"""The size that the WAL and the Raft log may reach on any disk."""
+"""The lowest size limit for the WAL and for the Raft log, however full the disk is."""
 AMPLE_BYTES = 1024 * MIB
-"""The margin that counts as ample. While all members have it, small writes go unchecked and measurements are rare."""
+"""The spare disk space that counts as plenty.
+
+While all members have this much, small writes are not checked, and the disk is measured less often.
+"""
 SMALL_BYTES = MIB
 
 MEASURE_SECONDS = 2.0
 MEASURE_TIGHT_SECONDS = 0.1
-"""The interval between measurements while entries are being applied and disk space is not ample."""
+"""The interval between measurements of the disk while entries are being applied and less than AMPLE_BYTES is spare.
+"""
 OLD_REPORT_SECONDS = 7.0
 """The assumed age of a report from an older release, which does not say when the disk was measured."""
 LATE_REPORT_SECONDS = 10.0
-"""How long a reachable member's report stays valid. Reports are late precisely when much is being written."""
+"""How long a reachable member's report of its disk space stays valid.
+
+The time is generous because reports arrive late under heavy writing, which is when they matter most.
+"""
 MAX_SAMPLES = 4096
 
 _JUDGED = frozenset({ItemKind.TRANSACTION, ItemKind.SEEN, ItemKind.PART, ItemKind.PARTED_TRANSACTION})
@@ -76,7 +83,10 @@ class Budget(NamedTuple):
 
     @property
     def lendable(self) -> int:
-        """The part of the floor that cleanup may use. A smaller cluster on the same disk leaves the rest free."""
+        """The bytes of the floor that transactions which delete data may use.
+
+        The rest stays free, because a smaller cluster on the same disk needs a floor too.
+        """
         return self.floor - max(self.floor // (2 * SHARE), MIN_FLOOR_BYTES // 2)
 
     @property
@@ -91,8 +101,10 @@ class Budget(NamedTuple):
 
 
 class DiskSpace:
-    """The part that measures this node's disk, limits the WAL and log in proportion, and checks writes for the
-    leader.
+    """The part of a node that tracks the members' disk space, so that the leader can refuse writes that do not fit.
+
+    The object also measures this node's disk, and limits the sizes of the WAL and the Raft log to suit the free
+    space.
 
     Every member keeps a *floor* of free space, for cleanup and for needs that no estimate foresees. A member's report
     names the log index of the measurement, and the bytes committed since then count against the reported space. A
@@ -136,7 +148,7 @@ class DiskSpace:
         self._total += size
 
     def tick(self) -> None:
-        """Start a measurement of the disk if one is due, and update the members' budgets from their reports."""
+        """Start a measurement of the disk if one is due, and estimate each member's space from its report."""
         now = monotonic()
         reports = self._reports()
         self._sample(now, min(space.get("index", self._entry) for space in reports.values()))
@@ -157,7 +169,10 @@ class DiskSpace:
             self._applier.call(lambda: self._measure(log_bytes))
 
     def refusal(self, item: Item, queued: Mapping[bytes, int]) -> str | None:
-        """Return why a new item may not enter the log, or None. ``queued`` has the sizes of uncommitted items."""
+        """Return an error message if the members lack the disk space for a new log item, and otherwise None.
+
+        ``queued`` has the sizes of the items that were accepted but are not yet committed.
+        """
         if item.kind not in _JUDGED:
             return None
         stored, passing = _cost(item)
@@ -178,7 +193,11 @@ class DiskSpace:
         return self._explain(full & self._driver.view.members.voters, stored + passing)
 
     def of_member(self, address: str, space: Space) -> Space:
-        """Return a member's reported space for the status, with ``pending`` and ``room`` if the report is recent."""
+        """Return a member's disk usage as the status shows it.
+
+        If the member's report is recent, add ``pending`` (the bytes committed since the report) and ``room`` (the
+        bytes that the database may still take).
+        """
         shown = {key: size for key, size in space.items() if key not in {"index", "pages"}}
         if space and address in self._reports():
             shown["pending"] = self._pending(space)
@@ -226,7 +245,10 @@ class DiskSpace:
         return self._total - sample.total
 
     def _budget(self, space: Space) -> Budget | None:
-        """Return a member's budget, or None if its report lacks the figures, as those of older releases do."""
+        """Estimate a member's space after all committed writes. Return None if the member's report is incomplete.
+
+        Members that run an older release send incomplete reports.
+        """
         if not space.keys() >= _NEEDED:
             return None
         # Pages in the WAL have yet to enter the file, and a short statement may have added many since the report.
@@ -239,7 +261,10 @@ class DiskSpace:
         return Budget(spare, space["reusable"], space["floor"]).after(stored, 2 * pending)
 
     def _measure(self, log_bytes: int) -> None:
-        """Replace the report, and limit the WAL. A disk that cannot be measured has an empty report."""
+        """Measure the disk, store the result in ``report``, and set the size limits of the WAL and the Raft log.
+
+        If the disk cannot be measured, ``report`` becomes empty.
+        """
         report: Space = {}
         with suppress(OSError, apsw.Error):
             size, free = free_space.disk_space(self._file.path.parent)

@@ -76,7 +76,7 @@ def of_refusal(
 
 
 def stuck(why: object) -> Unavailable:
-    """Return the error for a request that needs the next entry, which cannot be applied."""
+    """Return the error for a request that must fail because this node cannot apply its next log entry."""
     return Unavailable(f"this node is stuck, and keeps retrying: {why}", "stuck")
 
 
@@ -129,7 +129,8 @@ def unavailable(
 def unknown(why: object, busy: object = None, lacking: Collection[str] = ()) -> CommitOutcomeUnknown:
     """Return the error for a request that was sent but got no answer.
 
-    ``busy`` and ``lacking`` have the same meaning as in :func:`unavailable`.
+    ``busy`` is the long statement that occupies this node or the leader, if any. ``lacking`` lists the members that
+    need a copy of the database before anything can be committed.
     """
     if lacking:
         why = f"{why}; {waits_for_copies(lacking)}"

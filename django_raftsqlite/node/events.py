@@ -31,7 +31,7 @@ class LeaderChanged:
 
 @dataclass(frozen=True, slots=True)
 class NodeReady:
-    """The event that ``node`` serves, having applied everything that was committed when its host started."""
+    """The event that ``node`` is ready, having applied everything that was committed before the node started."""
 
     node: str
     leader: str

@@ -102,9 +102,9 @@ class Origin:
         return self._number(fill, solo=solo, lease=lease)
 
     def part(self, whole: Request, number: int) -> Request:
-        """Create the request for one part of ``whole``.
+        """Create the request that carries part ``number`` of the large request ``whole``.
 
-        ``whole`` stays open meanwhile, which keeps the low-water mark from passing any of the parts.
+        ``whole`` stays open meanwhile, so the cluster keeps the outcomes of all its parts.
         """
 
         def fill(request: Request, low_water: int) -> None:
@@ -131,17 +131,20 @@ class Origin:
         return request
 
     def forget(self, request: Request) -> None:
-        """Let the low-water mark pass a request whose outcome is known, or whose caller gave up."""
+        """Stop counting a request as open, because its outcome is known or its caller gave up.
+
+        Later requests then allow the cluster to discard this request's outcome.
+        """
         with self._mutex:
             if self._open.get(request.id.sequence) is request:
                 del self._open[request.id.sequence]
 
 
 class RequestSender:
-    """The sender of this process's requests, which ``origin`` numbers.
+    """The object that numbers this process's write requests, and sends them so that each is executed at most once.
 
-    Each request is sent under one id to successive backends, until the outcome is known or the deadline passes.
-    Invariant: a request gets a new id only if it was certainly not executed under the old id.
+    A request is resent under the same id, through the next host if necessary, until the outcome is known or the
+    deadline passes. Invariant: a request gets a new id only if it was certainly not executed under the old id.
 
     Thread-safe, because all shared state is in ``origin`` and the backends.
     """
@@ -187,7 +190,7 @@ class RequestSender:
         return encode
 
     def _need_locks(self) -> None:
-        """Raise NotSupportedError if the cluster's protocol has no locks, and therefore no fences."""
+        """Raise NotSupportedError if the cluster's protocol version has no locks, so no write can depend on one."""
         readers = self._backends.readers
         reader = readers.acquire()
         try:
@@ -209,10 +212,11 @@ class RequestSender:
         session: BackendSession | None = None,
         lease: bytes | None = None,
     ) -> Outcome:
-        """Number, encode and send a request, and return the outcome, whose status is always DONE.
+        """Number, encode and send a request. Return the outcome if the request succeeded, and raise otherwise.
 
-        ``session`` is the session that the request commits. Without a session, ``lease`` may name a claim on the
-        write lease whose end the request does not wait for. Raises the errors of Node.submit and WriteSession.commit.
+        A ``solo`` request gets a log entry of its own. ``session`` is the session that the request commits. Without a
+        session, ``lease`` may be the id of a write lease that the caller holds, so that the request does not wait for
+        that lease to end. Raises the errors of Node.submit and WriteSession.commit.
         """
         with tracing.span(tracing.COMMIT, self._config, autocommit=session is None):
             return self._settle(encode, solo=solo, deadline=deadline, session=session, lease=lease)
@@ -244,7 +248,7 @@ class RequestSender:
             return outcome
 
     def _seal(self, session: BackendSession) -> bool:
-        """Seal a session, and return whether the session's host is still there to commit."""
+        """Have a session free scratch before the transaction's parts are sent. Return False if the host is lost."""
         try:
             session.seal()
         except HostLost:

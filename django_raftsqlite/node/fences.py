@@ -1,4 +1,7 @@
-"""The locks that all writes of a process depend on. `manage.py raft only` names them in the environment."""
+"""Fences for a whole process: cluster-wide locks that must still be held whenever one of its writes is applied.
+
+`manage.py raft only` takes such a lock, and names the lock in an environment variable of the child process.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,10 @@ def environment(path: Path, fence: Fence) -> Mapping[str, str]:
 
 
 def from_environment(path: Path) -> tuple[Fence, ...]:
-    """Return this process's fences for a database file. Raises OperationalError if the variable is malformed."""
+    """Return the locks that, according to the environment, must be held for this process's writes to ``path``.
+
+    Raises OperationalError if the environment variable is malformed.
+    """
     if VARIABLE not in os.environ:
         return ()
     here = os.path.realpath(path)

@@ -81,15 +81,21 @@ if TYPE_CHECKING:
 logger = logging.getLogger("django_raftsqlite.node")
 
 TICK_SECONDS = 0.05
-"""The seconds between two ticks while a caller waits, or shortly after a change of roles or sessions."""
+"""The seconds between two ticks while a caller waits, or soon after a change of role, leader or connections."""
 IDLE_TICK_SECONDS = 0.5
 """The seconds between two ticks at all other times."""
 APPLY_INTERVAL_SECONDS = 0.025
 """The seconds for which committed entries accumulate while no caller waits, so that they are applied as one batch."""
 SETTLE_SECONDS = 3.0
-"""The seconds of fast ticks after a change of roles or sessions, while members report and agree on a protocol."""
+"""How long ticks stay frequent after a change of role, leader or connections.
+
+During this time the members exchange reports and agree on a protocol version.
+"""
 KEEP_UNUSED_LEASE_SECONDS = 0.4
-"""The seconds after which a follower releases an unused write lease, so that losing the follower blocks no writer."""
+"""The seconds after which a follower releases an unused write lease.
+
+Otherwise a crash of that follower would block all writers until the lease expires.
+"""
 EXPIRE_INTERVAL_SECONDS = 60.0
 ORIGINS_KEPT = 64
 STOP_TIMEOUT_SECONDS = 5.0
@@ -104,8 +110,8 @@ class HostedNode(Calls):
 
     Threads: the *loop* thread (the driver's) runs consensus and :class:`LeaderClient`. The *apply* thread is the only
     one that changes the database, and settles the requests of this process and of attached ones. Callers' threads run
-    their own statements on scratch, through the lane, and wait for the two others with a deadline (:class:`Calls`).
-    The only SQL that runs on the loop is that of brief entries (:class:`Applier`).
+    their own statements on scratch, and wait for the other two threads with a deadline (:class:`Calls`).
+    The loop thread runs SQL only to apply small entries, which saves waking the apply thread (:class:`Applier`).
 
     =======  ==============================  ===========================================  ================
     state    cause                           the node still                               reads and writes
@@ -123,7 +129,10 @@ class HostedNode(Calls):
     """
 
     def __init__(self, config: NodeConfig, lock: FolderLock, backends: Backends | None = None) -> None:  # noqa: PLR0915
-        """Create the node's parts. ``backends`` provides this process's readers and the reopener."""
+        """Create the node's parts.
+
+        ``backends`` owns this process's read-only connections, and reopens the node if its log fails on a full disk.
+        """
         super().__init__(config)
         self._lock, self._backends = lock, backends
         self.failed: str | None = None
@@ -436,7 +445,7 @@ class HostedNode(Calls):
         self._timer = self._driver.loop.call_later(until_multiple(seconds) if self._idle else seconds, self._on_timer)
 
     def _has_waiters(self) -> bool:
-        """Return whether a caller depends on the next tick."""
+        """Return whether a request, abort or transaction is in progress, so that ticks must be frequent."""
         lease_queue = self._lease_queue
         waits = self._leader_client.waits or self._member_changes.waits or self._aborts.standing is not None
         return waits or lease_queue.holder is not None or lease_queue.wanted
@@ -495,7 +504,7 @@ class HostedNode(Calls):
         self._driver.prefer(self._preference.successors(self._leader_client.willing(), sound=sound))
 
     def _decline_to_lead(self) -> None:
-        """Report that this node applies nothing, and then hand leadership over.
+        """Report to the members that this node cannot apply entries, and then hand leadership over.
 
         Without the report, the other members would hand leadership back.
         """
@@ -560,7 +569,7 @@ class HostedNode(Calls):
 
     @property
     def suspect(self) -> str | None:
-        """The reason why the node is suspect, or None."""
+        """The reason why the node's database file cannot be trusted, or None if the file is trusted."""
         return self._file_health.suspect
 
     @property

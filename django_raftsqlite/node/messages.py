@@ -35,7 +35,7 @@ class RaftPort(Protocol):
     def propose(self, payload: bytes) -> tuple[int, int] | None: ...
 
     def awaited_by(self, peer: str) -> None:
-        """Send a peer the current entries and their commit without delay, because a caller on that peer waits."""
+        """Send the current entries and their commit index to a peer without delay, because a caller there waits."""
 
     def expect_protocol(self, protocol: int) -> None:
         """Admit no new member for now, because an entry that raises the protocol to this version will be proposed."""
@@ -73,13 +73,17 @@ class Host(Protocol):
         """Stop this hosted node permanently, because its disk has lost data or cannot be written."""
 
     def distrust(self, reason: str, index: int | None = None) -> None:
-        """Make the node suspect; ``index`` is the log entry at which a comparison found the difference."""
+        """Mark the node's database file as untrustworthy ("suspect"), which stops the node's reads and writes.
+
+        If a comparison with other members showed that the file differs, ``index`` is the log index of that
+        comparison.
+        """
 
     def stop_applying(self) -> None:
         """Apply nothing after the current entry."""
 
     def on_suspect(self, reason: str) -> None:
-        """Handle the node having become suspect, which is already recorded on disk."""
+        """Refuse requests and hand leadership over, because the database file has been marked as untrustworthy."""
 
     # The write lease; any thread. Claims reach the loop in order with COMMITs.
 
@@ -90,7 +94,7 @@ class Host(Protocol):
         """Release the write lease, after the COMMITs that were made under the lease."""
 
     def defer_lease(self, claim: bytes, index: int) -> None:
-        """Let others use the lease until ``index`` is applied here."""
+        """Let other nodes use the write lease until this node has caught up to log index ``index``."""
 
     def interrupt(self, turn: Turn) -> None:
         """Stop the statement of a transaction that has lost its turn."""
@@ -107,7 +111,10 @@ class Host(Protocol):
         """Have all members compare their contents."""
 
     def on_installed(self, resync: bool) -> None:
-        """Handle the installation of another node's copy. ``resync`` means that the replaced file was suspect."""
+        """Resume work after a copy from another node has replaced the database file.
+
+        ``resync`` means that the old file was replaced because it could not be trusted.
+        """
 
     # The apply thread
 
@@ -115,7 +122,7 @@ class Host(Protocol):
         """Pass the outcomes of an applied entry to the waiting requests. Also called on the loop thread."""
 
     def on_stuck_changed(self, stuck: Stuck | None) -> None:
-        """Handle a failed attempt to apply an entry, or, with None, the end of the failures."""
+        """Handle a failed attempt to apply a log entry. ``stuck`` is None when the node can apply entries again."""
 
     def on_aborted(self, abort: Abort) -> None:
         """Handle an entry that was applied without one of its requests, which the cluster had aborted."""
@@ -124,10 +131,10 @@ class Host(Protocol):
         """Handle a file that cannot be trusted. Nothing more is applied until a copy is installed over the file."""
 
     def on_adopted(self, reason: str, index: int) -> None:
-        """Handle the adoption of changes that another program made to the file of a single-node cluster."""
+        """Handle the news that a single-node cluster has accepted changes that another program made to its file."""
 
     def on_verify(self, verification: bytes, index: int) -> None:
-        """Start the verification that the entry ``index`` orders."""
+        """Start hashing the database for a comparison between members, as log entry ``index`` orders."""
 
     def on_protocol(self, version: int) -> None:
         """Handle the cluster's switch to this protocol version."""

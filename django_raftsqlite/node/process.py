@@ -165,7 +165,10 @@ class ProcessNode:
         return Session(self._backends, self.request_sender, self._backends.call_idempotent(begin, deadline), pragmas)
 
     def require_content(self) -> None:
-        """Call :meth:`~.api.Backend.require_content`, unless this process has already been permitted to read."""
+        """Wait until a new node has caught up with its cluster for the first time, or raise Unavailable.
+
+        Return at once if this process has already been permitted to read.
+        """
         if self._backends.may_read:
             return
         deadline = monotonic() + self.config.timeout
@@ -183,7 +186,10 @@ class ProcessNode:
         )
 
     def limit_staleness(self, limit: float, *, timeout: float) -> None:
-        """Implement :meth:`~.api.Node.limit_staleness`. The last answer is cached, so most reads skip the backend."""
+        """Wait until this node has applied everything that was committed up to ``limit`` seconds ago.
+
+        The host's last answer is cached, so most reads need no call to the host.
+        """
         now = boottime()
         if now - self._as_of > limit * REFRESH_SHARE:
             deadline = monotonic() + timeout
@@ -206,7 +212,7 @@ class ProcessNode:
         )
 
     def claim_backup(self, name: bytes, *, timeout: float) -> None:
-        """Wait until the backup ``name`` is recorded in the database; see :meth:`~.api.Backend.claim_backup`."""
+        """Record that the backup ``name`` belongs to this database, and wait until the record is applied here."""
         deadline = monotonic() + timeout
         self._backends.call_idempotent(lambda backend, left: backend.claim_backup(name, timeout=left), deadline)
 
@@ -232,11 +238,11 @@ class ProcessNode:
         return self._backends.status(self.config.timeout)
 
     def log_time(self, *, writes: bool = False) -> int:
-        """Return about what `raftsqlite_time()` would return now; see :class:`~.telemetry.clocks.LogTime`.
+        """Return the current log time, which is approximately what `raftsqlite_time()` would return now.
 
-        With ``writes``, the result is not earlier than this process's first write. That matters after a restart of
-        the machine, when the node's time lags behind the cluster's until another member reports. Raises the same
-        errors as :meth:`status`.
+        After a restart of the machine, the node's log time lags behind the cluster's until another member reports. A
+        caller that is about to write passes ``writes``: this process then registers with the cluster first, and the
+        result is not earlier than that registration. Raises the same errors as :meth:`status`.
         """
         if writes:
             self.request_sender.need_origin(monotonic() + self.config.timeout)
@@ -257,14 +263,14 @@ class ProcessNode:
             self.readers.release(reader)
 
     def figures(self) -> dict[str, Any]:
-        """Send this process's counts to the host, and return the node's figures."""
+        """Send this process's counts to the host, and return the metrics of the whole node."""
         self._backends.flush_notes()
         return self._backends.call_idempotent(
             lambda backend, _left: backend.figures(), monotonic() + self.config.timeout
         )
 
     def note(self, what: str, count: int = 1) -> None:
-        """Count an event of this process. The count reaches the host within seconds."""
+        """Add ``count`` to this process's counter ``what``. The counts are sent to the host within seconds."""
         self._backends.note(what, count)
 
     def close(self) -> None:

@@ -13,23 +13,25 @@ if TYPE_CHECKING:
     from .cluster.leader_client import LeaderClient
 
 VERIFY = 2
-"""The first protocol version with verifications in the log."""
+"""The first protocol version in which a log entry can make all members hash and compare their databases."""
 RESTORE = 2
 """The first protocol version in which a file can replace the whole cluster's content."""
 ARCHIVE = 2
-"""The first protocol version with archives of the log, each of which a log entry starts."""
+"""The first protocol version in which the log can be archived. A log entry marks the start of each archive."""
 CLAIM_BACKUP = 3
 """The first protocol version in which a database records which backups belong to it."""
 SHARED_CLOCK = 4
 """The first protocol version in which members report their log time to each other."""
 RECEIPTS = 4
-"""The first protocol version in which members confirm to a cache write's author that the write is applied."""
+"""The first protocol version in which members confirm to the writing node that they have applied a cache write."""
 LOCKS = 3
 """The first protocol version with cluster-wide locks."""
 LEAVE_ARCHIVE = 3
-"""The first protocol version in which a new archive can replace one that another database writes to."""
+"""The first protocol version in which a cluster can start a new archive because another database writes to the old
+one.
+"""
 HELD = 2
-"""The first protocol version in which a claim on the write lease says since when the lease is held."""
+"""The first protocol version in which a request for the write lease names the log index of an earlier grant."""
 
 
 class Protocol:
@@ -75,9 +77,10 @@ class Protocol:
         return min((newest or 0 for newest in self._supported_by_members().values()), default=0)
 
     def _confirm(self, wanted: int) -> bool:
-        """Return whether all members still support ``wanted``, and if so, suspend admissions.
+        """Return whether all members still support version ``wanted``. If so, stop admitting new members for now.
 
-        A node may have been admitted since the tick. In that case a later tick tries again.
+        This second check is needed because an older node may have been admitted since the tick. In that case a later
+        tick tries again.
         """
         if self._common() < wanted:
             self._raised = None

@@ -39,9 +39,10 @@ def find_node(config: NodeConfig) -> ProcessNode | None:
 
 
 def attach_node(config: NodeConfig) -> AttachedNode | None:
-    """Attach to the node as a visitor, for inspection. Return None if no process hosts the node.
+    """Connect to the node's host only to inspect the node. Return None if no process hosts the node.
 
-    The caller must close the result. Raises OperationalError if this process may not use the node's files.
+    The connection is not counted among the attached processes, and the caller must close it. Raises OperationalError
+    if this process may not use the node's files.
     """
     try:
         return AttachedNode(config, wire.connect(config.folder, config.timeout), visitor=True)

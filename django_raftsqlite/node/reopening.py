@@ -16,15 +16,19 @@ logger = logging.getLogger("django_raftsqlite.node")
 
 FIRST_PAUSE_SECONDS = 0.5
 LONGEST_PAUSE_SECONDS = 30.0
-"""The longest pause before reopening. The pause doubles if the log soon fails again, as a large entry may not fit."""
+"""The longest wait before a node is reopened after its Raft log failed on a full disk.
+
+The wait doubles each time the log soon fails again, because the free space may be too small for a large entry.
+"""
 POLL_SECONDS = 0.25
 
 
 class Reopener:
-    """A waiter that calls ``reopen`` once the disk has free space again, unless ``closed()`` becomes true first.
+    """A helper that reopens a node whose Raft log failed on a full disk, once the disk has free space again.
 
-    The log has rolled back its last write, while the node's memory still holds that write. The node therefore never
-    continues from memory, but is closed and reopened, and recovers from the files as after a restart.
+    The helper calls ``reopen``, unless ``closed()`` becomes true first. The node cannot simply continue, because the
+    log has rolled back its last write while the node's memory still holds that write. So the node is closed and
+    reopened, and recovers from its files as after a restart.
 
     Any thread may call :meth:`schedule`, once for each host. The thread that the call starts owns the attributes.
     """

@@ -28,7 +28,11 @@ class Encoded(Protocol):
     def pieces(self) -> Pieces: ...
 
     def named(self, request: RequestId, low_water: int) -> tuple[ItemKind, bytes]:
-        """Return the kind and payload of the numbered log item. Any kind but TRANSACTION is sent after the pieces."""
+        """Return the kind and payload of the log item for this request, under the given id.
+
+        ``low_water`` is the number of the process's oldest open request. If the kind is not TRANSACTION, the
+        ``pieces`` must be sent before the item.
+        """
 
 
 class OriginClosed(Exception):
@@ -38,14 +42,15 @@ class OriginClosed(Exception):
 class Request:
     """A transaction, or a part of one, that gets exactly one outcome, even if the node's host changes meanwhile.
 
-    The author's process numbers and encodes the request once, and the author's thread owns the object.
+    The writing process numbers and encodes the request once, and the writing thread owns the object.
 
     - ``kind`` says whether ``payload`` is a transaction, a part, or an item that refers to all parts. In the last
       case the parts are in ``pieces``, and must be sent first.
-    - ``lease`` is the claim that the COMMIT ends, or None for an autocommit statement.
+    - ``lease`` is the id of the write lease under which the transaction ran, or None for an autocommit statement.
     - ``sent`` says whether the request may have gone to a leader, through this host or an earlier one. While ``sent``
       is false, the request was certainly not executed.
-    - ``seen`` describes the changes that the host saw the transaction make.
+    - ``seen`` is a digest of the changes that the transaction made on scratch.
+    - ``solo`` means that the request needs a log entry of its own.
     """
 
     __slots__ = ("id", "kind", "lease", "payload", "pieces", "seen", "sent", "solo")

@@ -25,8 +25,10 @@ NEW = (
 
 
 class Outage(NamedTuple):
-    """A period without a leader. ``since`` is on the deadline clock; ``grace`` is the seconds allowed for an
-    election.
+    """A period in which this node has no leader.
+
+    ``since`` is the start, on the node's :class:`DeadlineClock`. ``grace`` is the extra seconds that calls wait for
+    an election. ``quorum`` says whether a majority of the voters is reachable.
     """
 
     since: float
@@ -81,14 +83,20 @@ class Serving:
         self._outage: Outage | None = Outage(clock.now(), inf, quorum=False)
 
     def begin(self) -> None:
-        """Start the gates and the wait for a leader, now that the log is open."""
+        """Start the checks that hold back reads until the node has caught up, and start timing the wait for a leader.
+
+        The Raft log must be open.
+        """
         self._read_gate.begin(self._config.address, self._driver, self._leader_client.barrier)
         self._start_gate.begin(self._config.address)
         self._outage = None
         self.on_view(self._driver.view)
 
     def on_view(self, view: RaftView) -> None:
-        """Record the start or end of an outage. The outage restarts when a quorum returns and can elect a leader."""
+        """Record whether the node has a leader, and since when it has had none.
+
+        When a majority becomes reachable again, that time is reset, so that calls wait for the coming election.
+        """
         self._start_gate.on_view(view)
         if view.role == "leader" or view.leader in view.connected:
             self._outage, self._had_leader = None, True
@@ -102,8 +110,9 @@ class Serving:
         return not view.waiting and members.quorum(members.voters & {*view.connected, self._config.address})
 
     def tick(self, view: RaftView) -> None:
-        """Open the gates that are due. Data that is still arriving from a leader over a slow link restarts the
-        outage.
+        """Let waiting readers proceed if the node has caught up, and keep track of the time without a leader.
+
+        That time is reset while a leader's data is still arriving over a slow link, because the leader is then alive.
         """
         if self._outage is not None and is_receiving(self._driver, view):
             self._outage = self._outage._replace(since=self._clock.now())
@@ -117,7 +126,10 @@ class Serving:
     # ---- calls that need the leader
 
     def availability(self) -> Availability:
-        """Return whether a write can expect an answer. Unlike :meth:`countdown`, this notices a silent leader."""
+        """Return "leader" if the node can write, "election" if a leader is expected soon, and otherwise "down".
+
+        Unlike :meth:`countdown`, this notices a leader that is still connected but has stopped sending.
+        """
         view = self._driver.view
         if self._cannot_apply() or self._leader_client.suspect is not None or self.seconds_for_leader(0.0) <= 0:
             return "down"
@@ -131,7 +143,8 @@ class Serving:
     def seconds_for_leader(self, timeout: float) -> float:
         """Return how much longer a call with this timeout may wait for a leader; infinite while there is a leader.
 
-        The outage counts against the timeout, so a caller whose timeout is longer than the node's keeps waiting.
+        The wait is counted from the loss of the leader, not from the start of the call. The limit is ``timeout`` or
+        the node's configured timeout, whichever is longer, plus any time allowed for an election.
         """
         outage = self._outage
         if outage is None:
@@ -139,9 +152,11 @@ class Serving:
         return outage.since + outage.grace + max(timeout, self._config.timeout) - self._clock.now()
 
     def countdown(self, timeout: float, *, grace: float = 0.0) -> Callable[[], float]:
-        """Return a function for the seconds left to a call that begins now, needs the leader, and has sent nothing.
+        """Start the timeout of a call that needs the leader, and return a function that gives the remaining seconds.
 
-        ``grace`` is added while there is a leader, whose refusal at the deadline needs a moment to arrive.
+        The time runs out early if the node has long been without a leader, so this is only for calls that have sent
+        nothing yet. While there is a leader, ``grace`` seconds are added, so that a refusal that the leader sends at
+        the deadline can still arrive.
         """
         deadline = self._clock.now() + timeout
 
@@ -152,7 +167,7 @@ class Serving:
         return left
 
     def require_leader(self, what: str, timeout: float) -> None:
-        """Raise Unavailable with the text ``what`` if the outage has lasted too long to wait for a leader."""
+        """Raise Unavailable with the text ``what`` if the node has had no leader for too long to keep waiting."""
         if (
             self.seconds_for_leader(timeout) <= 0 and self._leader_client.suspect is None
         ):  # a suspect node raises a different error

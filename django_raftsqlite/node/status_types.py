@@ -1,4 +1,4 @@
-"""The keys of a node's status and figures, for the type checker. At run time the values are ordinary dicts.
+"""The keys of a node's status and metrics, for the type checker. At run time the values are ordinary dicts.
 
 The types describe this release's status. During an upgrade, a process of an older release may host the node, and the
 status then lacks the newer keys. Durations are in seconds and sizes in bytes.
@@ -25,7 +25,10 @@ class ApplyingStatus(TypedDict):
 
 
 class LaterWritesStatus(TypedDict):
-    """The effect of an abort on the writes after the request. ``dependent`` counts those based on the request."""
+    """A description of how aborting a request would affect the writes that follow the request in the log.
+
+    ``dependent`` counts the later writes that are based on the request.
+    """
 
     dependent: int
     text: str
@@ -68,7 +71,10 @@ class CatchingUpStatus(TypedDict):
 
 
 class VerificationStatus(TypedDict):
-    """A member's latest verification. ``digest`` and ``problem`` are both None until the verification ends."""
+    """The latest hash of a member's database, computed for a comparison between members.
+
+    ``digest`` and ``problem`` are both None until the computation ends.
+    """
 
     id: str
     index: int
@@ -97,7 +103,7 @@ class SpaceStatus(TypedDict, total=False):
 
 
 class MemberMeasures(TypedDict):
-    """The measured part of a member's status."""
+    """The keys of a member's status that give its clock offset, disk usage and software versions."""
 
     clock_offset: float | None
     space: SpaceStatus
@@ -109,7 +115,8 @@ class MemberMeasures(TypedDict):
 class MemberStatus(MemberMeasures):
     """A member's status as seen from this node. ``heard`` is the age of the member's latest report.
 
-    ``promotion_waits`` marks a newcomer that does not become a voter, because a management command hosts its node.
+    ``promotion_waits`` is true for a new member that is not yet made a voter, because its node runs in a short-lived
+    management command.
     """
 
     address: str
@@ -165,10 +172,12 @@ class LockStatus(TypedDict):
 
 
 class ArchiveStatus(TypedDict):
-    """The archive of the log. ``index`` is the newest archived entry, and ``behind`` counts the entries not archived.
+    """The state of the log's archive.
 
-    ``unshared`` has the error of each member that cannot read the leader's archive, and ``unset`` lists the members
-    that have no archive. ``drills`` has the Unix time of the last drill that "passed", "failed" or was "skipped".
+    ``index`` is the newest archived entry, and ``behind`` counts the entries that are not yet archived. ``unshared``
+    has the error of each member that cannot read the leader's archive, and ``unset`` lists the members that have no
+    archive. A drill is a trial restore; ``drills`` has the Unix time of the last one that "passed", "failed" or was
+    "skipped".
     """
 
     name: str | None
@@ -185,7 +194,10 @@ class ArchiveStatus(TypedDict):
 
 
 class CertificateStatus(TypedDict):
-    """The certificate in use. ``expires`` is Unix time; ``problem`` says why changed files are not used."""
+    """The TLS certificate that the node uses.
+
+    ``expires`` is Unix time. If the certificate files have changed but cannot be used, ``problem`` says why.
+    """
 
     expires: float | None
     problem: str | None
@@ -235,7 +247,10 @@ class BackupStatus(TypedDict):
 
 
 class NodeMeasures(TypedDict):
-    """The measured part of a node's status. ``ready`` means that the node has caught up once since starting."""
+    """The keys of a node's status that give its readiness, last backup, leader's tenure and software versions.
+
+    ``ready`` means that the node has caught up once since starting.
+    """
 
     ready: bool
     last_backup: BackupStatus | None
@@ -304,7 +319,7 @@ class HistogramFigures(TypedDict):
 
 
 class RecentPoint(TypedDict):
-    """A period of ``seconds`` that ended ``ago`` seconds ago.
+    """One point in the time series of recent writes, which covers ``seconds`` and ended ``ago`` seconds ago.
 
     ``writes`` counts the commits of the whole cluster, and ``commits`` those of this node. ``p50`` and ``p99`` are
     quantiles of the duration of this node's commits.
@@ -327,6 +342,6 @@ class Totals(TypedDict):
 
 
 class NodeFigures(Totals):
-    """The totals of a node, and the points of its last minutes, oldest first."""
+    """A node's metrics: the totals since the host started, and a time series of the last minutes, oldest first."""
 
     recent: list[RecentPoint]

@@ -51,7 +51,10 @@ class Latch(Generic[T]):
         return self._first.locked()
 
     def comes_within(self, seconds: float) -> bool:
-        """Wait up to ``seconds``, and return whether the latch is decided. A timeout leaves the latch usable."""
+        """Wait up to ``seconds``, and return whether the latch is set or the waiter has given up.
+
+        Unlike with :meth:`wait`, the latch can still be set after a timeout.
+        """
         if self.decided or not self._wake.acquire(timeout=seconds):
             return self.decided
         self._wake.release()
@@ -118,7 +121,10 @@ class Applied:
         return self.wait_for(lambda: self._index >= index, left)
 
     def wait_for(self, reached: Callable[[], bool], left: Callable[[], float]) -> bool:
-        """Wait like :meth:`wait`, but for the condition ``reached()``, which is checked after each entry."""
+        """Wait until ``reached()`` is true, checking after each applied entry.
+
+        Return False if ``left()``, the remaining seconds, reaches zero first.
+        """
         if reached():
             return True
         with self._changed:

@@ -12,15 +12,16 @@ from ..exceptions import OperationalError
 from .backends import RETRY_SECONDS, Backends
 
 POLL_SECONDS = 0.5
-"""The timeout of one long poll of the host."""
+"""The longest time for which the host may delay its answer to one poll."""
 
 
 class TurnWatcher:
-    """A poller that learns from the host which of this process's transactions should give up their turn.
+    """A thread that polls the host to learn which of this process's concurrent transactions should give up their
+    turn.
 
-    Each such transaction's callback runs in a new thread. A transaction names ``id`` as its author's watcher. The
-    polling thread runs only while transactions are watched, and the host answers early only when other transactions
-    wait. All methods are thread-safe.
+    Each such transaction's callback runs in a new thread. A transaction passes this object's ``id`` to the host when
+    it begins. The polling thread runs only while transactions are watched, and the host answers a poll early only
+    when other transactions wait. All methods are thread-safe.
     """
 
     def __init__(self, backends: Backends) -> None:
