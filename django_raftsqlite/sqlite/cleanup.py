@@ -17,11 +17,14 @@ _BOOKKEEPING = re.compile(
     """,
     re.VERBOSE,
 )
-"""The statements with which this package's services change one existing row, and which a full disk must allow."""
+"""The pattern of the bookkeeping statements that still run on a full disk, although they delete nothing.
+
+These statements mark an uploaded file as deleted, or record a scheduled job or the result of a task.
+"""
 
 
 class Cleanup(Enum):
-    """The extent to which a transaction is cleanup."""
+    """How much of a transaction is cleanup, which is the deleting and bookkeeping that a full disk still allows."""
 
     NONE = auto()
     PARTLY = auto()
@@ -30,9 +33,10 @@ class Cleanup(Enum):
 
 
 def cleanup_in(item: Item) -> Cleanup:
-    """Return how much of a transaction is cleanup. A parted transaction is too large to count as cleanup.
+    """Return whether a transaction only deletes data, deletes and also writes, or is an ordinary write.
 
-    Raises MalformedEntry.
+    Bookkeeping statements do not count as writes. A transaction that is too large for one log entry never counts as
+    cleanup. Raises MalformedEntry.
     """
     item, _ = without_seen(item)
     if item.kind is not ItemKind.TRANSACTION:

@@ -128,20 +128,23 @@ class Outcome:
 
 
 class ChangeFormat(enum.IntEnum):
-    """The format in which an author describes the changes of a transaction."""
+    """The format of the digest that describes which rows a transaction changed during its trial run."""
 
     COUNTED = 0
     """No digest: only the number of rows is used, because the changes were too large to record."""
     RECORDED = 1
     """A digest of the changes in the order of SQLite's session extension."""
     BY_ROW = 2
-    """A digest that is independent of SQLite's order, which is affected by undone changes that the log omits."""
+    """A digest of the changed rows in sorted order.
+
+    SQLite's own order depends on changes that were rolled back. Those are not in the log, so replay could differ.
+    """
 
 
 class SeenChanges(NamedTuple):
-    """A digest of the changes that the author of a transaction saw (see :class:`~.replay.digest.Recorder`).
+    """A digest of the row changes that a transaction made in its trial run, which replay must reproduce.
 
-    ``digest`` has :data:`SEEN_BYTES` bytes, or is empty if ``way`` is COUNTED.
+    ``way`` is the format. ``digest`` has :data:`SEEN_BYTES` bytes, or is empty if ``way`` is COUNTED.
     """
 
     way: ChangeFormat
@@ -170,16 +173,16 @@ class Statements(Protocol):
 class Transaction:
     """The unit that is applied atomically: one autocommit statement, or the net writes of an ``atomic()`` block.
 
-    ``base`` is None for an autocommit statement. ``definitions`` may then be the number of the schema (see
-    :class:`~.tables.State`) under which the author found that the statement needs no trial. ``pragmas`` holds the
-    connection-state pragmas that differ from their defaults, such as ``{"foreign_keys": 0}``. ``low_water`` is the
-    lowest sequence number of this origin whose outcome the author may still request; older outcomes are discarded. A
-    ``solo`` transaction must not share an entry.
-
-    ``groups`` holds the size of each statement group when one request carries several autocommit writes. A failed
-    group is rolled back, and the other groups are kept. The log has carried groups since :data:`GROUPS_SINCE`.
-
-    ``fences`` lists the locks that must be held when the transaction is applied (since :data:`LOCKS_SINCE`).
+    - ``base`` is the state that the transaction was written against, or None for an autocommit statement.
+    - ``definitions`` is for a statement that skipped the trial run. It is the count of schema changes (see
+      :class:`~.tables.State`) at the time when skipping was found to be safe.
+    - ``pragmas`` holds the connection's pragmas that differ from their defaults, such as ``{"foreign_keys": 0}``.
+    - ``low_water`` is the lowest sequence number whose outcome the sending process may still request. Older outcomes
+      are discarded.
+    - ``solo`` means that the transaction needs a log entry to itself.
+    - ``groups`` holds the size of each statement group when one request carries several autocommit writes. A failed
+      group is rolled back, and the other groups are kept. The log has carried groups since :data:`GROUPS_SINCE`.
+    - ``fences`` lists the locks that must be held when the transaction is applied (since :data:`LOCKS_SINCE`).
     """
 
     request: RequestId
@@ -236,13 +239,14 @@ SINCE = {
 """The first protocol version that allows each kind of item in the log. Unlisted kinds are allowed in version 1."""
 
 BOUNDED_SINCE = 3
-"""The first protocol version in which the digest covers only a limited number of a transaction's rows."""
+"""The first protocol version that limits how many changed rows of a transaction are hashed to compare nodes."""
 
 COUNTS_SINCE = 3
-"""The first protocol version in which a statement may carry the counters of the author's connection."""
+"""The first protocol version in which a statement may carry values for `changes()` and the related functions."""
 
 TRIED_SINCE = 3
-"""The first protocol version in which the author tries every write that may fail before the write enters the log."""
+"""The first protocol version in which a write that may fail is tested on the sending node before it enters the log.
+"""
 
 CLOCK_SINCE = 2
 """The first protocol version in which an entry may carry the leader's wall clock."""
@@ -251,16 +255,22 @@ DEFINITIONS_SINCE = 3
 """The first protocol version in which schema changes are counted, and a transaction may carry that count."""
 
 GROUPS_SINCE = 3
-"""The first protocol version in which a transaction may have statement groups."""
+"""The first protocol version in which one request may carry several writes that succeed or fail independently."""
 
 LOCKS_SINCE = 3
-"""The first protocol version that has locks, and transactions with fences."""
+"""The first protocol version that has cluster-wide locks, and transactions that apply only while a lock is held."""
 
 REPEATED_SINCE = 4
-"""The first protocol version in which apply may rerun a transaction to measure its rows or compare its rowids."""
+"""The first protocol version in which a node may undo and rerun a transaction while applying it.
+
+The extra runs measure the size of the changed rows, or detect rowids that SQLite picked at random.
+"""
 
 ORPHANS_SINCE = 4
-"""The first protocol version that commits a transaction which inserts the missing parent of orphaned rows."""
+"""The first protocol version in which a transaction can commit after repairing an existing foreign key violation.
+
+Such a transaction inserts the missing parent of orphaned rows.
+"""
 
 
 class Item(NamedTuple):
@@ -287,12 +297,15 @@ class Item(NamedTuple):
 
 
 def with_seen(item: Item, seen: SeenChanges) -> Item:
-    """Wrap a whole or parted transaction in a SEEN item, together with the changes that the author saw."""
+    """Wrap a transaction's item in a SEEN item, which adds a digest of the rows that the trial run changed."""
     return Item(ItemKind.SEEN, bytes([item.kind, seen.way]) + seen.digest + item.payload)
 
 
 def without_seen(item: Item) -> tuple[Item, SeenChanges | None]:
-    """Reverse :func:`with_seen`. Return any other kind of item unchanged, with None. Raises MalformedEntry."""
+    """Split a SEEN item into the transaction's item and the digest of the rows that the trial run changed.
+
+    Any other kind of item is returned unchanged, with None for the digest. Raises MalformedEntry.
+    """
     if item.kind is not ItemKind.SEEN:
         return item, None
     try:
@@ -356,13 +369,13 @@ def make_transaction(head: Sequence[Any], statements: Statements) -> Transaction
 
 
 def make_statement(fields: Sequence[Any]) -> Statement:
-    """Build a statement from the result of :func:`statement_to_builtins`. Raises TypeError."""
+    """Build a statement from its fields, given as built-in types. Raises TypeError."""
     statement = Statement(*fields)
     return statement if statement.counts is None else statement._replace(counts=Counts(*statement.counts))
 
 
 def decode_transaction(data: bytes) -> Transaction:
-    """Decode a transaction from the joined pieces of :func:`~.replay.parts.encode_pieces`. Raises MalformedEntry."""
+    """Decode a transaction from its complete msgpack encoding. Raises MalformedEntry."""
     try:
         *head, statements = unpack(data)
         return make_transaction(head, tuple(map(make_statement, statements)))
@@ -377,7 +390,7 @@ def encode_entry(entry: Entry) -> bytes:
 
 
 def decode_entry(data: bytes) -> Entry:
-    """Decode the result of :func:`encode_entry`. Raises MalformedEntry."""
+    """Decode a log entry from bytes. Raises MalformedEntry."""
     try:
         time, solo, items, *clock = unpack(data)
         return Entry(time, tuple([Item(_kind(kind), payload) for kind, payload in items]), solo, *clock)
@@ -414,7 +427,7 @@ def encode_outcome(outcome: Outcome) -> bytes:
 
 
 def decode_outcome(data: bytes) -> Outcome:
-    """Decode the result of :func:`encode_outcome`. Raises MalformedEntry."""
+    """Decode a request's outcome from bytes. Raises MalformedEntry."""
     try:
         status, result, code, message, *groups = unpack(data)
         answers = [[_decode_answer(each) for each in group] for group in groups[0]] if groups else None
@@ -449,7 +462,7 @@ def pack(value: Any) -> bytes:
 
 
 def unpack(data: bytes) -> Any:
-    """Decode the result of :func:`pack`. Raises ValueError."""
+    """Decode msgpack data into built-in types. Raises ValueError."""
     try:
         return msgpack.unpackb(data, strict_map_key=False, unicode_errors="surrogatepass")
     except (msgpack.UnpackException, UnicodeDecodeError) as error:

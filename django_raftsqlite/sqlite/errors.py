@@ -30,10 +30,11 @@ class StatementError(Exception):
 
     @property
     def keeps(self) -> bool:
-        """Whether a transaction may keep the changes that the statement made before failing.
+        """Whether the failed statement may have left changes behind, which the transaction can still commit.
 
-        OR FAIL and RAISE(FAIL) keep the rows before the failing row, and invalid text is detected only when a row is
-        returned. A statement that keeps no changes after all is harmless: its replay fails alike on every node.
+        OR FAIL and RAISE(FAIL) keep the rows before the failing row. Invalid text is detected only when a row is
+        returned, after the write. A wrong True is harmless, because the statement then fails in the same way on every
+        node.
         """
         return self.kind == "unicode" or self.code & 0xFF == apsw.SQLITE_CONSTRAINT
 
@@ -85,9 +86,10 @@ class Damaged(Distrust):
 
 MISSING_COLLATION = "no such collation sequence: "
 MISSING = ("no such function: ", MISSING_COLLATION, "no such module: ")
-"""The prefixes of SQLite's messages about a missing name that registrars, not the log, must provide.
+"""The prefixes of SQLite's messages about a missing function, collation or module.
 
-Only the prefix is reliable. The rest of a message may quote user input, such as a search text or a JSON path.
+Each node's configuration provides those names, so the error may not occur on other nodes. Only the prefix is
+reliable. The rest of a message may quote user input, such as a search text or a JSON path.
 """
 
 

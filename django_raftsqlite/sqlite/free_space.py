@@ -88,7 +88,11 @@ def temporary_space_warning(database: Path) -> str | None:
 
 
 def use_best_temporary_folder(database: Path) -> bool:
-    """Direct this process's temporary SQLite files to :func:`best_place`. Return whether the folder changed."""
+    """Make SQLite put temporary files beside the database if the usual folder has too little space.
+
+    The database's folder must have more space. The setting applies to the whole process. Return whether the folder
+    changed.
+    """
     try:
         place, before = best_place(database), temporary_folder()
         if place.folder == before:

@@ -77,7 +77,7 @@ class LaterWrites:
 
     @property
     def dependent(self) -> int:
-        """The number of writes that were based on the request."""
+        """The number of later writes that would fail, or get different ids, if the request were aborted."""
         return self.lost.count + self.renumbered.count
 
     def __str__(self) -> str:
@@ -112,7 +112,10 @@ class LaterWrites:
             self.lost.add(0)  # a newer release may have written the entry
 
     def _decode(self, item: Item) -> tuple[RequestId | None, Transaction | None]:
-        """Return an item's request id and transaction, or None for each. A parted transaction lacks statements."""
+        """Return an item's request id and transaction. Either is None if the item has none.
+
+        A transaction that was split across several log entries is returned without its statements.
+        """
         if item.kind is ItemKind.TRANSACTION:
             transaction = decode_transaction(item.payload)
             return transaction.request, transaction

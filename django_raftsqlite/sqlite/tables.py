@@ -106,10 +106,11 @@ class State:
 
 
 class Archive(NamedTuple):
-    """The archive of this cluster's log: a 16-byte ``name``, and the index from which the archive has every entry.
+    """The archive in which the cluster's log entries are kept, for restores to a past moment.
 
-    Another cluster's log, or a log that was started anew, has a different archive. ``left`` names the previous
-    archive, if the cluster left that archive because another database writes there.
+    The archive has a 16-byte ``name``, and holds every entry from a given index on. Another cluster's log, or a log
+    that was started anew, has a different archive. ``left`` names the previous archive, if the cluster stopped using
+    that one because another database writes there.
     """
 
     name: bytes
@@ -190,13 +191,13 @@ def save_protocol(connection: apsw.Connection, protocol: int) -> None:
 
 
 def load_definitions(connection: apsw.Connection) -> int:
-    """Return the committed value of :attr:`State.definitions`."""
+    """Return the committed count of schema changes, which is the same on all nodes."""
     rows: Any = connection.execute("SELECT value FROM _raftsqlite_meta WHERE key = 'definitions'").fetchall()
     return int.from_bytes(rows[0][0], "big") if rows else 0
 
 
 def save_definitions(connection: apsw.Connection, definitions: int) -> None:
-    """Write :attr:`State.definitions`, within the caller's transaction."""
+    """Write the count of schema changes, within the caller's transaction."""
     value = definitions.to_bytes(8, "big")
     connection.execute("INSERT OR REPLACE INTO _raftsqlite_meta VALUES ('definitions', ?)", (value,))
 
@@ -213,7 +214,7 @@ def load_outcome(connection: apsw.Connection, request: RequestId) -> Outcome | N
 
 
 def load_origins(connection: apsw.Connection) -> dict[bytes, Origin]:
-    """Return all open origins by id."""
+    """Return the records of all processes that are registered to send requests, by id."""
     rows: Any = connection.execute(
         "SELECT o.origin, o.low_water, o.version, o.time,"
         " (SELECT max(sequence) FROM _raftsqlite_outcome p WHERE p.origin = o.origin) FROM _raftsqlite_origin o"
@@ -237,7 +238,7 @@ def save_archive(connection: apsw.Connection, archive: Archive) -> None:
 
 
 def load_left(connection: apsw.Connection) -> dict[bytes, tuple[int, bytes]]:
-    """Return the archives that this database has left.
+    """Return the log archives that this database has stopped writing to.
 
     Each archive's name maps to the last index that this database wrote there, and the name of the next archive.
     """
@@ -248,21 +249,27 @@ def load_left(connection: apsw.Connection) -> dict[bytes, tuple[int, bytes]]:
 
 
 def save_left(connection: apsw.Connection, name: bytes, last: int, following: bytes) -> None:
-    """Record that the archive ``name`` was left after index ``last``, within the caller's transaction."""
+    """Record that the log is archived in ``name`` up to index ``last``, and in ``following`` from then on.
+
+    The write is part of the caller's transaction.
+    """
     row = f"left {name.hex()}", last.to_bytes(8, "big") + following
     connection.execute("INSERT OR REPLACE INTO _raftsqlite_meta VALUES (?, ?)", row)
 
 
 def forget_archive(connection: apsw.Connection) -> None:
-    """Delete the record of the current archive, within the caller's transaction, so that a new archive begins.
+    """Delete the record of the current log archive, within the caller's transaction, so that a new archive begins.
 
-    A new archive is needed when no backup plus the cluster's log leads to the file's content.
+    A new archive is needed when the file's content can no longer be rebuilt from a backup and the log.
     """
     connection.execute("DELETE FROM _raftsqlite_meta WHERE key = 'archive'")
 
 
 def forget_log(connection: apsw.Connection) -> None:
-    """Delete the records that refer to indexes of a discarded log, within the caller's transaction."""
+    """Delete the records of the last abort and of former archives, within the caller's transaction.
+
+    Those records hold log indexes, which lose their meaning when a new log begins.
+    """
     connection.execute("DELETE FROM _raftsqlite_meta WHERE key = 'abort' OR key GLOB 'left *'")
 
 
@@ -363,7 +370,10 @@ def announce_statistics(connection: apsw.Connection) -> None:
 
 
 def read_place(connection: apsw.Connection) -> tuple[Base, int, int]:
-    """Return the base, :attr:`State.protocol` and :attr:`State.definitions`, all read from the same state."""
+    """Return the identity of the database state, the protocol version and the count of schema changes.
+
+    One query reads all three, so they are consistent.
+    """
     rows: Any = connection.execute(
         "SELECT lineage, version, last, (SELECT version FROM _raftsqlite_protocol),"
         " (SELECT value FROM _raftsqlite_meta WHERE key = 'definitions') FROM _raftsqlite_state"

@@ -62,7 +62,10 @@ _ARGUMENTS: Final = {
 """The SQL expression that tests each function. An unlisted function is tested with `name(? / 1024.0)`."""
 
 _SAME: Final = {"log": "log10", "power": "pow", "cot": "tan"}
-"""The SQL functions that rely on a tested function of another name. `cot` is Django's."""
+"""A map from SQL math functions that have no test of their own to the tested function that they rely on.
+
+For example, Django computes `cot` from `tan`.
+"""
 
 _PRINTED: Final = (
     "quote(?1), printf('%.17g|%!.26g|%.3f|%e', ?1, ?1, ?1, ?1), CAST(CAST(?1 AS TEXT) AS REAL), round(?1, 2),"
@@ -107,7 +110,10 @@ _PRAGMAS: Final = (
     "query_only",
     "short_column_names",
 )
-"""The other connection settings, which transactions do not reset (unlike :data:`~..sql.pragmas.STATE`)."""
+"""The pragmas that may affect statements, and that members therefore compare.
+
+A transaction does not carry values for these pragmas, as it does for those in :data:`~..sql.pragmas.STATE`.
+"""
 
 _NO_LIMITS_OF_STATEMENTS: Final = frozenset({"ATTACHED", "WORKER_THREADS"})
 
@@ -175,9 +181,9 @@ def _doubles(drawn: bytes) -> Iterator[float]:
 
 
 def settings(registrars: Iterable[Registrar]) -> str:
-    """Return the connection settings that affect statements, as sorted words.
+    """Return the connection settings that affect statements, as sorted `name=value` words for members to compare.
 
-    The settings are the build's defaults, unless one of the ``registrars`` runs a PRAGMA.
+    The settings are the build's defaults, unless a registrar (a callable that sets up each connection) runs a PRAGMA.
     """
     with _connection(registrars) as connection:
         words = [f"{name}={connection.config(getattr(apsw, f'SQLITE_DBCONFIG_{name}'), -1)}" for name in _SETTINGS]
@@ -199,7 +205,10 @@ def limits(registrars: Iterable[Registrar]) -> str:
 
 
 def extensions_of(registrars: Iterable[Registrar]) -> list[Extension]:
-    """Return the extensions that the registrars load. Raises OperationalError if one cannot be loaded."""
+    """Return the extensions that the ``registrars``, the callables that set up each connection, load.
+
+    Raises OperationalError if an extension cannot be loaded.
+    """
     with forking.opening, closing(UnhookedConnection(":memory:")) as connection:
         return register(connection, registrars)[0].extensions
 
@@ -218,7 +227,10 @@ def local_time() -> str:
 
 
 DEFINITIONS_KEPT: Final = 16_384
-"""The number of cached schema definitions. Every schema change scans all definitions, so all must fit at once."""
+"""The number of CREATE statements whose analysis is cached.
+
+After each schema change, the whole schema is scanned again. The cache only helps if the whole schema fits.
+"""
 
 
 def c_functions_of_schema(connection: apsw.Connection) -> frozenset[str]:
@@ -236,9 +248,9 @@ def _c_functions_of_definition(sql: str) -> frozenset[str]:
 
 
 def c_functions_of_statement(sql: str, parameters: Parameters) -> frozenset[str]:
-    """Return the C library functions that a statement depends on.
+    """Return the C library functions, such as `sin` or local time, on which a statement's result depends.
 
-    A very long statement has many rows of one kind, so only its two ends are searched.
+    Only the beginning and end of a very long statement are searched, since the middle usually repeats similar rows.
     """
     found = _calls(sql if len(sql) <= LONGEST_KEPT else sql[: LONGEST_KEPT // 2] + sql[-LONGEST_KEPT // 2 :])
     if _DATE not in found:

@@ -8,7 +8,7 @@ import time
 
 
 class _Moment(threading.local):
-    """The source of `'now'` and `random()` on this thread. A ``clock`` or ``seed`` of None selects the real source.
+    """The clock and random seed that SQL's `'now'` and `random()` use on this thread. None selects the real source.
 
     The values are thread-local, because SQLite calls back on the thread that runs the statement, and readers, scratch
     and the apply connection run concurrently.

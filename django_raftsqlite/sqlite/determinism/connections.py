@@ -93,7 +93,7 @@ def open_for_inspection(path: Path) -> Connection:
 
 
 def open_without_wal(path: Path) -> Connection:
-    """Open the main file like :func:`open_for_inspection`, but ignore the WAL. Raises apsw.Error.
+    """Open a read-only connection that ignores the WAL and has no registered functions. Raises apsw.Error.
 
     The file must not be written while the connection is open.
     """

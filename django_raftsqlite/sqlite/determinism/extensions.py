@@ -50,10 +50,11 @@ class Library(NamedTuple):
 
 @lru_cache(maxsize=64)
 def _registered_alone(library: Library) -> frozenset[Registration]:
-    """Return the registrations that an extension makes on an empty connection.
+    """Load an extension on an empty connection, and return the functions, collations and modules that it registers.
 
-    SQLite's lists look the same after an extension has replaced a collation or one of Django's functions. The empty
-    connection has no Django functions, and has stand-in collations that record each call, so replacements show.
+    On a normal connection, SQLite's lists would not show that the extension replaced a collation or one of Django's
+    functions. The empty connection has no Django functions, so those appear as new. Its built-in collations are
+    stand-ins that record each call: a stand-in that is no longer called was replaced.
     """
     collations, called = {"binary", "nocase", "rtrim"}, set()
 
@@ -102,7 +103,11 @@ class Extension:
 
     @property
     def unwritable(self) -> Names:
-        """The names that no write may use. Modules are always included, because replay cannot compare their state."""
+        """The extension's functions, collations and modules that writes must not use.
+
+        Without ``writes``, these are all of them. Otherwise they are the functions with side effects, and the virtual
+        table modules, whose internal state cannot be compared between nodes.
+        """
         modules = {name for name in self.names if name == module(without_kind(name))}
         return self.direct_only | modules if self.writes else self.names
 
@@ -123,7 +128,7 @@ def wording(sql: str) -> str:
 def install(
     connection: apsw.Connection, library: Library, *, version: str | None, writes: bool, setup: str
 ) -> Extension:
-    """Load an extension for a registrar, and run the setup statements. Raises OperationalError."""
+    """Load an extension, run the ``setup`` SQL, and return a record of both. Raises OperationalError."""
     where = f'OPTIONS["functions"] loads the extension {library.path}'
     if writes and not version:
         raise OperationalError(

@@ -32,12 +32,13 @@ _TOO_BIG = apsw.zeroblob(_MAX_LENGTH + 1)
 
 
 class FunctionRegistry:
-    """The connection object that registrars receive, with :mod:`sqlite3`'s method signatures on top of APSW.
+    """A wrapper with :mod:`sqlite3`'s method signatures, through which functions are added to an APSW connection.
 
-    ``names`` holds the (lower-case name, number of arguments) of each registration, with -2 as the number for a
-    collation. Every node must have the same set. ``extensions`` lists the extensions that registrars have loaded.
-    Among the extensions' names (see :mod:`.names`), ``impure`` functions may register further names, ``direct_only``
-    functions have side effects, and ``unwritable`` names are forbidden in writes.
+    Each registrar, a callable that sets up new connections, receives this object. ``names`` holds the (lower-case
+    name, number of arguments) of each registration, with -2 as the number for a collation. Every node must have the
+    same set. ``extensions`` lists the loaded extensions. Among the extensions' names (see :mod:`.names`), ``impure``
+    functions may register further names, ``direct_only`` functions have side effects, and ``unwritable`` names are
+    forbidden in writes.
 
     A registry changes only while the connection is being opened, and only on the opening thread.
     """
@@ -125,17 +126,21 @@ class FunctionRegistry:
                 self._names[name, narg] = None  # so that register() does not put Django's function back
 
     def has_loaded(self, library: Library) -> bool:
-        """Return whether a registrar has loaded this extension."""
+        """Return whether this extension has been loaded on the connection."""
         return any(library.is_same(each.library) for each in self.extensions)
 
     def setup_result(self, wording: str) -> SetupResult | None:
-        """Return the result of a statement if it is part of an extension's setup."""
+        """Return the saved result of a statement that ran when an extension was loaded, or None for other statements.
+
+        ``wording`` is the normalized text of the statement.
+        """
         return next((each.setup[wording] for each in self.extensions if wording in each.setup), None)
 
     def execute(self, sql: str, parameters: Any = None) -> apsw.Cursor:
-        """Run a statement, so that a registrar can query the capabilities of the SQLite library.
+        """Run a statement, so that code which sets up the connection can query SQLite's capabilities.
 
-        Raises OperationalError if the statement makes an extension register names, which members could not compare.
+        Raises OperationalError if the statement makes an extension register functions, collations or modules. Members
+        could not compare names that were added this way.
         """
         before = registrations(self._connection) if self.may_register(sql) else None
         cursor = self._connection.execute(sql, parameters)
@@ -152,7 +157,7 @@ class FunctionRegistry:
         return bool(self.impure) and not self.impure.isdisjoint(scan(sql).names)
 
     def registered(self, name: str, narg: int) -> Callable[..., Any] | None:
-        """Return the callable that a registrar registered under this name and number of arguments, or None."""
+        """Return the Python callable that was registered under this name and number of arguments, or None."""
         return self._names.get((name.lower(), narg))
 
 
@@ -164,7 +169,7 @@ _NO_ROW = -(1 << 63)
 
 
 class StatementCounters:
-    """The results of the :data:`COUNTING` functions on one connection.
+    """The values of `changes()`, `total_changes()` and `last_insert_rowid()` on one connection.
 
     The results must not depend on the connection's history, which differs between nodes (after restarts) and between
     scratch and apply. So every transaction begins with all counters at 0 (:meth:`restart`), and a statement that
@@ -202,7 +207,10 @@ class StatementCounters:
         return connection.total_changes() - self._began
 
     def continue_from(self, counts: Counts) -> None:
-        """Make the counters continue from ``counts`` for one statement, until :meth:`end_statement` is called."""
+        """Set the counters to ``counts``, the values on the connection where the statement was first issued.
+
+        The value for `changes()` applies to one statement, until :meth:`end_statement` is called.
+        """
         connection = self._connection()
         assert connection is not None
         connection.set_last_insert_rowid(counts.rowid)
@@ -253,10 +261,12 @@ class StatementCounters:
 def register(
     connection: apsw.Connection, registrars: Iterable[Registrar], *, applies: bool = False
 ) -> tuple[FunctionRegistry, StatementCounters]:
-    """Run the registrars, then replace the functions whose results could differ between nodes or never arrive.
+    """Register all SQL functions on a connection, and return the registry and the connection's counters.
 
-    The functions are overridden by name, because SQLite's versions read the process's random pool, which no log entry
-    could carry. ``applies`` is true for the apply connection.
+    The ``registrars`` add Django's and the project's functions. Then functions such as `random()` are replaced, so
+    that all nodes get the same results, and functions such as REGEXP get a limit on their cost. SQLite's own random
+    functions read the process's random pool, which no log entry could carry. ``applies`` is true for the connection
+    that applies log entries.
     """
     registry = FunctionRegistry(connection)
     for registrar in registrars:
@@ -389,7 +399,10 @@ def _padding(original: Callable[..., Any], join: Callable[[str, str], str]) -> C
 
 
 def _fits(text: str, count: int) -> bool:
-    """Return whether Python would attempt ``text * count``. Otherwise every node raises the same OverflowError."""
+    """Return whether the length of ``text * count`` fits in a Python index.
+
+    If not, Python raises OverflowError before allocating memory, so the error is the same on every node.
+    """
     return len(text) * count <= sys.maxsize
 
 

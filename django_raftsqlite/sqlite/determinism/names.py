@@ -96,14 +96,21 @@ def impure(found: Iterable[Registration]) -> Names:
 
 
 class Text(NamedTuple):
-    """The ``names`` (with kinds) that a SQL text may use, and its ``words``, which include tables and views."""
+    """The result of scanning SQL text.
+
+    ``names`` holds the functions, collations and modules that the text may use. ``words`` holds the words of the
+    text, which include the names of tables and views.
+    """
 
     names: Names
     words: frozenset[str]
 
 
 def scan(sql: str) -> Text:
-    """Return the names that a statement or definition may use. No name is missed, but some may not exist."""
+    """Scan SQL for the functions, collations and modules that it may use.
+
+    No name is missed, but some of the names may not exist.
+    """
     return _kept_scan(sql) if len(sql) <= LONGEST_KEPT else _scan(sql)
 
 
@@ -132,7 +139,7 @@ _kept_scan = lru_cache(maxsize=1024)(_scan)
 
 @dataclass(frozen=True, slots=True)
 class SchemaUses:
-    """The names that a statement uses indirectly through the schema, keyed by the table or view in the statement.
+    """For each table or view, the functions, collations and modules that a statement uses by accessing it.
 
     ``reading`` holds the names used by views and columns. ``writing`` adds the names used by indexes, triggers and
     foreign key actions. ``indexed`` holds the names that may determine the order of a table's indexes.
@@ -168,7 +175,10 @@ def schema_uses(connection: apsw.Connection, wanted: Names) -> SchemaUses:
 
 
 def _spread(uses: Mapping[str, set[str]], reaches: Mapping[str, set[str]]) -> dict[str, Names]:
-    """Return the names that each table uses, including the names of all tables reached directly or indirectly."""
+    """Return the functions, collations and modules that each table uses, directly or through other tables.
+
+    ``uses`` has the direct uses. ``reaches`` maps each table to the tables whose uses it inherits.
+    """
     found = {table: frozenset(names) for table, names in uses.items() if names}
     while True:
         grown = {

@@ -27,9 +27,11 @@ from ...common.interpreter import interpreter
 from .. import matcher
 
 TIMEOUT_SECONDS: Final = 5.0
-"""The timeout for searching one text during a read or the trial of a write."""
+"""The timeout for one REGEXP search in a read, or in a write that is being tested before it enters the log."""
 APPLY_TIMEOUT_SECONDS: Final = 120.0
-"""The timeout for searching one text while applying a tried write. A timeout leaves the node stuck.
+"""The timeout for one REGEXP search while a log entry is applied.
+
+After a timeout, the node cannot apply that entry or any later one, so this limit is generous.
 """
 
 _FAST_STEPS: Final = 3e7
@@ -43,8 +45,9 @@ Search = Callable[[Any, Any], Any]
 def limited(search: Search, limit: float) -> Search:
     """Wrap Django's ``search(pattern, value)`` so that a search ends within ``limit`` seconds or raises TimeoutError.
 
-    The wrapper raises OSError if a helper process is needed and cannot be started. With the apply timeout, the
-    wrapper searches in this process instead.
+    A search that may be slow runs in a helper process. If none can be started, the wrapper raises OSError. The
+    exception is a ``limit`` of :data:`APPLY_TIMEOUT_SECONDS`: a committed write must be applied, so the search then
+    runs in this process without a limit.
     """
 
     def regexp(pattern: Any, value: Any) -> Any:
@@ -92,7 +95,10 @@ _WITHIN: Final[dict[str, Callable[[Any], Any]]] = {
     "ASSERT_NOT": itemgetter(1),
     "ATOMIC_GROUP": iter,
 }
-"""The accessors for the subpattern of each nesting operation. An unknown operation is assumed to cost infinity."""
+"""For each regex operation that contains a subpattern, the function that extracts the subpattern.
+
+An unknown operation is assumed to have infinite cost.
+"""
 
 
 @lru_cache(maxsize=1024)

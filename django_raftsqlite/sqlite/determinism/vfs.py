@@ -26,7 +26,10 @@ def _julian_ms() -> int:
 
 
 class _ReplayVFS(apsw.VFS):
-    """APSW's shim over the default VFS. :func:`_in_c` then replaces the shim's methods with the native ones."""
+    """A VFS that behaves like the default VFS, but reports the running statement's clock as the current time.
+
+    For speed, :func:`_in_c` later replaces APSW's forwarding methods with SQLite's native ones.
+    """
 
     def __init__(self) -> None:
         super().__init__(NAME, "")

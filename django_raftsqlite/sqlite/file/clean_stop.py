@@ -35,7 +35,11 @@ class FileIdentity(NamedTuple):
         return self.header[18:20] == IN_WAL_MODE
 
     def may_succeed(self, earlier: FileIdentity) -> bool:
-        """Return whether normal use alone could have turned the file identified by ``earlier`` into this file."""
+        """Return whether this file can be a later version of the file ``earlier``.
+
+        That requires that neither the applied index nor the header's counters went back, and that the digests match
+        if the index is the same.
+        """
         if self.applied == earlier.applied and self.digest != earlier.digest:
             return False
         before, now = (_COUNTED.unpack_from(identity.header) for identity in (earlier, self))

@@ -20,8 +20,10 @@ from ..text import quoted
 
 BYTES_AT_ONCE = 128 * 1024
 MAX_PAUSE_SECONDS = 0.02
-"""The longest pause in hashing. Up to this limit, a pause lasts as long as the work before the pause, which leaves
-half of the processor's time to other threads.
+"""The longest sleep between two stretches of hashing.
+
+Up to this limit, the hashing thread sleeps as long as it has just worked, to leave half of the processor's time to
+other threads.
 """
 _STEPS = 100_000
 """The number of steps of SQLite's virtual machine between two checks for cancellation."""

@@ -34,7 +34,7 @@ class NoSpace(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """The settings that two databases must share for one to accept the other's pages."""
+    """The page size and text encoding, which must match for one database to be copied into another page by page."""
 
     page_size: int
     encoding: str

@@ -63,7 +63,10 @@ class DatabaseFile:
         self.note_written_back()
 
     def note_written_back(self) -> None:
-        """Accept a checkpoint's writes to the file, and notify the observer if the WAL is now fully checkpointed."""
+        """Record that a checkpoint wrote to the main file, so that the write is not blamed on another program.
+
+        If the WAL is now fully checkpointed, also call the observer from :meth:`observe_checkpoints`.
+        """
         self.watch.note()
         with suppress(apsw.Error):
             frames, written = self.wal.frames()
@@ -71,7 +74,10 @@ class DatabaseFile:
                 self._written_back(known_by(self.connection))
 
     def accept(self) -> None:
-        """Accept the present content as valid, after this connection has replaced the whole content."""
+        """Record the present files as this node's own work, after this connection has replaced the whole content.
+
+        Otherwise the replacement would be mistaken for another program's write.
+        """
         self.watch.reset()
         self.wal.own_frames = self.wal.frames()[0]
 

@@ -38,7 +38,7 @@ class Watch:
         self._data_version = self._read_data_version()
 
     def note(self) -> None:
-        """Record the present state of the files, after an operation that may have run a checkpoint."""
+        """Record the state of the files, so that this node's checkpoint is not mistaken for a foreign write."""
         with suppress(OSError):  # the next check reports the problem
             before, self._files = self._files, self._identify_files()
             if before[0] != self._files[0]:
@@ -103,7 +103,10 @@ class Watch:
             self._data_version = version
 
     def check_before(self) -> None:
-        """Run :meth:`check_data_version` in a new transaction, before the WAL is changed outside of a transaction."""
+        """Raise ForeignWrite if another connection has committed, using a short transaction for the check.
+
+        Call this method before an operation that changes the WAL outside of a transaction, such as VACUUM.
+        """
         self._connection.execute("BEGIN IMMEDIATE")
         try:
             self.check_data_version()

@@ -20,7 +20,10 @@ class Borrower(Protocol):
     """A user of pooled connections, which may leave SELECTs partly read."""
 
     def free_snapshots(self, *, drain_before: float, end_before: float, far_above: bool) -> list[Snapshot]:
-        """Free this borrower's old snapshots, as described in :meth:`ReaderPool.free_snapshots`."""
+        """Finish or end this borrower's old, partly read SELECTs, whose snapshots block checkpoints.
+
+        :meth:`ReaderPool.free_snapshots` explains the arguments.
+        """
 
     def release_idle_reader(self) -> None:
         """Release a connection that has no read in progress. Any thread may call this method, which never blocks."""
@@ -43,7 +46,11 @@ class ReaderPool:
         maximum_idle: int = 16,
         permit: Callable[[], int] = lambda: 0,
     ) -> None:
-        """Create a pool. ``permit`` returns the file's generation, or raises while the file must not be read."""
+        """Create a pool.
+
+        ``permit`` returns the file's generation, a number that changes when the file is replaced. ``permit`` raises
+        while the file must not be read.
+        """
         self.permit = permit
         self.schema = KnownSchema()
         self._path = path

@@ -166,7 +166,7 @@ class WriteAheadLog:
 
     @property
     def needs_disk(self) -> bool:
-        """Whether :meth:`repair` or :meth:`committed` has work to do."""
+        """Whether slow disk work is due: a checkpoint of a long WAL, or a repair after a failed fsync."""
         return self.lost is not None or self._pages >= CHECKPOINT_PAGES
 
     def committed(self) -> None:
@@ -207,7 +207,10 @@ class WriteAheadLog:
 
     @contextmanager
     def noticing(self) -> Iterator[None]:
-        """Guard a block that checkpoints on this connection. Raise LostWrite on a new or unrepaired fsync failure."""
+        """Wrap a block that runs a checkpoint, and turn a failed fsync in the block into LostWrite.
+
+        The failure is remembered. Until the WAL is repaired, LostWrite is raised before the block runs.
+        """
         with self._writing_back:
             if self.lost is not None:
                 raise self._lost_write()

@@ -49,7 +49,10 @@ _NO_ROOM = frozenset({apsw.SQLITE_FULL, apsw.SQLITE_IOERR_WRITE, apsw.SQLITE_IOE
 
 
 class Work(NamedTuple):
-    """The request at ``position`` in the entry being applied. ``budgeted`` means that a time budget applies."""
+    """The request that is being executed, which is at ``position`` in the entry being applied.
+
+    ``budgeted`` means that the cluster may abort the request for running too long.
+    """
 
     position: int
     request: RequestId | None

@@ -1,4 +1,4 @@
-"""The recording of a transaction's changes as bytes, for the running digest."""
+"""The recording of a transaction's changes for the running digest, the hash by which nodes compare their history."""
 
 from __future__ import annotations
 
@@ -21,9 +21,10 @@ MAX_MEMORY_BYTES = 8 * 1024 * 1024
 """The memory limit for recording a transaction. A recording holds the former content of every changed row."""
 
 _MOST_FORMER = 2 * MAX_MEMORY_BYTES
-"""The most bytes of former text and blobs that a transaction's changed rows may have and still be recorded.
+"""The size limit in bytes for the old text and blob values of the rows that a transaction changes.
 
-A recording within MAX_MEMORY_BYTES never exceeds this limit, even if the file stores text in UTF-16.
+Above the limit, the rows are counted instead of recorded. The limit is twice MAX_MEMORY_BYTES, so that a recording
+that fits in memory is always within the limit, even if the file stores text in UTF-16.
 """
 
 _MOST_BY_ROW = 1024 * 1024  # the changeset size in bytes from which an author computes no digest by row
@@ -111,9 +112,10 @@ class Recorder:
         return True
 
     def seen(self, *, disturbed: bool) -> SeenChanges | None:
-        """Return the changes so far as the transaction's author reports them, or None if apply cannot compare.
+        """Return a digest of the changes so far, which each node later compares with the changes of its own replay.
 
-        ``disturbed`` means that the author undid a change that apply will never make.
+        Return None if no comparison is possible. ``disturbed`` means that a change was made and rolled back here.
+        Replay omits that change, and may therefore list the rows in a different order.
         """
         session = self._session
         if session is None:
@@ -205,7 +207,7 @@ class Recorder:
 
 
 def new_digest(previous: bytes) -> hashlib.blake2b:
-    """Return the hash object for the next running digest, initialised with the ``previous`` digest."""
+    """Return a hash object that continues the chain of digests from ``previous``. Nodes compare these digests."""
     return hashlib.blake2b(previous, digest_size=32)
 
 

@@ -49,7 +49,7 @@ class Draft:
             self.state.definitions += 1
 
     def record(self, decision: Decision, request: RequestId) -> None:
-        """Advance the running digest by the decision on a request."""
+        """Add the result of a request to the running digest, the hash by which nodes compare their history."""
         digest = new_digest(self.state.digest)
         decision.feed(digest, request)
         self.state.digest = digest.digest()
@@ -93,7 +93,7 @@ class Draft:
                 self.parts.drop(request)
 
     def request_lock(self, logged: LoggedLockRequest) -> Outcome:
-        """Decide a lock request, and record the outcome in the digest and the ledger."""
+        """Take, renew or release a lock as requested, then store the outcome and add it to the running digest."""
         ledger, state, locks = self.ledger, self.state, self.locks
         ledger.heard_of(logged.request, logged.low_water, state.version, state.time)
         outcome = locks.decide(logged.lock_request)
@@ -102,7 +102,7 @@ class Draft:
         return outcome
 
     def apply_upkeep(self, item: Item) -> None:
-        """Apply a maintenance item, which belongs to no origin."""
+        """Apply an item that maintains the cluster's own state, such as a protocol upgrade."""
         state, ledger = self.state, self.ledger
         digest = new_digest(state.digest)
         digest.update(bytes([item.kind]) + item.payload)

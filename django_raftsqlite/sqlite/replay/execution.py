@@ -97,13 +97,14 @@ _kept_columns = lru_cache(maxsize=256)(_columns)
 
 
 def result_of(exc: BaseException, *, tried: bool = True) -> StatementError | None:
-    """Return the error as a result that every node gets alike, or None if the error is a fault of this node.
+    """Return the error if every node would get the same one, or None if the error is a fault of this node.
 
-    The function is an allow-list: any error not known to follow from the log is a fault of the node. A parameter that
-    fails to bind follows from the log (the author should have rejected the parameter), and so does an exception from
-    a registered function. A name that is missing here existed on the author's node, so this node's settings are at
-    fault. The exception is a collation in an entry from before statements were ``tried``: no author checked the
-    collations of triggers then, so the collation may be missing on every node.
+    Only errors on an allow-list count as the same everywhere. They include a parameter that cannot be bound, and an
+    exception from a registered function.
+
+    A missing function, collation or module is a fault of this node's settings, because the name existed on the node
+    that sent the statement. There is one exception, for old entries whose statements were not ``tried`` before they
+    entered the log. The collations of triggers were not checked then, so a collation may be missing on every node.
     """
     if isinstance(exc, _MACHINE) or not isinstance(exc, Exception):
         return None

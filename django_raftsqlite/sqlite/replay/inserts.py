@@ -40,7 +40,7 @@ class Inserts:
         self._targets: dict[str, Target | None] = {}
 
     def forget(self) -> None:
-        """Clear the cached targets, as is necessary after a schema change."""
+        """Clear the cache of tables whose INSERTs can be recorded without a session, after a schema change."""
         self._targets.clear()
 
     def target(self, sql: str) -> Target | None:

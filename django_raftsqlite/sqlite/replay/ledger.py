@@ -9,13 +9,13 @@ from ..tables import Origin, load_outcome
 
 
 class Ledger:
-    """The origins and outcomes while one entry is applied: the committed state, overlaid with the entry's changes.
+    """The record of the writing processes (origins) and of their requests' outcomes, while one entry is applied.
 
-    ``connection`` leads to the ledger's tables. That is normally the apply connection, but a restore substitutes a
-    connection to the new file.
+    The ledger shows the committed state, overlaid with the entry's changes. Nothing is written before :meth:`save`,
+    which the state machine calls in the entry's SQLite transaction. If the entry is rolled back, the ledger is
+    discarded.
 
-    Nothing is written before :meth:`save`, which the state machine calls in the entry's SQLite transaction. If the
-    entry is rolled back, the ledger is discarded.
+    ``connection`` is normally the apply connection. A restore substitutes a connection to the new file.
     """
 
     def __init__(self, connection: apsw.Connection, committed: dict[bytes, Origin]) -> None:
@@ -26,7 +26,7 @@ class Ledger:
         self._outcomes: dict[RequestId, bytes] = {}
 
     def origin(self, origin: bytes) -> Origin | None:
-        """Return the origin if open, and otherwise None. The caller must not change the returned object."""
+        """Return the record of a writing process, or None if it is not registered. Do not change the record."""
         if origin in self._changed:
             return self._changed[origin]
         return self._committed.get(origin)
@@ -42,20 +42,23 @@ class Ledger:
         return load_outcome(self.connection, request)
 
     def open(self, origin: bytes, version: int, time: int) -> None:
-        """Open an origin. An origin that is already open is left unchanged."""
+        """Register a writing process, so that its requests are accepted. A registered process is left unchanged."""
         if self.origin(origin) is None:
             self._changed[origin] = Origin(0, version, time)
             self._opened_anew.add(origin)
 
     def close(self, origin: bytes) -> None:
-        """Close an origin and discard the outcomes of that origin's requests."""
+        """Unregister a writing process, and discard the stored outcomes of its requests."""
         if self.origin(origin) is not None:
             self._changed[origin] = None
             for request in [request for request in self._outcomes if request.origin == origin]:
                 del self._outcomes[request]
 
     def expire(self, version: int, time: int) -> list[bytes]:
-        """Close the origins that have been idle since both ``version`` and ``time``, and return the sorted ids."""
+        """Unregister the writing processes whose last activity was no later than both ``version`` and ``time``.
+
+        Return their ids, sorted.
+        """
         known = self._committed.keys() | self._changed.keys()
         idle = sorted(
             name
@@ -67,7 +70,10 @@ class Ledger:
         return idle
 
     def heard_of(self, request: RequestId, low_water: int, version: int, time: int) -> None:
-        """Record an open origin's request. The low-water mark never decreases, nor advances past the request."""
+        """Record that the process which sent ``request`` is active, and advance its low-water mark.
+
+        The mark is the lowest sequence number whose outcome must be kept. It never decreases, nor passes the request.
+        """
         origin = self._mutable(request.origin)
         origin.low_water = max(origin.low_water, min(low_water, request.sequence))
         origin.version, origin.time = version, time
@@ -104,7 +110,10 @@ class Ledger:
             executemany("INSERT OR REPLACE INTO _raftsqlite_outcome VALUES (?, ?, ?)", wanted)
 
     def merged(self) -> dict[bytes, Origin]:
-        """Return the committed origins after :meth:`save` and COMMIT. The ledger must not be used afterwards."""
+        """Merge the entry's changes into the committed records of writing processes, and return those records by id.
+
+        Call this method after :meth:`save` and COMMIT. The ledger must not be used afterwards.
+        """
         for name, origin in self._changed.items():
             if origin is None:
                 self._committed.pop(name, None)

@@ -19,13 +19,16 @@ from ..errors import MalformedEntry
 from ..tables import PREFIX
 
 MAX_STEP_MS = 1000
-"""The most that the lock clock advances between two entries, however far apart the entries are."""
+"""The most that the clock by which locks expire advances between two log entries.
+
+The limit keeps locks from expiring during an outage, when their holders cannot renew them.
+"""
 
 NEW_LINEAGE = 2**32
-"""The number of tokens that a new lineage skips, which is more than lost entries can have issued."""
+"""The number of fencing tokens to skip after a restore or recovery, so that no token of a lost entry is reused."""
 
 CLOCK_TOKENS_SINCE = 4
-"""The protocol version from which the tokens of a new lineage start at the wall clock."""
+"""The first protocol version in which fencing tokens continue from the wall clock after a restore."""
 
 EARLIEST_CLOCK, LATEST_CLOCK = 2**40, 2**43
 """The range of plausible wall clocks, in milliseconds since the Unix epoch: the years 2004 to 2248."""
@@ -34,13 +37,13 @@ OVERDUE_SHARE = 0.5
 """The fraction of a lease after which a renewal counts as late."""
 
 MAX_CLAIMS = 10_000
-"""The most claims, held or waiting, that the whole cluster may have."""
+"""The most locks that the whole cluster may hold or wait for, counting each holder and each waiter."""
 
 LONGEST_NAME = 200
 """The most characters in a lock's name, and in the description of a claim's owner."""
 
 MAX_LEASE_MS = 86_400_000
-"""The longest lease that a claim may have."""
+"""The longest time for which a lock, or a position in its queue, may last without a renewal."""
 
 _TABLE = f"{PREFIX}lock"
 _SCHEMA = f"""
@@ -101,7 +104,10 @@ Line = tuple[Claim, ...]
 
 
 class LoggedLockRequest(NamedTuple):
-    """A lock request as stored in the log, with the request id and the origin's low-water mark."""
+    """A lock request as stored in the log.
+
+    ``low_water`` is the lowest sequence number whose outcome the sending process may still need.
+    """
 
     request: RequestId
     low_water: int
@@ -110,7 +116,7 @@ class LoggedLockRequest(NamedTuple):
 
 @dataclass(slots=True)
 class SentLockRequest:
-    """A lock request ready for sending, the counterpart of a transaction's :class:`~.parts.Encoded`."""
+    """A lock request ready for sending, with the same interface as an encoded transaction."""
 
     lock_request: LockRequest
     pieces: list[bytes] = field(default_factory=list)
@@ -121,7 +127,7 @@ class SentLockRequest:
 
 
 def decode_lock_request(data: bytes) -> LoggedLockRequest:
-    """Decode a payload made by :meth:`SentLockRequest.named`. Raises MalformedEntry."""
+    """Decode a lock request from the payload of a log item. Raises MalformedEntry."""
     try:
         origin, sequence, low_water, act, name, owner, lease, who = unpack(data)
         if [type(each) for each in (origin, owner, name, who)] != [bytes, bytes, str, str]:
@@ -148,8 +154,8 @@ def is_renewal(kind: ItemKind, payload: bytes) -> bool:
 class LockState:
     """The committed state of all locks.
 
-    ``last`` is the newest number issued to a claim. ``stood`` is the number of milliseconds by which the lock clock
-    has fallen behind the log time.
+    ``last`` is the newest number given to a holder or waiter. Locks expire by a clock that stops during outages, and
+    ``stood`` is the number of milliseconds by which that clock has fallen behind the log time.
     """
 
     lines: dict[str, Line] = field(default_factory=dict)
@@ -158,10 +164,16 @@ class LockState:
 
 
 class Locks:
-    """The locks while one entry is applied. Nothing is written before :meth:`save`. ``now`` is the lock clock."""
+    """The state of all locks while one entry is applied. Nothing is written before :meth:`save`.
+
+    ``now`` is the time on the clock by which locks expire.
+    """
 
     def __init__(self, known: LockState, before: int, time: int) -> None:
-        """Start from ``known``. ``before`` is the previous entry's log time, and ``time`` is this entry's."""
+        """Start from the committed state ``known``, and advance the clock by which locks expire.
+
+        ``before`` is the previous entry's log time, and ``time`` is this entry's.
+        """
         self._known = known
         self._changed: dict[str, Line] = {}
         self._last = known.last
@@ -169,7 +181,11 @@ class Locks:
         self.step(before, time)
 
     def step(self, before: int, time: int) -> None:
-        """Advance the lock clock to the next entry, by at most :data:`MAX_STEP_MS`, before any claim is changed."""
+        """Advance the clock by which locks expire from the log time ``before`` to ``time``.
+
+        While any lock is claimed, the step is at most :data:`MAX_STEP_MS`. Call this method before the entry changes
+        any lock.
+        """
         if self._known.lines:  # without claims, a jump of the clock has no effect
             self._stood += max(time - before - MAX_STEP_MS, 0)
         self.now = time - self._stood
@@ -184,9 +200,10 @@ class Locks:
         return [claim for name in self._known.lines for claim in self.line(name)]
 
     def decide(self, request: LockRequest) -> Outcome:
-        """Perform a lock request, and return an outcome with one row.
+        """Take, renew or release a lock as requested, and return an outcome with one row.
 
-        The row holds the requester's token (0 unless the requester holds the lock) and the first claim's ``who``.
+        The row has the requester's fencing token, or 0 if the requester does not hold the lock. It also has the
+        description of the holder, or else of the first waiter.
         """
         line = self.line(request.name)
         mine = next((claim for claim in line if claim.owner == request.owner), None)
@@ -230,7 +247,7 @@ class Locks:
         return pack(self._changed.get(name, ()))
 
     def broken(self, fence: Fence) -> str | None:
-        """Return why a transaction with this fence must not be applied, or None if the fence's lock is still held."""
+        """Return why a write that requires a lock must be refused, or None if the writer still holds the lock."""
         line = self.line(fence.name)
         if any(claim.held and claim.number == fence.token for claim in line):
             return None
@@ -238,14 +255,13 @@ class Locks:
         return f"the lock {fence.name!r} was lost (token {fence.token}): {now}"
 
     def begin_lineage(self, other: int = 0, clock: int = 0) -> None:
-        """Release all locks for a new lineage, and ensure that new tokens exceed all earlier tokens.
+        """Release all locks after a restore or recovery, and ensure that new fencing tokens exceed all earlier ones.
 
-        ``other`` is the newest token that the other database involved has issued.
-
-        A second lineage may have begun from the same content, and neither lineage has the other's tokens. So the
-        tokens continue from ``clock`` (milliseconds since the Unix epoch), converted to microseconds. No cluster
-        issues tokens that fast, and JSON represents such numbers exactly. If the clock is missing, implausible or
-        behind, the tokens skip :data:`NEW_LINEAGE` numbers instead.
+        ``other`` is the newest token that the restored database had issued. The same content may also have been
+        restored before, and the tokens issued after that are unknown here. So the tokens continue from ``clock``
+        (milliseconds since the Unix epoch), converted to microseconds. No cluster issues tokens that fast, and JSON
+        represents such numbers exactly. If the clock is missing, implausible or behind, the tokens skip
+        :data:`NEW_LINEAGE` numbers instead.
         """
         self._changed = dict.fromkeys(self._known.lines.keys() | self._changed.keys(), ())
         last = max(self._last, other)
@@ -301,10 +317,11 @@ def read_claims(connection: apsw.Connection, name: str | None = None) -> list[Cl
 
 
 def read_left(connection: apsw.Connection, fence: Fence) -> int | None:
-    """Return for how many milliseconds no other owner can get the lock, or None if the fence's lock is not held.
+    """Return for how many milliseconds no other owner can get the lock, or None if it is not held with this token.
 
-    The time counts from the state that the connection's transaction sees. Two steps of the lock clock are subtracted,
-    because one entry may be about to commit and the next may follow immediately, each with a full step.
+    The time counts from the state that the connection's transaction sees. Each log entry can bring the expiry closer
+    by :data:`MAX_STEP_MS` at once. That amount is subtracted twice, because one entry may be about to commit and the
+    next may follow immediately.
     """
     claims = [claim for claim in read_claims(connection, fence.name) if claim.held and claim.number == fence.token]
     ((time,),) = connection.execute("SELECT time FROM _raftsqlite_state").fetchall()

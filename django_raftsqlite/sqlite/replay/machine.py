@@ -73,7 +73,7 @@ LARGEST_KEPT = 64 * 1024
 NOT_ALONE = "a restore must be alone in its entry"
 
 BRIEF_SECONDS = 0.025
-"""The time limit of a brief batch, which is half a heartbeat."""
+"""The time limit for applying entries on a thread that must not block. The limit is half a heartbeat."""
 
 
 class StateMachine:
@@ -189,7 +189,10 @@ class StateMachine:
 
     @property
     def digest(self) -> bytes:
-        """The running digest (32 bytes) of all decisions so far. Nodes with equal ``applied_index`` agree on it."""
+        """A running hash (32 bytes) of all applied requests and their results, by which nodes detect divergence.
+
+        Nodes with the same ``applied_index`` must have the same digest.
+        """
         return self._state.digest
 
     @property
@@ -204,7 +207,10 @@ class StateMachine:
 
     @property
     def archive(self) -> Archive | None:
-        """The archive of the cluster's log, or None if none was begun. Any thread may read this property."""
+        """The name and first index of the log's archive, which is kept for restores to a past moment.
+
+        None if no archive was begun. Any thread may read this property.
+        """
         return self._archive
 
     @property
@@ -248,7 +254,7 @@ class StateMachine:
         self._runner.statement = text
 
     def counts(self) -> dict[str, int]:
-        """Count the open origins, the stored outcomes, and the large transactions whose parts are stored."""
+        """Count the registered writing processes, stored outcomes, and large transactions with stored parts."""
         outcomes: Any = self._connection.execute("SELECT count(*) FROM _raftsqlite_outcome").fetchall()[0][0]
         return {"origins": len(self._origins), "outcomes": outcomes, "parted": self.parted}
 
@@ -279,7 +285,10 @@ class StateMachine:
 
     @property
     def unlogged(self) -> int:
-        """The index up to which the log cannot reproduce this content, or 0 if replaying the log would do so."""
+        """Return the log index up to which the content has changes that are not in the log, or 0 if there are none.
+
+        Such content cannot be rebuilt by replaying the log from the start.
+        """
         return load_unlogged(self._connection) or int(self.applied_index == 0 and self.holds_tables())
 
     def interrupt(self) -> None:
@@ -308,9 +317,8 @@ class StateMachine:
         The outcomes are valid only after the block has ended. Any exception undoes all of the entries, which the
         caller must then apply one by one. Only NotBatchable may be caught within the block.
 
-        ``brief`` is for a thread that must not block. Only direct INSERTs of one row then join the batch, a
-        :class:`~..determinism.connections.TimeLimit` applies, and checkpoints wait for an entry outside a brief
-        batch.
+        Pass ``brief`` on a thread that must not block. The batch then accepts only direct INSERTs of one row, is
+        interrupted after :data:`BRIEF_SECONDS`, and runs no checkpoint.
         """
         self._batching, self._brief = True, brief
         try:
@@ -540,10 +548,12 @@ class StateMachine:
     def _solo(
         self, index: int, term: int, entry: Entry, operation: _Request | None, forced: dict[int, Decision | None]
     ) -> Transaction | Outcome | None:
-        """Run a restore or VACUUM, which cannot run in a SQLite transaction, and put the decision in ``forced``.
+        """Handle an entry that has a single request and needs its own SQLite transaction.
 
-        Return the outcome instead if a restore succeeded. Otherwise return the entry's transaction, if any, whose
-        pragmas determine how the enclosing SQLite transaction begins.
+        A restore or VACUUM runs here, because neither can run within a transaction. Return the outcome of a
+        successful restore. The result of a VACUUM or of a refused restore goes into ``forced``, for the caller to
+        record. Except after a successful restore, return the entry's transaction, if any, so that the caller can set
+        its pragmas before BEGIN.
         """
         draft = self._draft(index, term, entry)
         self.work = Work(0, operation.request) if isinstance(operation, _Abortable) else None
@@ -599,7 +609,10 @@ class StateMachine:
         return Draft(state, ledger, PartTable(self._connection, self._parted), entry.solo, self._archive, locks)
 
     def _alone(self, draft: Draft, operation: _Request | None) -> Transaction | None:
-        """Return a solo entry's transaction, whose pragmas determine how the enclosing SQLite transaction begins."""
+        """Return the transaction of a single-request entry, so that the caller can set its pragmas before BEGIN.
+
+        A large transaction is reassembled from its parts. Return None if parts are missing, or for another request.
+        """
         if isinstance(operation, Parted):
             try:
                 return draft.parts.transaction(operation)
@@ -608,7 +621,11 @@ class StateMachine:
         return operation if isinstance(operation, Transaction) else None
 
     def _settled(self, draft: Draft, request: RequestId) -> Outcome | None:
-        """Return the outcome of a request that is refused or already decided, or None if the request must run."""
+        """Return the stored outcome of a request that has already run, or None if the request is new.
+
+        The outcome is REFUSED if the sender is not registered or the request is too old, because an earlier execution
+        may have been forgotten.
+        """
         origin = draft.ledger.origin(request.origin)
         if origin is None or request.sequence < origin.low_water:
             # Never treat such a request as new, because an earlier execution may already be forgotten.
@@ -680,7 +697,7 @@ _Decoded = tuple[Item, SeenChanges | None, _Request | None]
 
 
 def _wanted(item: Item) -> _Request | None:
-    """Return the request in an item, or None for a maintenance item, which belongs to no origin."""
+    """Return the request in an item, or None for a maintenance item, which is no process's request."""
     if item.kind is ItemKind.TRANSACTION:
         return decode_transaction(item.payload)
     if item.kind is ItemKind.PARTED_TRANSACTION:

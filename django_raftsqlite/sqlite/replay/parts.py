@@ -48,8 +48,8 @@ class Part(NamedTuple):
     """One part of an encoded transaction. ``number`` is the part's position, counting from 0.
 
     Each part is a separate request, identified by ``request``. ``sequence`` is the sequence number of the whole
-    transaction, which has the same origin. The low-water mark does not pass ``sequence`` until the transaction is
-    decided or abandoned.
+    transaction, which comes from the same process. ``low_water`` is the lowest sequence number whose outcome that
+    process still needs. It does not pass ``sequence`` until the transaction is decided or abandoned.
     """
 
     request: RequestId
@@ -81,7 +81,10 @@ class Encoded:
     sha256: bytes
 
     def named(self, request: RequestId, low_water: int) -> tuple[ItemKind, bytes]:
-        """Return the kind and payload of the log item. If there are several pieces, the item follows the pieces."""
+        """Return the kind and payload of the log item that executes the transaction.
+
+        A single piece is the payload itself. With several pieces, the item only refers to them and is sent last.
+        """
         if len(self.pieces) == 1:
             return ItemKind.TRANSACTION, self.pieces[0]
         return ItemKind.PARTED_TRANSACTION, encode_parted(self.parted(request, low_water))

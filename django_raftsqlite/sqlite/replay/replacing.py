@@ -76,10 +76,12 @@ class Replacer:
     def adopt(self, index: int, term: int, *, foreign: bool = False) -> None:
         """Accept the file, as another program left it, as the state after the log entry ``index`` of ``term``.
 
-        This is for a cluster of one node, where no other member has different content. A new lineage begins, since no
-        transaction has seen this state. The state is durable when the method returns. ``foreign`` means that the file
-        may come from another database, so the backups listed in the file are not claimed. With ``index`` 0, a new log
-        begins. The scratch connection must be rolled back first. Raises OSError and apsw.Error.
+        This is for a cluster of one node, where no other member has different content. A new lineage begins, so that
+        no transaction based on the earlier content can commit. The state is durable when the method returns.
+
+        ``foreign`` means that the file may come from another database, so the file's list of backups is not taken
+        over. With ``index`` 0, a new log begins. The scratch connection must be rolled back first. Raises OSError and
+        apsw.Error.
         """
         connection = self._file.connection
         create(connection)  # a file from another site may lack the package's tables

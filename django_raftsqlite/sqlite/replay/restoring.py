@@ -38,7 +38,7 @@ _KEPT = ("_raftsqlite_origin", "_raftsqlite_outcome", "_raftsqlite_meta", "_raft
 """The package's tables whose rows survive a restore."""
 
 _TOKENS = f"{PREFIX}tokens"
-"""The table in which a prepared file records the newest lock token that the source database issued."""
+"""The table in which a file that is to be restored records the newest lock token of the database it came from."""
 
 
 class UnfitFile(Exception):
@@ -61,7 +61,7 @@ class Restore(NamedTuple):
 
     @property
     def low_water(self) -> int:
-        """The origin's low-water mark, as in :class:`~..entry.Transaction`."""
+        """The lowest sequence number whose outcome the sending process may still request."""
         return self.parted.low_water
 
 
@@ -118,7 +118,7 @@ class FilePieces:
 
 @dataclass(slots=True)
 class SentFile:
-    """A file ready for sending, the counterpart of a transaction's :class:`~.parts.Encoded`."""
+    """A file ready for sending, with the same interface as an encoded transaction (:class:`~.parts.Encoded`)."""
 
     pieces: FilePieces
     size: int
@@ -210,7 +210,10 @@ def _strip(connection: apsw.Connection) -> None:
 
 
 def _end_keys(connection: apsw.Connection) -> None:
-    """Delete the cache, and all keys that expire, whose expiry refers to the log time of another cluster or day."""
+    """Delete all cache entries and all expiring keys from a database that is to be restored.
+
+    Their expiry times refer to the log time of the source database, and would be wrong after the restore.
+    """
     for table, which in (("raftsqlite_keys", "expires IS NOT NULL"), ("raftsqlite_cache", "true")):
         if connection.execute("SELECT 1 FROM sqlite_schema WHERE name = ?", (table,)).fetchall():
             connection.execute(f"DELETE FROM {table} WHERE {which}")
@@ -255,9 +258,10 @@ def left_tokens(path: Path) -> int:
 
 
 def write_state(path: Path, former: apsw.Connection, save: Callable[[apsw.Connection], object]) -> None:
-    """Write the package's own tables into a file: the rows that survive from ``former``, then the writes of ``save``.
+    """Recreate the package's internal tables in the file at ``path``, which is about to be restored.
 
-    Raises apsw.Error.
+    The rows that survive a restore are copied from the current database, ``former``. Then ``save`` is called with the
+    file's connection, to write the remaining state. Raises apsw.Error.
     """
     with _opened(path) as connection:
         connection.pragma("journal_mode", "off")

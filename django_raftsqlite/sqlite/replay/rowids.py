@@ -23,7 +23,10 @@ LARGEST_BYTES = b"\x7f" + b"\xff" * 7
 
 
 class Rowids:
-    """A detector of tables that have used the largest rowid, for the apply connection. All nodes get one answer."""
+    """A detector of tables that have used the largest possible rowid, where inserts fail or get random rowids.
+
+    The detector uses the apply connection, and gives the same answers on all nodes.
+    """
 
     def __init__(self, connection: apsw.Connection) -> None:
         self._connection = connection

@@ -92,7 +92,10 @@ class Scratch:
             raise NodeFault(f"no transaction on scratch: {error}", retry=busy) from error
 
     def begin_on_top(self, state: Mapping[str, int]) -> None:
-        """Begin the next transaction on top of the kept ones, with the pragmas ``state`` except ``foreign_keys``."""
+        """Begin another transaction as a savepoint, so that it sees the uncommitted changes of the earlier ones.
+
+        ``state`` holds the pragmas to set. ``foreign_keys`` is left out, since it cannot change within a transaction.
+        """
         connection = self._connection
         self._pragmas.set_within(state)
         self._pragmas.clear_deferred()
@@ -101,11 +104,11 @@ class Scratch:
         self._on_top = True
 
     def record(self) -> None:
-        """Record the changes of the transaction that begins now, for :meth:`seen`."""
+        """Record the rows that the new transaction changes, so that :meth:`seen` can return a digest of them."""
         self._records = self._protocol >= SINCE[ItemKind.SEEN]
 
     def seen(self) -> SeenChanges | None:
-        """Return the transaction's changes, for apply to compare with the replayed changes.
+        """Return a digest of the rows that the transaction changed, which each node compares with its own replay.
 
         Return None if no comparison is possible, as when the cluster's protocol is too old or the schema has changed.
         Raises apsw.InterruptError.

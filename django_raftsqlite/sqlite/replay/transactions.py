@@ -41,8 +41,7 @@ from .parts import StoredStatements
 from .rowids import LARGEST_BYTES, Rowids
 
 MAX_ROWS = 500
-"""The most rows that a direct write may change and have each row in the digest. Above that, rows are only counted.
-"""
+"""The most changed rows of a direct write that are hashed to compare nodes. Above that, only the count is hashed."""
 
 _RETRIED = (apsw.BusyError, apsw.LockedError, apsw.InterruptError, apsw.ProtocolError)
 _DEFERRED_FAILED = StatementError(apsw.SQLITE_CONSTRAINT_FOREIGNKEY, "FOREIGN KEY constraint failed")
@@ -79,7 +78,8 @@ def verbs(statements: Statements) -> frozenset[str]:
 class TransactionLost(Exception):
     """The item at ``position`` made SQLite roll back the whole SQLite transaction.
 
-    ``decision`` is the item's result. None means that the item must run once more, as ``suspected``, to be decided.
+    ``decision`` is the item's result. None means that the cause is unclear: the item must run once more, with
+    ``suspected`` set, to tell a full disk from an exhausted AUTOINCREMENT.
     """
 
     def __init__(self, position: int, decision: Decision | None) -> None:
@@ -116,7 +116,10 @@ class TransactionRunner:
         self.c_functions: frozenset[str] = frozenset()
 
     def begin(self, state: Mapping[str, int]) -> None:
-        """Begin the SQLite transaction of an entry. ``state`` holds the pragmas of a solo transaction."""
+        """Begin the SQLite transaction of an entry.
+
+        ``state`` holds the pragmas of a transaction that has the entry to itself, such as ``foreign_keys=OFF``.
+        """
         self._pragmas.set_outside(state)
         self._connection.execute("BEGIN IMMEDIATE")
         self._changed_schema = False
@@ -129,7 +132,10 @@ class TransactionRunner:
         return not self._recorder.shadow and DDL.isdisjoint(verbs(transaction.statements))
 
     def is_brief(self, transaction: Transaction) -> bool:
-        """Return whether the transaction is a direct INSERT of one row, which runs none of the project's code."""
+        """Return whether the transaction is quick enough for a thread that must not block.
+
+        That is true of a direct INSERT of one row, which runs none of the project's code.
+        """
         return transaction.definitions is not None and self._target(transaction) is not None
 
     def _target(self, transaction: Transaction) -> Target | None:
@@ -161,7 +167,7 @@ class TransactionRunner:
         self._recorder.stop()
 
     def vacuum(self, transaction: Transaction) -> Decision:
-        """Run a solo transaction that consists of a VACUUM, outside of any SQLite transaction."""
+        """Run a transaction that consists of a VACUUM, outside of any SQLite transaction."""
         if len(transaction.statements) != 1:
             return _failed(StatementError(apsw.SQLITE_ERROR, "cannot VACUUM from within a transaction"))
         try:
@@ -233,7 +239,10 @@ class TransactionRunner:
     def _digested(
         self, run: Callable[[], Decision], transaction: Transaction, done: frozenset[str], seen: SeenChanges | None
     ) -> Decision:
-        """Run a transaction whose verbs are ``done``, and add the changes to the decision for the digest."""
+        """Run a transaction, and return the result with a hash or count of the changes, by which nodes are compared.
+
+        ``done`` holds the transaction's SQL verbs. After DDL, the schema is hashed instead of the rows.
+        """
         if not DDL.isdisjoint(done):
             self._changed_schema = True
             decision = run()
@@ -253,7 +262,10 @@ class TransactionRunner:
         return self._counted(run()) if seen.way is ChangeFormat.COUNTED else self._recorded(run, seen)
 
     def _recorded(self, run: Callable[[], Decision], seen: SeenChanges | None) -> Decision:
-        """Run a transaction with every changed row in the digest. Undo the changes if they differ from ``seen``."""
+        """Run a transaction, and hash every changed row into the result.
+
+        ``seen`` is the digest of the changes in the trial run. If the changes differ now, they are undone.
+        """
         self._recorder.start()
         try:
             decision = run()
@@ -271,9 +283,10 @@ class TransactionRunner:
             self._recorder.stop()
 
     def _one_row(self, run: Callable[[], Decision], transaction: Transaction) -> Decision | None:
-        """Run an INSERT of one row, with the same result as :meth:`_bounded` but without a session.
+        """Run an INSERT of one row, and hash the new row without SQLite's session extension, which is slower.
 
-        Return None, with nothing changed, for any other transaction or if the row cannot be read back.
+        The hash is the same as that of :meth:`_bounded`. Return None, with nothing changed, for any other transaction
+        or if the row cannot be read back.
         """
         target = self._target(transaction)
         if target is None:
@@ -291,12 +304,11 @@ class TransactionRunner:
         return decision
 
     def _bounded(self, run: Callable[[], Decision]) -> Decision:
-        """Run a transaction with the changed rows in the digest if the rows are few, and otherwise only the row
-        count.
+        """Run a transaction, and hash the changed rows if they are few and small. Otherwise only count the rows.
 
-        The number of rows is the same on all nodes, but the memory that a recording takes is not, and a recording
-        that grows too large is abandoned. If that happens with few rows, the rows are measured, and recorded again
-        unless too large.
+        All nodes must make the same choice. The number of rows is the same everywhere, but the memory that recording
+        them takes is not. So if the recording of a few rows runs out of memory, the transaction is undone and the
+        size of the rows is measured. That size then decides whether the next run hashes or counts the rows.
         """
         self._recorder.start(MAX_MEMORY_BYTES)
         try:
@@ -315,7 +327,7 @@ class TransactionRunner:
         return self._recorded(run, None)
 
     def _counted(self, decision: Decision) -> Decision:
-        """Represent the decision's changes in the digest by the number of rows written, and return the decision."""
+        """Put the number of rows written, instead of a hash of the rows, into ``decision``, and return it."""
         if decision.changed:
             decision.changes = self._count()
         return decision

@@ -150,7 +150,7 @@ def _read(connection: apsw.Connection, sql: str, verb: str) -> Classified:
 
 
 def may_count(sql: str) -> bool:
-    """Return whether the text calls one of the functions :data:`~..determinism.functions.COUNTING`."""
+    """Return whether the text calls `changes()`, `total_changes()` or `last_insert_rowid()`."""
     folded = sql.lower()
     if "changes" not in folded and "last_insert_rowid" not in folded:
         return False

@@ -120,8 +120,9 @@ class KnownSchema:
     def get(self, reader: Callable[[], Connection]) -> Schema:
         """Return the cached schema, or read the schema if necessary.
 
-        A stale schema number is detected when the write is applied. Until the cluster counts schema changes, every
-        call checks SQLite's `schema_version` instead.
+        The cache may be stale. That is safe, because each direct write carries the count of schema changes, which is
+        checked when the write is applied. An older cluster does not keep that count, so there every call checks
+        SQLite's `schema_version`.
         """
         schema = self._schema
         if schema is None or (schema.definitions is None and schema.cookie != _cookie(reader())):
@@ -140,7 +141,10 @@ class _References:
         self._known: dict[tuple[str, ...], list[Any]] = {}
 
     def get(self, connection: Connection, stored: list[Any], cookie: int) -> list[Any]:
-        """Return the rows of :data:`_FOREIGN_KEYS` for the definitions that were ``stored`` at this cookie."""
+        """Return the foreign keys of all tables, querying only the tables whose definitions have changed.
+
+        ``stored`` holds the schema's rows, and ``cookie`` is the `schema_version` at which they were read.
+        """
         definitions: dict[str, tuple[str, ...]] = {}
         for _, table, sql in stored:
             definitions[table] = (*definitions.get(table, ()), sql)
@@ -194,7 +198,10 @@ def _read(connection: Connection, known: _References) -> Schema:
 
 
 def _with_parents(tables: Iterable[str], acting: list[tuple[str, str]]) -> frozenset[str]:
-    """Return the tables, plus all tables whose writes cascade there through the ``acting`` keys (parent, child)."""
+    """Return ``tables``, plus every table from which an update or delete can cascade to one of them.
+
+    ``acting`` holds the (parent, child) pairs of the foreign keys that have an ON UPDATE or ON DELETE action.
+    """
     found = frozenset(tables)
     while parents := {parent for parent, child in acting if child in found} - found:
         found |= parents

@@ -13,7 +13,7 @@ from ..text import LONGEST_KEPT, Token, tokens
 
 _OPERATORS: Final = frozenset({"glob", "like"})
 SEARCHING: Final = _OPERATORS | {"instr", "json_patch", "jsonb_patch", "ltrim", "rtrim", "trim", "unhex"}
-"""The functions that scan one argument once for each part of another argument."""
+"""The functions that search one argument for another, whose time can grow with the product of the two lengths."""
 
 _JSON: Final = ("array", "insert", "object", "quote", "replace", "set")
 _GROWING: Final = {"concat_ws", "hex", "quote"} | {f"{kind}_{name}" for kind in ("json", "jsonb") for name in _JSON}
@@ -28,13 +28,17 @@ _END: Final = Token("other", ";")
 
 
 def any_long(parameters: Any) -> bool:
-    """Return whether any parameter is too long to be a safe search text."""
+    """Return whether a parameter is so long that searching for it, as with `instr()`, may take minutes."""
     values = parameters.values() if isinstance(parameters, Mapping) else parameters or ()
     return any(isinstance(value, str | bytes) and len(value) > _LONG for value in values)
 
 
 def is_bounded(sql: str) -> bool:
-    """Return whether each search is for a parameter or a short literal, and growing calls are not nested deeply."""
+    """Return whether the built-in functions in a statement have a limited cost in time and memory.
+
+    Each search, such as LIKE or `instr()`, must look for a parameter or a short literal. Functions that enlarge their
+    argument, such as `hex()`, must not be nested deeply.
+    """
     return _kept_is_bounded(sql) if len(sql) <= LONGEST_KEPT else _is_bounded(sql)
 
 

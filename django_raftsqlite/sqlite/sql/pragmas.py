@@ -124,7 +124,7 @@ _UNREADABLE: Final = frozenset({"case_sensitive_like", "incremental_vacuum", "op
 
 
 class StatePragmas:
-    """The state pragmas of one connection, which are set to the values that each transaction requires.
+    """The pragmas of one connection that change the meaning of statements, set as each transaction requires.
 
     Setting a pragma expires every prepared statement, so a pragma is set only when the value changes. `_present`
     holds the known values. SQLite ignores `foreign_keys` within a transaction, and resets `defer_foreign_keys`
@@ -140,7 +140,7 @@ class StatePragmas:
         self._set("foreign_keys", state)
 
     def set_within(self, state: Mapping[str, int]) -> None:
-        """Set all state pragmas except `foreign_keys`. Call this method within the transaction."""
+        """Set the pragmas that a transaction carries, except `foreign_keys`, from within the transaction."""
         if not state and self._present == STATE:
             return
         for name in STATE:
