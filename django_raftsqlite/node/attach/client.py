@@ -31,9 +31,10 @@ T = TypeVar("T")
 
 
 def _remote(verb: str, _declared: Callable[Concatenate[Backend, P], T]) -> Callable[Concatenate[AttachedNode, P], T]:
-    """Return a method that sends ``verb`` with the positional arguments and ``timeout``, and returns the reply.
+    """Build a method that forwards a call to the host process as the request ``verb``, and returns the reply.
 
-    The type checker takes the method's signature from ``_declared``.
+    The method sends its positional arguments and ``timeout``. The type checker takes the method's signature from
+    ``_declared``.
     """
 
     def method(node: AttachedNode, *arguments: object, timeout: float) -> Any:
@@ -132,7 +133,10 @@ class AttachedNode:
         self._call(["note", dict(counts)], CLOSE_TIMEOUT_SECONDS)
 
     def call_service(self, verb: str, *arguments: object, timeout: float) -> Any:
-        """Call one of the host's :data:`~.server.SERVICE_VERBS`. Raises OperationalError for an unknown verb."""
+        """Call the handler that a higher layer has registered for ``verb`` in the host, and return the result.
+
+        The handlers are in :data:`~.server.SERVICE_VERBS`. Raises OperationalError for an unknown verb.
+        """
         return self._call([verb, *arguments, timeout], timeout)
 
     def watch(self, ended: Callable[[], None]) -> None:
@@ -263,7 +267,10 @@ class AttachedNode:
 
 
 class AttachedSession:
-    """A :class:`~django_raftsqlite.node.api.BackendSession` on the host's scratch, over a dedicated socket."""
+    """A write transaction whose statements run in the host process, on the host's scratch connection.
+
+    The class implements :class:`~django_raftsqlite.node.api.BackendSession`. Each instance has its own socket.
+    """
 
     def __init__(self, node: AttachedNode, sock: socket.socket, base: Base, claim: bytes) -> None:
         self._node = node

@@ -120,7 +120,10 @@ class AttachServer:
 
 
 class _Connection:
-    """One attached connection. ``pid`` is the process id that the client reported, or 0 for a visitor."""
+    """The host's side of one connection from an attached process.
+
+    ``pid`` is the process id that the client reported, or 0 for a client that only inspects the node.
+    """
 
     def __init__(self, server: AttachServer, host: HostedNode, sock: socket.socket) -> None:
         self._host = host
@@ -255,7 +258,11 @@ class _Connection:
         self._need_session().allow(Allowance(*allowance))
 
     def _seal(self) -> Any:
-        """Seal the session. Return None, or an encoded StatementError or Moved, which leaves the session open."""
+        """End the transaction's statements and free the scratch connection, but keep the write lease for the commit.
+
+        Return None on success, or an encoded error that leaves the transaction open: StatementError, or Moved if the
+        client must run the statements again on a newer state.
+        """
         try:
             self._need_session().seal()
         except (StatementError, Moved) as error:
@@ -263,9 +270,10 @@ class _Connection:
         return None
 
     def _commit(self, *request: Any, timeout: float) -> Any:
-        """Commit the session, and return (error, outcome), of which one is encoded and the other None.
+        """Commit the client's transaction. Return (None, encoded outcome) or (encoded error, None).
 
-        The error is a StatementError or Moved, and leaves the session open.
+        The error leaves the transaction open. It is a StatementError, or Moved if the client must run the statements
+        again on a newer state.
         """
         session = self._need_session()
         try:
@@ -290,7 +298,10 @@ class _Connection:
 
 
 def _checked(value: Sequence[Any]) -> Request:
-    """Decode a request, and check that every node can decode the content. Raises ValueError."""
+    """Decode a client's write request. Raises ValueError if its payload is not a valid log item.
+
+    The check keeps an item that the nodes could not decode out of the log.
+    """
     request = wire.decode_request(value)
     check_item(request.kind, request.payload, request.id.to_bytes(), request.solo)
     return request

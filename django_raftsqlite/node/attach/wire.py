@@ -143,7 +143,10 @@ def peer_pid(client: socket.socket) -> int | None:
 
 
 def _close_in_child() -> None:
-    """Close the sockets in a forked child, whose copies would hide the parent's exit from the other side."""
+    """Close a forked child's copies of this module's sockets.
+
+    If the child kept them open, the other side would not notice when the parent exits.
+    """
     for sock in list(_sockets):
         sock.close()
     _sockets.clear()
@@ -185,7 +188,10 @@ def receive(sock: socket.socket, deadline: float | None = None, limit: int = MAX
 
 
 def receive_begun(sock: socket.socket, deadline: float) -> Any:
-    """Receive one message like :func:`receive`, from a socket that is already :func:`readable`."""
+    """Receive and decode one message from a socket on which data has already arrived.
+
+    Raises Closed for an ended connection or invalid data, and TimeoutError if ``deadline`` passes.
+    """
     return _complete(sock, _receive(sock, _FIRST_PIECE, None), deadline, MAX_MESSAGE)
 
 
@@ -249,7 +255,7 @@ def _set_timeout(sock: socket.socket, seconds: float | None) -> None:
 
 
 def encode_request(request: Request) -> tuple[Any, ...]:
-    """Return a request as built-in types. The transaction stays in the bytes that the author encoded."""
+    """Convert a write request to a tuple for the socket. The payload is already bytes, and is not encoded again."""
     return request.id.to_bytes(), int(request.kind), request.payload, request.solo, request.lease, request.sent
 
 

@@ -28,13 +28,20 @@ logger = logging.getLogger("django_raftsqlite.node")
 PROMISE_TIMEOUT_SECONDS = 10.0
 """The time, in seconds, that a leader waits for a promise from a member that is not applying the entry."""
 MAX_TICK_SECONDS = 1.0
-"""The most seconds that one tick charges to a request's time budget, since a suspended process does no work."""
+"""The most seconds that one tick adds to the time for which a request has been running.
+
+A longer gap between two ticks means that the process was suspended, which is not the request's fault.
+"""
 COUNTED_BYTES = 256 * 1024
-"""The number of log bytes that one tick scans to count the writes that follow a blamed request."""
+"""The number of log bytes that one tick scans to count the writes after a request that cannot be applied."""
 NO_REQUEST, HELD = -1, -2
-"""Special positions in a :class:`Standing`: no request is to blame, or the member is only holding the entry back."""
+"""Special values for ``Standing.position``, which normally says which request in an entry cannot be applied.
+
+``NO_REQUEST`` means that no particular request is the cause. ``HELD`` means that the member has not failed, but
+deliberately leaves the entry unapplied until a proposed abort is decided.
+"""
 KEY = "abort"
-"""The key under which a member's report contains the :class:`Standing`."""
+"""The key under which a member's report describes the entry that the member cannot apply (a :class:`Standing`)."""
 
 
 class Standing(NamedTuple):
@@ -70,7 +77,10 @@ class Awaited(Enum):
 
 
 def standing_in(report: Message) -> Standing | None:
-    """Return the :class:`Standing` in a member's report, or None. Raises ValueError if the standing is malformed."""
+    """Return the part of a member's report that describes an entry which the member cannot apply, or None.
+
+    Raises ValueError if that part is malformed.
+    """
     fields = report.get(KEY)
     if fields is None:
         return None
@@ -122,13 +132,16 @@ class Aborts:
     # Every member
 
     def follow_log(self) -> None:
-        """Pass the verdicts in the log to the applier. Call this before handing an entry to the applier."""
+        """Tell the applier which aborts the log proposes or has decided. Call this before handing it an entry."""
         verdicts = self._driver.verdicts()
         if verdicts is not None and verdicts != self._applier.verdicts:
             self._applier.follow(verdicts)
 
     def tick(self, view: RaftView) -> None:
-        """Update this member's standing and, on the leader, propose or close an abort."""
+        """Update what this member reports about an entry that it cannot apply.
+
+        On the leader, also propose an abort that is due, or decide one that was proposed.
+        """
         self.follow_log()
         self._applier.interrupt_if_overruled()
         self._count_time()
@@ -144,7 +157,11 @@ class Aborts:
         self._order = order
 
     def concerns(self, request: RequestId) -> bool:
-        """Return whether this member's state suggests that the cluster may soon abort ``request``. Any thread."""
+        """Return whether the cluster may soon abort ``request``. Any thread may call this.
+
+        That is the case if this member is stuck at the request, has promised to wait for the decision on an abort, or
+        has nearly used up the time allowed for applying the request.
+        """
         stuck, timed = self._applier.stuck, self._work
         if stuck is not None:
             return self._applier.promised > 0 or (stuck.work is not None and stuck.work.request == request)
@@ -193,10 +210,11 @@ class Aborts:
         return Standing(member, entry, position, cause.value, reason, sure, applier.promised, operator)
 
     def _latest_disputed(self, view: RaftView) -> int:
-        """Return the latest entry that has an open proposal, or in which another member blames a request; else 0.
+        """Return the index of the latest entry that the cluster may have to abort, or 0 if there is none.
 
-        A standing that blames no request counts only if it comes from the leader, which also represents the members
-        that this node cannot reach. Otherwise two lagging members would confirm each other's entry forever.
+        Such an entry has an undecided abort proposal, or another member reports that one of its requests cannot be
+        applied. A report that names no request counts only if it comes from the leader, which also represents the
+        members that this node cannot reach. Otherwise two lagging members would confirm each other's entry forever.
         """
         standings = _standings(_sound(self._leader_client.reports()))
         blamed = [each.entry for member, each in standings.items() if each.position >= 0 or member == view.leader]
@@ -204,7 +222,10 @@ class Aborts:
         return max([0, *blamed, *proposed])
 
     def _never_applied(self, entry: int) -> bool:
-        """Return whether this member is certain that no earlier state of the database file contained the entry."""
+        """Return whether this member is certain that it has never applied the entry.
+
+        The database file alone cannot prove that, because the file may have lost writes or been replaced.
+        """
         found, replaced = self._driver.found_index, self._driver.replaced_index
         if entry <= replaced or entry == self._applier.vacuumed:
             return False
@@ -248,10 +269,11 @@ class Aborts:
         return _sound({**self._leader_client.reports(), self._address: self._report()})
 
     def _due(self, view: RaftView, reports: Mapping[str, Message]) -> Abort | None:
-        """Return the abort that an operator has ordered, or that is due because no member can apply an entry.
+        """Return the abort that the leader should propose now, or None.
 
-        The members may blame different requests in the entry, or none. The latest blamed request is then aborted,
-        since the member that blames that request has succeeded with the earlier ones.
+        An abort is due if no member can apply an entry, or if an operator has ordered it. The members may fail at
+        different requests in the entry. The latest of those requests is then aborted, since the member that fails
+        there has succeeded with the earlier ones.
         """
         standings = _standings(reports)
         for standing in sorted(standings.values(), key=lambda each: -each.position):
@@ -270,7 +292,7 @@ class Aborts:
         return None
 
     def _closing(self, proposal: Motion, view: RaftView, reports: Mapping[str, Message]) -> Step | None:
-        """Return the step that closes an open proposal, or None while more promises may arrive."""
+        """Decide whether a proposed abort is carried or withdrawn. Return None to wait for more members' promises."""
         entry, abort = proposal.subject, decode_abort(proposal.payload)
         if abort is None or _members_that_applied(entry, reports):
             return Step.WITHDRAWN
@@ -296,11 +318,11 @@ class Aborts:
         return late if now - self._waits[1] > PROMISE_TIMEOUT_SECONDS else None
 
     def _awaited(self, entry: int, reports: Mapping[str, Message], proposal: int = 0) -> dict[str, Awaited]:
-        """Return the members that the cluster waits for before aborting a request in ``entry``, with the reasons.
+        """Return the members that prevent an abort in ``entry`` for now, each with the reason.
 
-        Every node that has been a member since the entry must be sure never to have applied the entry. For a new
-        proposal, each such member must also have failed at the entry. To carry the proposal at the index
-        ``proposal``, each must have promised.
+        Every node that has been a member since the entry must be sure that it has never applied the entry. Before an
+        abort is proposed, each of them must also have tried the entry and failed. If ``proposal`` gives the log index
+        of a proposed abort, each must instead have promised to wait for the decision.
         """
         standings = _standings(reports)
         by_id = {standing.member: standing for standing in standings.values()}
@@ -336,7 +358,11 @@ class Aborts:
     # Information for operators
 
     def _count_later_writes(self, view: RaftView) -> None:
-        """Continue counting the writes that follow a request whose abort an operator has to decide."""
+        """Count more of the writes that follow, in the log, a request that cannot be applied.
+
+        The count is shown to the operator who has to decide whether to abort the request. Each call scans only a
+        limited part of the log.
+        """
         if self.standing is None:
             self._later = None
         elif (undecided := self.undecided(view)) is not None and undecided["abortable"]:
@@ -350,7 +376,11 @@ class Aborts:
                 later.add(*each)
 
     def undecided(self, view: RaftView) -> UndecidedStatus | None:
-        """Describe the request that no reachable voter has applied and that cannot be aborted automatically."""
+        """Describe a request that blocks this member and needs an operator, with advice. Return None if none does.
+
+        A request needs an operator if no reachable voter has applied it and the cluster cannot abort it
+        automatically.
+        """
         standing = self.standing
         if standing is None or standing.position < 0:
             return None
@@ -388,7 +418,7 @@ class Aborts:
 
 
 def _all_counted(later: LaterWrites, view: RaftView) -> bool:
-    """Return whether the count covers all committed entries.
+    """Return whether ``later``, the count of the writes after a failing request, covers all committed entries.
 
     Entries of earlier leaders precede those of the current term, so the count must have reached the current term.
     """
@@ -411,7 +441,7 @@ def _members_that_applied(entry: int, reports: Mapping[str, Message]) -> set[str
 
 
 def _older(reports: Mapping[str, Message]) -> set[str]:
-    """Return the members whose release is so old that they would treat a motion as an empty entry."""
+    """Return the members whose release is too old for aborts, and would treat an abort's log entry as empty."""
     return {member for member, report in reports.items() if (report.get("speaks") or OLDEST) < SINCE}
 
 

@@ -12,13 +12,16 @@ from .leader_client import LeaderClient
 from .lease import LeaseQueue
 
 LINGER_SECONDS = 0.008
-"""The longest time, in seconds, that held COMMITs wait for a further COMMIT."""
+"""The longest time, in seconds, that buffered COMMITs wait for another COMMIT to join them."""
 
 MAX_HOLD_SECONDS = 0.020
-"""The longest time, in seconds, that a COMMIT is held, however many COMMITs follow."""
+"""The longest total time, in seconds, that a COMMIT stays in the buffer, even if more COMMITs keep arriving."""
 
 MAX_COMMITS = 16
-"""The most COMMITs in one group, limited because the node's next transaction must replay every held COMMIT."""
+"""The most COMMITs that are sent together.
+
+The number is limited because the node's next transaction must first replay every buffered COMMIT.
+"""
 
 
 class GroupCommit:
@@ -55,9 +58,10 @@ class GroupCommit:
                 self.end(attempt)
 
     def add(self, attempt: PendingRequest) -> bool:
-        """Add a COMMIT to the group, and send the group unless more COMMITs are worth waiting for.
+        """Add a COMMIT to the buffer. Send the buffer if it is full or due, or if no other transaction is waiting.
 
-        Return True if this COMMIT is the first one held. The caller must then call :meth:`end` when the group is due.
+        Return True if this COMMIT is the first one that stays in the buffer. The caller must then call :meth:`end`
+        when the buffer is due.
         """
         with self._mutex:
             now = monotonic()
@@ -76,13 +80,16 @@ class GroupCommit:
             return self._until - monotonic() if self._held and self._held[0] is first else 0.0
 
     def end(self, first: PendingRequest) -> None:
-        """Send the group that began with ``first``, if still held. A later group keeps its own deadline."""
+        """Send the buffered COMMITs if ``first`` is still the first of them.
+
+        Otherwise ``first`` has been sent, and the COMMITs that are now in the buffer have their own deadline.
+        """
         with self._mutex:
             if self._held and self._held[0] is first:
                 self._leave()
 
     def flush(self) -> None:
-        """Send all held COMMITs."""
+        """Send all buffered COMMITs to the leader now."""
         with self._mutex:
             self._leave()
 

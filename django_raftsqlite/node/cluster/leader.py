@@ -30,7 +30,7 @@ RECLAIM_SECONDS = 0.5
 
 
 def waits_for_copies(members: Collection[str]) -> str:
-    """Return the message for writers while commits wait for ``members`` to get a copy; see RaftView.awaits_copies."""
+    """Return the error message for writes that cannot commit until ``members`` have a copy of the database."""
     names = " and ".join(sorted(members))
     return (
         f"nothing can be committed before {names} {'has' if len(members) == 1 else 'have'} a copy of the database, "
@@ -106,7 +106,10 @@ class Leader:
         self._wait_until = monotonic() + RECLAIM_SECONDS
 
     def on_events(self) -> None:
-        """Dispatch after a round of events, so that the requests that arrived together share a log entry."""
+        """Process the queue after the loop has handled all pending events, if new requests have arrived.
+
+        Waiting until then lets the requests that arrived together share a log entry.
+        """
         if self._arrived:
             self.dispatch()
 
@@ -117,7 +120,7 @@ class Leader:
         self.dispatch()
 
     def tick(self) -> None:
-        """Refuse expired writes, revoke the lease of a silent holder, and dispatch."""
+        """Refuse writes that have timed out, revoke the lease of a silent holder, and process the queue."""
         if self.view.role == "leader":
             for refusal in self.sequencer.expire(self._deadline_clock.now(), self._blocked):
                 self._refuse(refusal)
@@ -134,7 +137,10 @@ class Leader:
             self._refuse(refusal)
 
     def _watch_parts(self) -> None:
-        """Count a large transaction as being sent while any part is in transit, however slow the link."""
+        """Record that the lease holder is still sending a large transaction, if one of its parts is in transit.
+
+        On a slow link, a long gap between two parts would otherwise look like the end of the sending.
+        """
         holder, sending, view = self.sequencer.holder, self._sending, self._raft.view
         if holder is not None and sending is not None and sending[0] == holder.id:
             replicating = min(view.commit_index, view.match.get(holder.source, view.last_index)) < view.last_index
@@ -159,13 +165,16 @@ class Leader:
         self.sequencer.clear()
 
     def begin_archive(self, name: bytes) -> None:
-        """As the leader, propose to begin an archive with the 16-byte ``name``, unless the log already has one."""
+        """As the leader, propose an entry that starts archiving the log under the 16-byte ``name``.
+
+        The entry has no effect if the log already has an archive.
+        """
         self._have_archive(Item(ItemKind.BEGIN_ARCHIVE, name))
 
     def leave_archive(self, former: bytes, name: bytes, last: int) -> None:
-        """As the leader, propose to continue the log in the archive ``name`` instead of ``former``.
+        """As the leader, propose to archive the log under ``name`` from now on, instead of under ``former``.
 
-        After the index ``last``, the former archive contains another cluster's entries.
+        This is needed when another cluster has written to the former archive, after the index ``last``.
         """
         self._have_archive(Item(ItemKind.LEAVE_ARCHIVE, former + name + last.to_bytes(8, "big")))
 
@@ -175,9 +184,10 @@ class Leader:
             self.dispatch()
 
     def tick_locks(self) -> None:
-        """As the leader, propose an entry that advances the locks' clock.
+        """As the leader, propose an extra log entry so that locks can expire in an idle cluster.
 
-        Any entry would do; EXPIRE_PARTS is used because every release understands that item.
+        The clock by which locks expire advances only when an entry is applied. Any entry would do; EXPIRE_PARTS is
+        used because every release understands that item.
         """
         self.expire_parts(LOCK_TICK)
 
@@ -190,7 +200,10 @@ class Leader:
             self.dispatch()
 
     def expire_origins(self) -> None:
-        """As the leader, propose to close the origins that have been idle for both a long time and many versions."""
+        """As the leader, propose to forget the writing processes (origins) that have stopped sending requests.
+
+        An origin is closed only after both a long time and many commits have passed since its last request.
+        """
         if self.view.role == "leader" and self.view.established:
             payload: bytes = msgpack.packb([IDLE_VERSIONS, IDLE_MILLISECONDS])
             item = Item(ItemKind.EXPIRE_ORIGINS, payload)
@@ -349,7 +362,7 @@ class Leader:
         self.dispatch()
 
     def on_resent(self, peer: str, message: Message) -> None:
-        """Record that a member has resent all pending requests and claims in this term."""
+        """Record that a member has resent its pending requests and lease claims, which a new leader waits for."""
         if self.view.role == "leader" and message["term"] == self.view.term:
             self._awaited_members.discard(peer)
             self.dispatch()
@@ -360,12 +373,15 @@ class Leader:
         self.dispatch()
 
     def on_defer(self, _peer: str, message: Message) -> None:
-        """Handle a holder's message that it cannot use the lease yet."""
+        """Handle a holder's message that it must first apply more of the log: let other nodes have the lease."""
         self.sequencer.defer(message["lease"])
         self.dispatch()
 
     def on_touch(self, _peer: str, message: Message) -> None:
-        """Handle the lease holder's heartbeat. If the holder is busy, refuse the waiting NOWAIT claims."""
+        """Handle the lease holder's heartbeat.
+
+        If the holder is running a transaction, refuse the claims that asked not to wait for the lease (NOWAIT).
+        """
         if not self.sequencer.touch(message["lease"], message["who"], monotonic()):
             return
         if message["busy"]:

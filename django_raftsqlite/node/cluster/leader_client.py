@@ -45,7 +45,9 @@ class RequestRefused(Exception):
 
 
 class PendingItem(Latch[bool | RequestRefused]):
-    """A pending OPEN_ORIGIN, VERIFY or CLAIM_BACKUP item. The latch's value is True on success, or the refusal.
+    """A request to open an origin, verify the content or claim a backup, which waits to be applied from the log.
+
+    The caller waits on this object, whose value becomes True on success, or else the refusal.
 
     ``origin`` (16 bytes) names the origin, the verification or the backup. Sending the item twice is harmless.
     ``deadline`` is in monotonic seconds.
@@ -73,11 +75,13 @@ class LeasePort(Protocol):
         """Handle the refusal of a claim ("locked"), or the revocation of the lease ("revoked")."""
 
     def wanted_by_others(self, claim: bytes, run: float) -> bool:
-        """Handle the notice that other requests wait for the lease: begin no transaction after ``run`` seconds.
+        """Handle the leader's notice that other requests are waiting for this node's write lease.
 
-        If no transaction is running or waiting here, release the lease, after the COMMITs sent under that lease, and
-        return False. ``run`` is infinite if only lock requests wait. No transaction is then affected, but an unused
-        lease is released.
+        This node may begin transactions for another ``run`` seconds. If no transaction is running or waiting here,
+        release the lease and return False. The release is sent after the COMMITs that used the lease.
+
+        ``run`` is infinite if only lock requests wait. No transaction is then affected, but an unused lease is
+        released.
         """
 
     def held(self, who: str) -> None:
@@ -93,7 +97,7 @@ class LeasePort(Protocol):
         """
 
     def unsure(self) -> bool:
-        """Treat the lease as not granted, because the leader or the session is new and may have no record of it.
+        """Stop relying on the lease, because a new leader, or a reconnected one, may have no record of the grant.
 
         Return whether the claim must be sent again, which is the case if a transaction is running or waiting.
         """
@@ -197,7 +201,10 @@ class LeaderClient:
             self._send_request(attempt)
 
     def open_origin(self, opening: PendingItem) -> None:
-        """Send a pending item to the leader, and resend the item until :meth:`origin_opened` or the deadline."""
+        """Send a request to open an origin, verify the content or claim a backup to the leader.
+
+        The request is resent until this node has applied it (:meth:`origin_opened`) or its deadline passes.
+        """
         refused = self._ended()
         if refused is not None:
             opening.set(refused)
@@ -207,7 +214,10 @@ class LeaderClient:
         self._send_opening(opening)
 
     def origin_opened(self, origin: bytes) -> None:
-        """Complete the pending items for ``origin``, because this node has applied the matching log entry."""
+        """Wake the callers whose request with the id ``origin`` this node has just applied from the log.
+
+        Such a request opens an origin, starts a verification or claims a backup.
+        """
         for opening in self._take_openings(origin):
             opening.set(True)
 
@@ -264,7 +274,10 @@ class LeaderClient:
         self._resend()
 
     def refresh(self) -> None:
-        """Request the commit index in the background to update ``staleness``, unless a barrier is already pending."""
+        """Request the leader's commit index in the background, so that this node learns how stale its data is.
+
+        No request is sent if a read barrier is already pending, since its answer serves the same purpose.
+        """
         if not self._flying_barriers and not self._waiting_barriers:
             self.barrier(lambda _index: None)
 
@@ -281,9 +294,9 @@ class LeaderClient:
         self.leader.stop()
 
     def distrust(self, reason: str) -> None:
-        """Refuse requests as after :meth:`fail`, until :meth:`trust`, because this node's file is suspect.
+        """Refuse all pending and new requests, because this node's database file may have the wrong content.
 
-        The node may continue to lead.
+        The refusal lasts until :meth:`trust` is called. The node may continue to lead.
         """
         self.suspect = reason
         self._abandon_claim()
@@ -321,7 +334,7 @@ class LeaderClient:
             done(None)
 
     def _ended(self) -> RequestRefused | None:
-        """Return the refusal for new requests if this node accepts none, or else None."""
+        """Return the error with which this node currently refuses all new requests, or None if it accepts them."""
         if self.failed is not None:
             return RequestRefused("failed", self.failed)
         if self._stopped is not None:
@@ -368,7 +381,10 @@ class LeaderClient:
         self._handlers[message["type"]](peer, message)
 
     def on_events(self) -> None:
-        """Handle the end of a round of events: as the leader, propose the queued writes in few entries."""
+        """As the leader, propose the queued writes. Call this after the loop has handled all pending events.
+
+        Writes that arrived together can then share a log entry.
+        """
         self.leader.on_events()
 
     def on_committed(self, index: int) -> None:
@@ -377,7 +393,7 @@ class LeaderClient:
 
     @property
     def waits(self) -> bool:
-        """Whether any pending request, claim or barrier may depend on the next :meth:`tick`."""
+        """Whether a request, lease claim or read barrier is pending, so that :meth:`tick` must be called often."""
         claim = self._claim
         return bool(
             self._requests
@@ -417,10 +433,11 @@ class LeaderClient:
         self._reported_at = 0.0
 
     def willing(self) -> frozenset[str]:
-        """Return the connected members whose recent reports show that they are healthy and willing to lead.
+        """Return the connected members that could take over the leadership, according to their recent reports.
 
-        If this node is suspect or stuck, reluctant members count too. So do stuck members, if this node is suspect or
-        they have applied the entry at which this node is stuck: a stuck member's file is intact, and can be copied.
+        Normally these are the members that are healthy and not reluctant. If this node is suspect or stuck, reluctant
+        members count too. A stuck member's file is intact and can be copied. So a stuck member counts if this node is
+        suspect, or if that member has applied the entry at which this node is stuck.
         """
         return frozenset(peer for peer, report in self.reports().items() if self._may_lead(report))
 
@@ -649,7 +666,10 @@ _REPORT_FIELDS: dict[str, tuple[type, ...]] = {
 
 
 def _check_progress(message: Message) -> None:
-    """Check the types in a member's report, which is used on every tick. Raises ValueError."""
+    """Raise ValueError if a field in a member's report has the wrong type.
+
+    Reports are checked on arrival because every later tick reads them.
+    """
     for name, types in _REPORT_FIELDS.items():
         value = message.get(name)
         if value is not None and (not isinstance(value, types) or isinstance(value, bool)):

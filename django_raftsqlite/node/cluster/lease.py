@@ -16,7 +16,10 @@ from ..messages import Host
 from ..threads import Applied, Latch
 
 UNUSABLE_LEASE_SECONDS = 0.1
-"""The time, in seconds, for which a node may keep a lease that it cannot use yet while other nodes wait."""
+"""The time, in seconds, that a node may keep the lease while it is still applying earlier log entries.
+
+The limit applies only while other nodes wait for the lease.
+"""
 
 
 class TurnDenied(Exception):
@@ -32,7 +35,7 @@ class TurnDenied(Exception):
 
 
 class Behind(Exception):
-    """The timeout expired before this node had applied the log entries that precede the turn."""
+    """The error that a transaction got its turn, but timed out before this node had applied the earlier entries."""
 
 
 class Turn(Latch[int | TurnDenied]):
@@ -114,9 +117,10 @@ class Turn(Latch[int | TurnDenied]):
 
     @property
     def pause(self) -> float:
-        """The idle time, in seconds, after which the transaction should step aside.
+        """The idle time, in seconds, after which the transaction should give up its turn for waiting writers.
 
-        The value is at least twice ``replay``, so replays take at most half as long as the transaction is idle.
+        The transaction must then run its statements again, which takes about ``replay`` seconds. The value is at
+        least twice that, so replays take at most half as long as the transaction is idle.
         """
         return max(self.allowance.step_aside, 2 * self.replay)
 
@@ -157,7 +161,10 @@ class LeaseQueue:
     """
 
     def __init__(self, host: Host, held: Callable[[float], object] = lambda _seconds: None) -> None:
-        """Create the queue. ``held`` is called, under the mutex, with the duration of each turn not revoked."""
+        """Create the queue.
+
+        ``held`` receives the duration in seconds of each turn that ends normally, and is called under the mutex.
+        """
         self._host = host
         self._held = held
         self._mutex = threading.Lock()
@@ -194,7 +201,10 @@ class LeaseQueue:
     # The transactions -------------------------------------------------------------------------------------
 
     def take(self, turn: Turn) -> None:
-        """Queue a turn, whose latch is set when the turn is granted. Raises LeaseTimeout for a blocked NOWAIT."""
+        """Add a transaction's turn to the queue. The caller then waits on ``turn`` until it is granted or denied.
+
+        Raises LeaseTimeout if the transaction would have to wait but asked not to (NOWAIT).
+        """
         with self._mutex:
             if turn.nowait and (self._holder is not None or self._waiting):
                 first = self._holder or self._waiting[0]
@@ -203,7 +213,9 @@ class LeaseQueue:
             self._next()
 
     def begin(self, turn: Turn, index: int) -> bool:
-        """Return whether the turn may begin now that ``index`` is applied. If not, the latch is set again later.
+        """Return whether a granted turn may begin, now that this node has applied the log up to ``index``.
+
+        If the grant is outdated, the turn goes back to the front of the queue, and the caller must wait again.
 
         A grant is only valid in its term. The entry at ``index`` may be lost with the granting leader: in the next
         term a different entry may have that index, and the writes that the transaction must see may come later in the
@@ -236,7 +248,7 @@ class LeaseQueue:
         return self._ends is not None
 
     def defer(self, turn: Turn) -> None:
-        """Put the turn back at the front of the queue, because this node has not applied the turn's log index.
+        """Put a granted turn back at the front of the queue, because this node is still applying earlier entries.
 
         Meanwhile the leader may grant the lease to nodes that queued later, and grants the lease to this node again
         once the index is applied. No COMMIT was sent under the lease, since the turn's transaction has not begun.
@@ -304,10 +316,11 @@ class LeaseQueue:
             raise
 
     def next_to_step_aside(self, watcher: str, seconds: float) -> str:
-        """Wait until the holder belongs to ``watcher`` and is idle while other requests wait, even lock requests.
+        """Wait until a transaction should give up its turn, because it is idle while other requests wait.
 
-        Return the id of the holder's transaction, or "" after ``seconds``. A holder that keeps the turn is returned
-        again after another :attr:`Turn.pause`.
+        Waiting lock requests count too. Only transactions whose author names ``watcher`` as its watcher are
+        considered. Return the transaction's id, or "" after ``seconds``. A transaction that keeps its turn is
+        returned again after it has been idle for another :attr:`Turn.pause` seconds.
         """
         end = monotonic() + seconds
         with self._mutex:
@@ -471,6 +484,6 @@ def take_turn(
 
 
 def _at_most(seconds: float, left: Callable[[], float]) -> Callable[[], float]:
-    """Return a function that gives the remaining part of ``seconds``, counted from now and capped by ``left()``."""
+    """Return a countdown function that reaches 0 after ``seconds``, or when the countdown ``left()`` does."""
     end = monotonic() + seconds
     return lambda: min(left(), end - monotonic())

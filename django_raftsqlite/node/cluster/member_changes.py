@@ -32,7 +32,9 @@ class MembersPort(Protocol):
 
 
 class MemberChange(Latch[str | ChangeRefused]):
-    """A thread's request for a membership change. The latch's value describes the result, or is the refusal.
+    """A thread's request to change the members or the leader.
+
+    The thread waits on this object, whose value becomes a description of the result, or the refusal.
 
     ``verb`` is "add", "remove" or "transfer". ``address`` is empty if the leader is to choose a successor.
     """

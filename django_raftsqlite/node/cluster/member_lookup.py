@@ -19,15 +19,15 @@ INTERVAL_SECONDS = 1.0
 CLOSE_TIMEOUT_SECONDS = 1.0
 SHOWN = 8
 LEADER_VALID_SECONDS = 5.0
-"""The time, in seconds, for which a lookup of the followed cluster's leader remains valid."""
+"""The time, in seconds, for which this node trusts a lookup of which machine leads the cluster that it follows."""
 
 
 @runtime_checkable
 class FollowedCluster(Protocol):
-    """A :class:`~..api.Discovery` that takes the members from another cluster on the same machines."""
+    """A source of member addresses for a cluster that mirrors the members of another one on the same machines."""
 
     def leader(self) -> str | None:
-        """Return the following cluster's address on the machine that leads the followed cluster.
+        """Return the address of this cluster's node on the machine where the other cluster has its leader.
 
         This method may block, and may raise any exception.
         """
@@ -71,7 +71,7 @@ class MemberLookup:
 
     @property
     def follows(self) -> bool:
-        """Whether this node's cluster follows another one."""
+        """Whether this node's cluster takes its members from another cluster on the same machines."""
         return self._followed is not None
 
     def followed_leader(self) -> str | None:
@@ -104,9 +104,10 @@ class MemberLookup:
 
 
 def weigh(named: frozenset[str], own: str, expect: int | None) -> tuple[bool, str | None]:
-    """Return whether the ``named`` nodes, including this node (``own``), may found a cluster.
+    """Return whether the nodes that a lookup has found (``named``) may found a new cluster.
 
-    The second value is the reason why not, if the operator needs to know.
+    They may if there are exactly ``expect`` of them, and this node (``own``) is one of several. The second value is
+    the reason why not, if the operator needs to know.
     """
     shown = ", ".join(sorted(named)[:SHOWN]) + (", ..." if len(named) > SHOWN else "")
     if not named - {own}:

@@ -8,9 +8,10 @@ from math import inf
 from ...sqlite.replay import locks
 
 LOOK, TICK = 0.25, 0.75
-"""The least time between two checks of the claims (``LOOK``) and between two lock ticks (``TICK``).
+"""Two minimum intervals: between checks for overdue locks (``LOOK``), and between extra log entries (``TICK``).
 
-Both are fractions of :data:`~...sqlite.replay.locks.MAX_STEP_MS`.
+Both are fractions of :data:`~...sqlite.replay.locks.MAX_STEP_MS`, the most that one entry advances the clock by which
+locks expire.
 """
 
 
@@ -28,11 +29,11 @@ class OverdueLocks:
         self._checked_at = self._ticked = -inf
 
     def tick_is_due(self, now: float, *, counting: bool, behind: bool) -> bool:
-        """Return whether to write a lock tick at ``now`` (monotonic seconds).
+        """Return whether the leader should write an extra log entry now, so that an unrenewed lock can expire.
 
-        ``counting`` is true only if this node leads and no member is applying a long entry, which could delay a
-        holder. When ``counting`` is false, the timers of all claims restart. ``behind`` means that the log may
-        contain renewals that are not applied yet.
+        ``now`` is in monotonic seconds. ``counting`` is true only if this node leads and no member is applying a long
+        entry, which could delay a holder's renewal. When ``counting`` is false, the time since each lock's last
+        renewal starts again from zero. ``behind`` means that the log may contain renewals that are not applied yet.
         """
         step = locks.MAX_STEP_MS / 1000
         if now - self._checked_at < LOOK * step:

@@ -28,11 +28,16 @@ SINCE = 4
 STEADY_SECONDS = 30.0
 """The time, in seconds, for which a voter must have been healthy before receiving the leadership."""
 MAX_WAIT_SECONDS = 3600.0
-"""The limit to which ``STEADY_SECONDS`` grows: the time doubles after each short tenure or failed handover."""
-FOLLOWING_STEADY_SECONDS, FOLLOWING_LONGEST_WAIT_SECONDS = 3.0, 60.0
-"""``STEADY_SECONDS`` and ``MAX_WAIT_SECONDS`` for a following cluster.
+"""The longest time, in seconds, for which a voter may be required to be healthy before receiving the leadership.
 
-Both are shorter because the preferred machine has already shown that it can lead.
+The required time begins at ``STEADY_SECONDS``. It doubles whenever the voter loses the leadership soon after getting
+it, or a handover to the voter fails.
+"""
+FOLLOWING_STEADY_SECONDS, FOLLOWING_LONGEST_WAIT_SECONDS = 3.0, 60.0
+"""The first and the longest time, in seconds, for which a voter must be healthy to lead a following cluster.
+
+Such a cluster prefers the machine that leads another cluster. That machine has already shown that it can lead, so the
+times are shorter than ``STEADY_SECONDS`` and ``MAX_WAIT_SECONDS``.
 """
 SHORT_TENURE_SECONDS = 600.0
 LAG_SECONDS = 2.0
@@ -42,9 +47,10 @@ HANDOVER_TIMEOUT_SECONDS = 60.0
 PAUSE_SECONDS = 3600.0
 """The time, in seconds, for which priorities are ignored after an operator has transferred the leadership."""
 _IN_TRANSIT_SECONDS = 5.0
-"""The margin, in seconds, by which a reported pause must exceed this node's pause in order to be adopted.
+"""The margin, in seconds, for comparing how long two members will still ignore priorities after a manual transfer.
 
-Without the margin, each report would extend the pause by the message's travel time.
+This node adopts another member's time only if that is longer by this margin. Otherwise each report would extend the
+time by the message's travel time.
 """
 
 
@@ -112,7 +118,10 @@ class Preference:
         self._announce()
 
     def adopt_pause(self, seconds: float) -> None:
-        """Adopt the pause of priorities that another member reports, if that pause lasts longer than this node's."""
+        """Ignore priorities for ``seconds``, as another member does after an operator has transferred the leadership.
+
+        The call has no effect if this node already ignores priorities for about as long, or longer.
+        """
         until = monotonic() + min(seconds, PAUSE_SECONDS)
         if until > self._paused_until + _IN_TRANSIT_SECONDS:
             self._paused_until = until
@@ -133,9 +142,12 @@ class Preference:
         }
 
     def successors(self, willing: frozenset[str], *, sound: bool) -> frozenset[str]:
-        """Return the members to which this node hands over if reluctant. A node that is stopping tries them first.
+        """Return the members among ``willing`` to which this node may hand over when it prefers not to lead.
 
-        Priority 0 causes no handover during a pause, or on the machine that leads the followed cluster.
+        A node that is stopping also tries these members first. If this node is not healthy (``sound``), all of
+        ``willing`` qualify. Otherwise a member must reach every voter that this node reaches. A node with priority 0
+        has no successors while it was deliberately chosen to lead: by an operator, or because its machine leads the
+        followed cluster.
         """
         if not sound:
             return willing
@@ -168,7 +180,10 @@ class Preference:
             self._hand_over(successor, view.term)
 
     def _reaches_less(self, peer: str, report: Message) -> bool:
-        """Return whether ``peer`` fails to reach a voter that this node reaches; False for an older release."""
+        """Return whether ``peer`` fails to reach a voter that this node reaches.
+
+        Return False if the peer's release is too old to report which voters it reaches.
+        """
         theirs = _reached_by(report)
         return theirs is not None and not self._reaches - {peer} <= theirs
 
@@ -221,10 +236,11 @@ class Preference:
         return successor if self.paused is None and rank > _rank(self.progress()) else None
 
     def _following_heir(self, now: float, steady: Collection[str], heard: Mapping[str, Message]) -> str | None:
-        """Return the machine that leads the followed cluster, or else a voter that reaches more than this node.
+        """Choose the next leader of a cluster that follows another cluster, or return None to keep leading.
 
-        The second choice handles a broken link between the two clusters' leaders, which would take both machines out
-        of service. An operator's transfer does not suspend that choice.
+        The first choice is the voter on the machine that leads the other cluster. The second choice is a voter that
+        reaches a voter which this node does not. That handles a broken link between the two clusters' leaders, which
+        would take both machines out of service. An operator's transfer suspends only the first choice.
         """
         if self._followed_leader == self._config.address:
             return None
@@ -262,15 +278,18 @@ def priority_of(report: Message) -> int:
 
 
 def is_short_lived(report: Message) -> bool:
-    """Return whether a member has reported, in the current session, that a management command hosts its node.
+    """Return whether a member's report says that its node runs in a management command, which will soon end.
 
-    An older release reports only ``reluctant``, which has no other cause unless the priority is 0.
+    An older release reports only ``reluctant``. Unless the priority is 0, that flag means the same.
     """
     return bool(report.get("reluctant") and report.get("short_lived", priority_of(report) > 0))
 
 
 def is_lasting(report: Message) -> bool:
-    """Return whether a member has reported, in the current session, that a long-lived process hosts its node."""
+    """Return whether a member's report says that its node runs in a long-lived process, such as a web server.
+
+    Return False if the member has not reported since it connected.
+    """
     return "reluctant" in report and not is_short_lived(report)
 
 
@@ -289,7 +308,7 @@ def _reached_by(report: Message) -> frozenset[str] | None:
 
 
 def _rank(report: Message) -> int:
-    """Return a member's effective priority: 0 unless the member has reported in this session that it may lead."""
+    """Return a member's priority for choosing a leader: 0 if the member is reluctant or has not reported yet."""
     return priority_of(report) if report.get("reluctant") is False else 0
 
 

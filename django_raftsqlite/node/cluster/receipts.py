@@ -16,7 +16,10 @@ PREFIX = "node.receipt"
 NEAR_SECONDS = 0.01
 """The longest round trip, in seconds, at which a member counts as nearby and is waited for."""
 MAX_WAIT_SECONDS = 0.1
-"""The longest time, in seconds, that an author waits. A slower member is then skipped until it has caught up."""
+"""The longest time, in seconds, that a writer waits for nearby members to apply its write.
+
+Later writes do not wait for a member that took longer, until that member has caught up.
+"""
 
 
 @dataclass(slots=True, eq=False)

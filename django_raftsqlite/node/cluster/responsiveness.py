@@ -10,9 +10,10 @@ from .lease import UNUSABLE_LEASE_SECONDS
 from .sequencer import Lease
 
 SILENCE_MARGIN_SECONDS = 0.35
-"""The time, in seconds, that a lease holder may be silent beyond the election timeout.
+"""The time, in seconds, that a lease holder may be silent beyond the election timeout before losing the lease.
 
-The loss of a leader stops writes for longer than that, since the new leader first waits for the members' claims.
+A silent holder thus stops writes for less time than the loss of a leader does, since a new leader first waits for the
+members' claims.
 """
 
 LATE_TICK_SECONDS = 0.2
@@ -40,7 +41,10 @@ class Responsiveness:
         self._ticked = -inf
 
     def begin_term(self, last_index: int, now: float) -> None:
-        """Forget the entries of earlier terms, and count the whole log as proposed ``now``."""
+        """Reset the record of when entries were proposed, because this node has become the leader.
+
+        All entries up to ``last_index`` count as proposed at ``now``.
+        """
         self._proposed.clear()
         self.proposed(last_index, now)
 
@@ -65,7 +69,11 @@ class Responsiveness:
         return acknowledged < next((index for index, time in reversed(self._proposed) if time < before), 0)
 
     def watch(self, holder: Lease | None, now: float) -> float:
-        """Update ``holder.active``, and return the seconds that the holder may be silent. Call this on every tick."""
+        """Update when the lease holder was last active, and return the seconds that it may be silent.
+
+        Call this on every tick. Time in which the leader was suspended, or was receiving data from the holder, does
+        not count as silence.
+        """
         suspended, self._ticked = max(now - self._ticked - LATE_TICK_SECONDS, 0.0), now
         if holder is None:
             return inf

@@ -22,7 +22,7 @@ RUN_SECONDS = 0.05
 """The time, in seconds, for which a node may begin further transactions while other requests wait for the lease."""
 
 LOCK_TICK = b"lock tick"
-"""The request id of the item that advances the locks' clock.
+"""The request id of the extra log item that the leader writes so that locks can expire in an idle cluster.
 
 The item is queued like a lock renewal, so no transaction loses its turn to the item.
 """
@@ -75,7 +75,10 @@ class Lease:
     lags: bool = False
 
     def run(self, now: float) -> float:
-        """Return the seconds for which the holder may still begin transactions; infinity unless ``asked`` is set."""
+        """Return the seconds for which the holder may still begin transactions before it must give up the lease.
+
+        The result is infinite until the holder has been notified that other writes or claims are waiting.
+        """
         return max(self.granted + RUN_SECONDS - now, 0.0) if self.asked else inf
 
 
@@ -171,7 +174,7 @@ class Sequencer:
         return None
 
     def defer(self, lease: bytes) -> None:
-        """Set the holder's claim aside and free the lease, because the holder has not applied the lease's index.
+        """Take the lease back from a holder that must first apply more of the log, and set its claim aside.
 
         The holder's node sends the claim again after catching up.
         """
@@ -181,7 +184,10 @@ class Sequencer:
             self.holder = None
 
     def pass_over(self, lags: Callable[[Lease], bool]) -> None:
-        """Set aside the claims of lagging nodes, and restore the position of each claim whose node has caught up."""
+        """Skip the claims at the front of the queue whose nodes lag behind the log, according to ``lags``.
+
+        A claim that was skipped earlier returns to the front of the queue once its node has caught up.
+        """
         for ready in [claim for claim in self._behind if claim.lags and not lags(claim)]:
             self._put_back(ready.id)
         while self.lease_is_next and isinstance(first := self._queue[0], Lease) and lags(first):
@@ -204,7 +210,10 @@ class Sequencer:
         return [self._nowait(lease) for lease in refused]
 
     def wanted(self, now: float) -> Lease | None:
-        """Return the holder if it has yet to be notified of waiting requests, and mark the holder as notified."""
+        """Return the lease holder if the leader must now tell it that other requests are waiting, or else None.
+
+        The holder is marked as notified, so that the notice is not repeated.
+        """
         holder = self.holder
         if holder is None or holder.asked or not (self._queue or (self._locks and not holder.spare)):
             return None
@@ -248,10 +257,11 @@ class Sequencer:
         return None
 
     def next_batch(self, *, commits_alone: bool = False) -> tuple[list[Write], bool]:
-        """Dequeue the writes for the next entry, and return them with a flag that says whether the entry is solo.
+        """Remove the writes for the next log entry from the queue, and return (writes, solo).
 
-        The list is empty if no write may enter the log. With ``commits_alone``, only COMMITs are taken, together with
-        any lock requests that precede a COMMIT.
+        ``solo`` is true for a single write that cannot share a SQLite transaction, and so needs its own entry. The
+        list is empty if no write may enter the log. With ``commits_alone``, only COMMITs are taken, together with any
+        lock requests that precede a COMMIT.
         """
         source: deque[Write] | deque[Write | Lease]
         batch: list[Write] = []
@@ -313,7 +323,10 @@ class Sequencer:
         self.holder = None
 
     def _reclaim(self, lease: Lease, held: int) -> None:
-        """Put a previously granted claim at the front of the queue. Of two such claims, the later grant wins."""
+        """Put a claim that was granted before, from the log index ``held``, at the front of the queue.
+
+        If two such claims are waiting, the one that was granted later goes first.
+        """
         later = takewhile(lambda i: isinstance(i, Lease) and i.held is not None and i.held >= held, self._queue)
         self._queue.insert(sum(1 for _ in later), lease)
 

@@ -11,11 +11,14 @@ from ..threads import Applied
 
 KEPT = 64
 REFRESH_SHARE = 0.5
-"""The fraction of a reader's allowed staleness at which the node requests the commit index again, in advance."""
+"""The fraction of a reader's staleness limit after which the node requests the leader's commit index again.
+
+Asking early lets the answer arrive before the limit is reached.
+"""
 
 
 class Staleness:
-    """A record of the latest local time at which every entry then committed has since been applied on this node.
+    """A tracker of how far, in seconds, this node's data may be behind the cluster's.
 
     The node records the time at which it requests the leader's commit index (ReadIndex). Once the node has applied
     that index, the state contains every write that was acknowledged before the request. No other machine's clock is
@@ -39,7 +42,7 @@ class Staleness:
         self._question = boottime()
 
     def answered(self, index: int) -> None:
-        """Record the answer: a quorum confirmed the leader after the request, and the commit index was ``index``."""
+        """Record the leader's answer to the latest request: the commit index ``index``, confirmed by a quorum."""
         with self._mutex:
             answers = self._answers
             while answers and answers[-1][0] >= index:
@@ -49,7 +52,10 @@ class Staleness:
             answers.append((index, self._question))
 
     def age(self) -> float:
-        """Return an age in seconds such that this node has every write committed longer ago; infinity if unknown."""
+        """Return the most seconds by which this node's data can be out of date, or infinity if that is unknown.
+
+        This node has applied every write that was committed longer ago than that.
+        """
         with self._mutex:
             applied = self._applied.index
             while self._answers and self._answers[0][0] <= applied:

@@ -47,7 +47,10 @@ class Transactions:
         self._ended: dict[str, str] = {}
 
     def begin(self, turn: Turn) -> None:
-        """Register a new session of a transaction. Raises Ended if the transaction has been ended by force."""
+        """Register a transaction that requests a turn, for the first time or again after giving up an earlier turn.
+
+        Raises Ended if the transaction has been ended by force.
+        """
         with self._mutex:
             why = self._ended.get(turn.author.transaction)
             if why is not None:
@@ -55,7 +58,7 @@ class Transactions:
             self._open[turn.author.transaction] = turn
 
     def over(self, turn: Turn, how: str) -> None:
-        """Record that a session has finished, with the outcome ``how``. A second call is harmless."""
+        """Record that a transaction's turn has ended, and ``how``. A second call is harmless."""
         name = turn.author.transaction
         with self._mutex:
             if self._open.get(name) is turn:

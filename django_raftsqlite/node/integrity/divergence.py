@@ -141,7 +141,10 @@ class Divergence:
                 raise ValueError(f"no such message: {kind!r:.40}")
 
     def _compare(self, heard: Mapping[str, Message]) -> int | None:
-        """Return the index of an entry after which a member's state differs from this node's, or None."""
+        """Compare this node's digests with those in the members' reports (``heard``).
+
+        Return the index of an entry after which a member's digest differs, or None.
+        """
         differing_index = None
         for peer, report in heard.items():
             if not _is_healthy(report):

@@ -18,13 +18,16 @@ from ...sqlite.file.clean_stop import FileIdentity, identify, identify_without_w
 from ..api import NodeConfig
 
 REPLACED = FileIdentity(b"", -1, b"")
-"""An identity that matches no file, so that the next start treats any file as a replacement."""
+"""A file identity that matches no real file.
+
+Storing this value in ``file.json`` makes the next start conclude that the database file was replaced.
+"""
 
 logger = logging.getLogger("django_raftsqlite.node")
 
 NAME = "file.json"
 FORMER = "stopped.json"
-"""The name of the first release's note, which recorded file sizes and times."""
+"""The name of the file that the first release wrote instead of ``file.json``, with file sizes and times."""
 
 
 class FileNote:
@@ -102,7 +105,7 @@ class FileNote:
         return None
 
     def _is_another(self) -> bool:
-        """Return whether the database file is a different file from the one to which the -wal file belongs."""
+        """Return whether the main database file was swapped, so that the -wal file beside it belongs to another."""
         database = self._config.name
         beneath = identify_without_wal(database)
         if beneath is None:
@@ -133,12 +136,15 @@ class FileNote:
         self._path.with_name(FORMER).unlink(missing_ok=True)
 
     def caught_up(self) -> None:
-        """Record that the database file is complete again. Raises OSError."""
+        """Record that the database file has regained any writes that it lost in a power failure. Raises OSError."""
         self.complete = True
         self._put(durable=False)
 
     def set_new(self, new: bool) -> None:
-        """Record whether the node has yet to catch up for the first time. Raises OSError, after setting ``new``."""
+        """Record whether the node began with an empty database and has not yet caught up with the cluster.
+
+        Raises OSError if the record cannot be written; the attribute ``new`` is changed even then.
+        """
         if new != self.new:
             self.new = new
             self._put(durable=self._config.durable)
@@ -150,7 +156,10 @@ class FileNote:
             self._put(durable=False)
 
     def compared(self) -> None:
-        """Clear ``touched``, because the file has proved unchanged or has been replaced. Raises OSError."""
+        """Clear the record that another program opened the database file. Raises OSError.
+
+        Call this once the file has proved unchanged or has been replaced.
+        """
         self.touched = None
         self._put(durable=False)
 
@@ -163,9 +172,9 @@ class FileNote:
         self._put(durable=self._config.durable)
 
     def keep(self, whole: FileIdentity | None) -> None:
-        """Record that this process has closed the database file. Never raises.
+        """Record that this process has closed the database file, so that the next start can detect changes to it.
 
-        ``whole`` is the closed file's identity, or None if another connection still had the file open.
+        ``whole`` is the closed file's identity, or None if another connection still had the file open. Never raises.
         """
         database, durable = self._config.name, self._config.durable
         try:

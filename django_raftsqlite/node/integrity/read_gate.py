@@ -30,7 +30,7 @@ class ReadGate:
 
     @property
     def complete(self) -> bool:
-        """Whether the file contains every write ever read from it, according to the previous process's note."""
+        """Whether the database file is known to have lost no writes, as it might have in a power failure."""
         return self._note.complete
 
     def begin(self, address: str, driver: RaftDriver, ask: Callable[[Callable[[int | None], None]], object]) -> None:
@@ -50,7 +50,7 @@ class ReadGate:
             self._applied.recheck()
 
     def tick(self) -> None:
-        """Record in the note, for the next process, when the file has become complete again. Loop thread."""
+        """Once the database file has regained any lost writes, record that for the next start. Loop thread."""
         if not self.complete and self._applied.index >= self._index:
             self._note.caught_up()
 

@@ -59,11 +59,11 @@ class StartGate:
         self._listeners: list[Callable[[int | None], None]] = []
         self._leaderless: float | None = monotonic()  # since when no leader has been known
         self.gave_up = False
-        """Whether the node has exceeded the time allowed for finding a leader, and still knows no leader."""
+        """Whether the node has looked for a leader for the whole time allowed, and has still found none."""
 
     @property
     def open(self) -> bool:
-        """Whether readers may pass."""
+        """Whether reads may proceed, because the starting node has caught up or need not wait any longer."""
         return not self._note.new and (self._waived or self._has_applied)
 
     @property
@@ -120,10 +120,11 @@ class StartGate:
             self._listeners.pop()(self._committed)
 
     def wait(self, left: Callable[[], float], *, unless: Callable[[], bool]) -> bool:
-        """Wait until the gate opens, ``unless()`` is true, or no time is ``left``. Return whether reading is allowed.
+        """Wait until the starting node may serve reads, and return whether it may.
 
-        Unless the node is new, reading is also allowed if ``unless()`` ended the wait, or if time ran out with no
-        leader known.
+        The wait also ends when ``unless()`` is true, or when ``left()``, the remaining seconds, reaches 0. Reading is
+        then still allowed if ``unless()`` was true or no leader is known. The exception is a node that began empty
+        and has never caught up, since it has no data to read.
         """
         ended = self._applied.wait_for(lambda: self.open or unless(), left)
         return self.open or (not self._note.new and (ended or self._leaderless is not None))

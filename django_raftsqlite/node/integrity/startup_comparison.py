@@ -45,7 +45,10 @@ class StartupComparison:
         self._differs: tuple[bytes, float] | None = None
 
     def tick(self, view: RaftView, heard: Mapping[str, Message]) -> None:
-        """If the file was touched, request a verification and evaluate the results in the reports (``heard``)."""
+        """If another program opened the database file, have the members compare their content.
+
+        Request the comparison, and evaluate the results in the members' reports (``heard``).
+        """
         touched, mine = self._note.touched, self._verification.latest
         if touched is None or view.members.voters <= {self._address}:
             return

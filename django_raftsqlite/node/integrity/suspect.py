@@ -26,7 +26,10 @@ logger = logging.getLogger("django_raftsqlite.node")
 NAME = "suspect.json"
 
 RESYNCS = 3
-"""The most times that a node replaces its content within RESYNCS_WITHIN_SECONDS. More resyncs would not help."""
+"""The most times within RESYNCS_WITHIN_SECONDS that a suspect node replaces its database with a healthy copy.
+
+If the content keeps diverging, the cause persists, and further copies would not help.
+"""
 RESYNCS_WITHIN_SECONDS = 3600.0
 
 
@@ -70,9 +73,10 @@ class SuspectMarker:
         self._reload()
 
     def permit(self) -> int:
-        """Return the database file's generation, which each resync increments.
+        """Check that the database may be read, and raise Unavailable if it is suspect or the node was removed.
 
-        Raises Unavailable while the database must not be read.
+        Return the file's generation, a number that grows whenever the marker is cleared, as after the file has been
+        replaced by a healthy copy.
         """
         now = monotonic()
         if now >= self._next:
@@ -88,13 +92,14 @@ class SuspectMarker:
         return None if self.removed else self.reason
 
     def recheck(self) -> None:
-        """Make the next :meth:`permit` check the marker file, so that every earlier change is seen."""
+        """Make the next :meth:`permit` look at the marker file on disk, instead of using the cached result."""
         self._next = 0.0
 
     def set(self, reason: str | None, applied: int = 0, *, removed: bool = False) -> None:
-        """Write the marker durably. Pass None once a healthy file has replaced the suspect one. Raises OSError.
+        """Durably record ``reason`` as the reason why the database must not be read. Raises OSError.
 
-        ``applied`` is the log index up to which readers may have seen the suspect file.
+        Pass None to allow reads again, once a healthy file has replaced the suspect one. ``applied`` is the log index
+        up to which readers may have seen the suspect file.
         """
         self._reload_if_changed()
         generation = self.generation + (reason is None)
@@ -168,11 +173,11 @@ class FileHealth:
 
     @property
     def noted(self) -> str | None:
-        """The reason for suspicion in the marker on disk, which survives a restart, or None."""
+        """The reason why the database is suspect, or None, from ``suspect.json``, which survives restarts."""
         return self._mark.suspect
 
     def belongs(self, removed: str | None) -> None:
-        """Record why the node was removed from the cluster, or None if the node is a member.
+        """Record whether this node is still a member: ``removed`` is None if so, or else the reason for its removal.
 
         A removed node's content is no longer updated, so the marker forbids reads.
         """

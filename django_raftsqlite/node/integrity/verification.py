@@ -54,7 +54,10 @@ class Verification:
         self.latest: dict[str, Any] | None = None
 
     def begin(self, verification: bytes, index: int) -> None:
-        """Start the verification with this 16-byte id, which the entry ``index`` requests. Apply thread."""
+        """Start hashing the database as of the log entry ``index``, in the background. Call this on the apply thread.
+
+        ``verification`` is the 16-byte id of the check, which that entry contains.
+        """
         if verification == self._newest or self._worker.stopping:
             return  # the request is a duplicate, or the worker is stopping
         self._newest = verification

@@ -8,7 +8,10 @@ from ..messages import Host
 
 
 class Busy:
-    """A view of the long entry being applied, or the large transaction being sent, if any. For any thread."""
+    """A view of the slow operation that delays writes: applying a long entry, or sending a large transaction.
+
+    Any thread may use this object.
+    """
 
     def __init__(self, host: Host, applier: Applier, leader_client: LeaderClient) -> None:
         self._host = host

@@ -161,12 +161,15 @@ class Report:
         return None if stuck is None else str(stuck)
 
     def _snapshot_age(self) -> float | None:
-        """Return the age in seconds of the oldest state that this process still reads."""
+        """Return the age in seconds of the oldest SQLite read snapshot that is open in this process, or None."""
         oldest = self._host.oldest_snapshot()
         return None if oldest is None else round(monotonic() - oldest.since, 3)
 
     def at_work(self) -> str | None:
-        """Describe the transaction that holds the write lease. Other members' reports are up to half a second old."""
+        """Describe the transaction that holds the write lease, on this node or another.
+
+        For another node, the description comes from that node's report, which may be half a second old.
+        """
         holder = self._leader_client.leader.sequencer.holder
         if self._lease_queue.holder is not None or holder is None or holder.source == self._config.address:
             return self._lease_queue.who()
@@ -259,7 +262,10 @@ class Report:
         }
 
     def _wanted_copy(self) -> int | None:
-        """Return the lowest log index that a copy of the database must have, or None if this node needs no copy."""
+        """Return None unless this node is suspect or has long been stuck, and needs another member's database.
+
+        In that case, return the log index that the copy must at least have reached.
+        """
         if self._file_health.wants_copy() and self._driver.halted:
             return self._upkeep.useful_from
         stuck = self._applier.stuck
@@ -269,7 +275,11 @@ class Report:
 
 
 def _commit_index(report: Message, view: RaftView) -> int:
-    """Return the commit index at the time of a member's last report, or the current one if that report is old."""
+    """Return the commit index against which to measure how far a member lags.
+
+    A recent report's own commit index is used, since it dates from the same moment as the member's applied index. If
+    the report is old, this node's current commit index is used.
+    """
     lately = monotonic() - float(report["heard"]) < RECENT_SECONDS
     return int(report["commit"]) if lately and "commit" in report else view.commit_index
 

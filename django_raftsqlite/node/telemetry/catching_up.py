@@ -14,7 +14,7 @@ FAR = 1000
 """The number of log entries that a member must lack to count as catching up."""
 SAMPLE_INTERVAL_SECONDS = 1.0
 WINDOW = 30
-"""The number of points over which the speed is measured."""
+"""The number of samples, one per second, from which a lagging member's speed is calculated."""
 MIN_OBSERVED_SECONDS = 3.0
 """The time for which a member is observed before the remaining time is estimated."""
 
@@ -79,7 +79,10 @@ def _point(now: float, report: Message, commit_index: int) -> Point | None:
 
 
 def _seconds_left(points: deque[Point]) -> float | None:
-    """Estimate the remaining time from the last half minute. Checking and installing a copy has no estimate."""
+    """Estimate the seconds until a member has caught up, from its speed in the last half minute.
+
+    Return None if there are too few samples or no progress, or while a received copy is being checked or installed.
+    """
     first, last = points[0], points[-1]
     passed, done = last.at - first.at, first.left - last.left
     if passed < MIN_OBSERVED_SECONDS or done <= 0 or not last.left:

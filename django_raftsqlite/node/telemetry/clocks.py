@@ -17,7 +17,7 @@ from ..messages import Message
 LATEST_SHARE = 0.2
 """The weight of the latest measurement in the moving averages of offsets and round trips."""
 EXPIRY_SECONDS = 10.0
-"""The age at which a member's last timestamp is no longer echoed."""
+"""The age, in seconds, at which a member's last timestamp is too old to send back for measuring the round trip."""
 
 
 class Clocks:
@@ -96,7 +96,7 @@ class LogTime:
         return self.advance(self._applied())
 
     def advance(self, reached: int) -> int:
-        """Continue from a time that another host has reached, unless this clock is further. Return the time."""
+        """Move this clock, if it is behind, to the log time that another host has ``reached``. Return the time."""
         with self._lock:
             elapsed = uptime()
             self._ahead = max(self._ahead, reached - elapsed)
@@ -121,17 +121,20 @@ class DeadlineClock:
         self._state = monotonic(), 0.0, 0.0
 
     def now(self) -> float:
-        """Return the time in seconds, which is comparable only with other values of this clock."""
+        """Return this clock's time in seconds. It omits pauses, so do not compare it with other clocks."""
         ticked, stood, left = self._state
         now = monotonic()
         return now - stood - min(now - ticked, left)
 
     def until(self, deadline: float) -> Callable[[], float]:
-        """Return a function for the seconds left until ``deadline``, which may grow between two calls."""
+        """Return a function that gives the seconds left until ``deadline``, a time on this clock.
+
+        The result may grow between two calls, when a tick finds that the clock should have been paused.
+        """
         return lambda: deadline - self.now()
 
     def tick(self, *, busy: bool) -> None:
-        """Account for the time since the last tick. If ``busy`` with a long statement, that time is a pause."""
+        """Update the clock. If the cluster is ``busy`` with a long statement, omit the time since the last tick."""
         ticked, stood, _ = self._state
         now = monotonic()
         granted = min(now - ticked, self._limit - self._spell) if busy else 0.0

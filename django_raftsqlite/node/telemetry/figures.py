@@ -20,13 +20,13 @@ BYTES = (256.0, 1024.0, 4096.0, 16384.0, 65536.0, 262144.0, 1048576.0, 4194304.0
 ITEMS = (1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0)
 
 NOTES = ("rebases", "conflicts", "dropped", "cache_hits", "cache_misses")
-"""The counters that each process keeps and reports to the host process."""
+"""The names of the counters that each process keeps and reports to the host process."""
 
 ENDS = ("done", "error", "conflict", "locked", "unavailable", "unknown")
-"""The possible outcomes of a write; see :func:`end_of`."""
+"""The names of the outcomes by which finished writes are counted."""
 
 POINT_INTERVAL_SECONDS = 2.0
-"""Seconds from one point of :class:`Recent` to the next."""
+"""The time, in seconds, between two samples in the time series of the last minutes (:class:`Recent`)."""
 POINTS = 300
 
 
@@ -119,7 +119,7 @@ class Figures:
             self.read_barrier.observe(seconds)
 
     def note(self, counts: Mapping[str, int]) -> None:
-        """Add the counts that a process of this node has reported. Keys that are not in NOTES are ignored."""
+        """Add the counts that a process of this node has reported to the totals. Unknown counters are ignored."""
         with self._mutex:
             self._notes.update({name: int(counts[name]) for name in NOTES if name in counts})
 
@@ -148,7 +148,10 @@ class Figures:
 
 
 def end_of(result: Outcome | BaseException) -> str | None:
-    """Return a write's outcome as one of ENDS, or None if the write continues elsewhere or never began."""
+    """Return the name under which a write's result or exception is counted, such as "done" or "conflict".
+
+    Return None if the result is not counted, because the write continues elsewhere or never began.
+    """
     if isinstance(result, Outcome):
         match result.status:
             case Status.DONE:
@@ -170,7 +173,7 @@ def end_of(result: Outcome | BaseException) -> str | None:
 
 
 class Recent:
-    """A time series of the latest POINTS intervals, each about POINT_INTERVAL_SECONDS long.
+    """A time series of the node's activity in the last minutes, with a sample every POINT_INTERVAL_SECONDS.
 
     ``commit`` is the histogram of this node's own transactions. :meth:`tick` belongs to the loop thread; any thread
     may call :meth:`to_builtins`.

@@ -87,9 +87,10 @@ def newest(known: Iterable[BackupStatus | None]) -> BackupStatus | None:
 
 
 class Measures:
-    """The collected measurements of a node's parts. No decision of the node depends on the measurements.
+    """The metrics that a node's components collect, for the status. The node bases no decision on them.
 
-    The parts write to ``figures`` and ``clocks``. All methods except :meth:`to_builtins` belong to the loop thread.
+    The components write to ``figures`` and ``clocks``. All methods except :meth:`to_builtins` belong to the loop
+    thread.
     """
 
     def __init__(self, config: NodeConfig, events: Events) -> None:
@@ -107,7 +108,7 @@ class Measures:
         self.recent = Recent(self.figures.commit)
 
     def on_view(self, view: RaftView) -> None:
-        """Count elections, and announce a new leader."""
+        """Handle a change of the Raft state: count elections, and emit an event when there is a new leader."""
         before, self._view = self._view, view
         if view.role in {"candidate", "leader"} and (before is None or view.term != before.term):
             self.figures.elections += 1
@@ -135,7 +136,7 @@ class Measures:
         self._events.emit(LeaderChanged(self._address, view.leader, former, view.term))
 
     def tick(self, ask: Callable[[Callable[[int | None], None]], object], *, version: int, applied: int) -> None:
-        """Update the time series, and announce when the node has caught up.
+        """Update the time series of metrics, and emit an event when the starting node has caught up.
 
         ``ask`` starts a read barrier, which gives the log index that must be applied before the node is ready.
         ``version`` and ``applied`` are the newest version and log index that this node has applied.
@@ -157,7 +158,7 @@ class Measures:
             self._events.emit(NodeReady(self._address, self._view.leader, self._ready_at))
 
     def on_members(self, before: Members | None, members: Members) -> None:
-        """Announce the changes of membership that a committed entry made."""
+        """Emit events for the application about the differences between the members ``before`` and ``members``."""
         if before is None or not before.index:
             return
         for address in sorted(before.by_address.keys() | members.by_address.keys()):

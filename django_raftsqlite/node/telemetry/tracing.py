@@ -28,7 +28,10 @@ _nothing = nullcontext()
 
 
 def span(name: str, config: NodeConfig, **attributes: bool | int | str) -> AbstractContextManager[Any]:
-    """Return a context manager for a span, with the node's attributes and ``attributes`` as ``raftsqlite.<name>``."""
+    """Return a context manager that records an OpenTelemetry span, or does nothing without OpenTelemetry.
+
+    The span carries the node's attributes, and each keyword argument as the attribute ``raftsqlite.<keyword>``.
+    """
     return _nothing if _tracer is None or not _provided() else _span(name, config, attributes)
 
 
