@@ -25,8 +25,7 @@ class RaftConfig:
         Whether a member whose disk was replaced requests admission again.
     ``log``, ``mode``, ``durable``
         The path of the log's SQLite file, and the permissions of the log's files. Without ``durable`` the log is
-        never
-        fsynced (for test databases).
+        never fsynced (for test databases).
     ``election_timeout``, ``fixed_timeout``
         The shortest time (seconds) without a leader before an election; the longest is twice that. Unless fixed, the
         timeout grows with the round trip to the nearest majority (:class:`~.member.roundtrips.RoundTrips`).
@@ -80,7 +79,11 @@ class RaftConfig:
 
     @property
     def listens(self) -> bool:
-        """Whether this node listens: other members are named, or the node has a port and can authenticate peers."""
+        """Whether this node opens a port for other members.
+
+        A port is opened if the settings name other members. A sole node opens one too, so that others can join, if
+        the address has a port and a secret or a certificate is set.
+        """
         return bool(self.others) or (":" in self.address and bool(self.secret or self.certificate))
 
     @property
@@ -123,9 +126,10 @@ class RaftView:
 
     @property
     def awaits_copies(self) -> frozenset[str]:
-        """The voters that this leader needs for a majority, but that first need a copy of the database.
+        """The voters that block all commits until they have received a snapshot; empty except on a leader.
 
-        Nothing can be committed before such voters have the copy.
+        These voters lack entries that the leader's log no longer holds, and the other reachable voters are not a
+        majority.
         """
         if self.role != "leader":
             return frozenset()

@@ -39,7 +39,10 @@ class Listener(Protocol):
         """Handle a new view: at startup, and when role, term, leader, connected peers or ``established`` change."""
 
     def on_events(self) -> None:
-        """Do pending work after each round of messages and calls, before the log is synced."""
+        """Do the listener's pending work. The driver calls this after each round of messages and queued calls.
+
+        The log is synced afterwards, so entries that are proposed here share that sync.
+        """
 
     def on_sync(self, seconds: float) -> None:
         """Record the duration of one fsync of the log."""
@@ -49,12 +52,17 @@ class Listener(Protocol):
         return True
 
     def compare(self, _here: Hello, _there: Hello, /) -> Iterable[Difference]:
-        """Return how the two sides of a handshake differ; see :class:`~.net.handshake.Identity`."""
+        """Return the differences between this node's environment and a peer's, as their handshakes describe them.
+
+        A fatal difference prevents the session. Any other difference is logged as a warning.
+        """
         return ()
 
 
 class Delivery:
-    """Queues that hold a replica's results until callbacks can run without re-entering the replica.
+    """The queues of committed entries and read indexes that wait to be passed to the node.
+
+    The results are queued because a callback may call the Replica, which must first finish its current method.
 
     Entries are delivered in order, each once. If one delivery fails, the later entries in the queue are dropped,
     since the state would lack the failed entry. Answers to reads are delivered once each, in order of arrival.
@@ -74,7 +82,10 @@ class Delivery:
         self.commits.append((index, term, payload))
 
     def read(self, done: Done) -> Done:
-        """Register a read, and return a function that queues the first answer, and no later one, for ``done``."""
+        """Register a request for a read index, and return the function that answers the request.
+
+        The first answer is queued for the callback ``done``. Later answers are ignored.
+        """
         self._last_read_id += 1
         token = self._last_read_id
         self._reads[token] = done

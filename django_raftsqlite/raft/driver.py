@@ -35,7 +35,10 @@ from .thread import LoopThread, lower_switch_interval
 logger = logging.getLogger("django_raftsqlite.raft")
 
 _RESCHEDULE_MARGIN_SECONDS = 0.001
-"""How much earlier than scheduled a tick must be due before the timer is reset; also the shortest linger delay."""
+"""The precision of the driver's timers.
+
+A scheduled tick is moved only if the tick is due earlier by more than this. Delayed messages wait at least this long.
+"""
 
 
 class RaftDriver:
@@ -121,11 +124,11 @@ class RaftDriver:
         return self._thread.call(fn, *args)
 
     def leave(self, fn: Callable[..., object], *args: Any) -> bool:
-        """Queue a call like :meth:`call`, in the same queue, for work that must wait for an uncommitted entry anyway.
+        """Queue ``fn(*args)`` for the loop, without waking the loop if an acknowledgement will soon wake it anyway.
 
-        While this member leads and has an uncommitted entry, the loop is not woken. The call then runs at the next
-        event, at the latest with the acknowledgement that commits the entry, and before the entry is delivered.
-        Without such an entry, the method is the same as :meth:`call`.
+        This is for work that must wait for an uncommitted entry in any case. While this member leads and has such an
+        entry, the call runs at the next event: at the latest with the acknowledgement that commits the entry, and
+        before the entry is delivered. Otherwise the method is the same as :meth:`call`, whose queue it shares.
         """
         return self._thread.leave(fn, *args)
 
@@ -163,7 +166,10 @@ class RaftDriver:
         return place
 
     def move(self, step: Step, subject: int, payload: bytes) -> None:
-        """Append a motion about the entry ``subject``, if this member leads."""
+        """Append a motion, which proposes, carries or withdraws an abort of the log entry at index ``subject``.
+
+        Nothing happens unless this member leads.
+        """
         self._with_replica(lambda replica: replica.move(step, subject, payload))
         self._want_settle()
 
@@ -173,9 +179,9 @@ class RaftDriver:
         return () if self._log is None else self._log.motions
 
     def verdicts(self) -> dict[int, Verdict] | None:
-        """Return the verdicts of the log's motions, keyed by entry index; None if the log is unusable.
+        """Return the state of each proposed or carried abort, keyed by the index of the affected entry.
 
-        A motion counts as committed only once it is also on this member's disk.
+        Return None if the log is unusable. A motion counts as committed only once it is also on this member's disk.
         """
         log, replica = self._log, self._replica
         if log is None or replica is None or log.fault is not None:
@@ -201,12 +207,18 @@ class RaftDriver:
 
     @property
     def replaced_index(self) -> int:
-        """The highest index that the last database file replaced as unreliable may have applied; 0 if none."""
+        """The log's last index at the time when a snapshot last replaced an unreliable database file; 0 if never.
+
+        The discarded file may have applied any entry up to this index.
+        """
         assert self._log is not None
         return int(self._log.get_meta(REPLACED) or 0)
 
     def awaited_by(self, peer: str) -> None:
-        """As the leader, send the current entries and their commit at once to a peer on which a caller waits."""
+        """Send ``peer`` the current entries and their commit without delay, because a caller there is waiting.
+
+        In a burst of writes the leader would otherwise delay those messages. Only a leader sends anything.
+        """
         if peer != self.config.address:
             self._routinely(lambda replica: replica.awaited_by(peer))
 
@@ -240,7 +252,10 @@ class RaftDriver:
         return self._transport.send(peer, message)
 
     def receiving(self, peer: str) -> float:
-        """Return the seconds since part of an incomplete message arrived from ``peer``; infinity if there is none."""
+        """Return how many seconds ago ``peer`` last sent bytes that left a message incomplete; infinity if never.
+
+        A small value shows that the peer is alive, although a large message is still in transit.
+        """
         return inf if self._transport is None else self._transport.receiving(peer)
 
     def compact(self, index: int) -> None:
@@ -338,9 +353,10 @@ class RaftDriver:
         return b"%d " % members.index + members.encode() if members.index else b""
 
     def terms_at(self, index: int) -> bytes:
-        """Return the encoded milestones up to ``index``, for a peer's :meth:`begin_install`.
+        """Return the term and checksum of each term's first entries up to ``index``, encoded to go with a snapshot.
 
-        A member that starts from a copy of the database lacks the entries, but must still detect a diverged history.
+        The receiver passes the result to :meth:`begin_install`. That member will lack the entries, and needs these
+        records (the milestones) to detect a diverged history.
         """
         known = [] if self._log is None else self._log.milestones.all
         packed: bytes = msgpack.packb([each for each in known if each[0] <= index])
@@ -363,10 +379,10 @@ class RaftDriver:
         return index
 
     def meet(self, named: frozenset[str], *, found: bool, search: str | None) -> None:
-        """Set the discovered addresses that this node contacts while awaiting admission.
+        """Set the addresses, found by a DNS lookup, that this node contacts while waiting to be admitted.
 
-        With ``found``, a node without a cluster founds one with ``named``. ``search`` describes a problem with the
-        discovery. See :meth:`Membership.meet`.
+        If ``found`` is true, a node that has no cluster founds a new one together with the ``named`` addresses.
+        ``search`` describes any problem with the lookup.
         """
         self._with_replica(lambda replica: replica.membership.meet(named, found=found, search=search))
         self._want_settle()
@@ -387,11 +403,18 @@ class RaftDriver:
 
     @property
     def must_truncate(self) -> bool:
-        """Whether the log must be truncated before a node joins, because the database has unlogged changes."""
+        """Whether the start of the log must be truncated before a node may join.
+
+        This is the case if the database has changes that never passed through the log. Truncation forces the new node
+        to start from a snapshot, which includes those changes.
+        """
         return self._replica is not None and self._failed is None and self._replica.membership.must_truncate
 
     def note_unlogged(self, index: int) -> None:
-        """Record that the database has unlogged changes up to ``index``, so that a joining node needs a snapshot."""
+        """Record that the database's state at ``index`` includes changes that never passed through the log.
+
+        A joining node then needs a snapshot, since replaying the log would miss those changes.
+        """
         self._with_replica(lambda replica: note_unlogged(replica.log, index))
 
     def installed(self, index: int, term: int) -> None:
@@ -400,12 +423,19 @@ class RaftDriver:
         self._want_settle()
 
     def install_failed(self) -> None:
-        """Resume as before :meth:`begin_install`, because the state machine's file was not changed."""
+        """Cancel the installation of a snapshot that failed without changing the database file.
+
+        The delivery of entries continues as before :meth:`begin_install`.
+        """
         self._with_replica(lambda replica: replica.installation.failed())
         self._want_settle()
 
     def expect_protocol(self, protocol: int) -> None:
-        """Suspend admissions, as the leader, until the cluster uses this protocol version or the term ends."""
+        """Stop admitting new members while this leader raises the cluster's protocol version to ``protocol``.
+
+        A node admitted meanwhile might not support that version. Admissions resume with :meth:`require_protocol`, or
+        when the term ends.
+        """
         if protocol > self._supported:
             self._with_replica(Replica.expect_protocol)
 
@@ -426,7 +456,7 @@ class RaftDriver:
                 logger.warning("Writes are a little slower until this node is restarted: %s", error)
 
     def prefer(self, willing: frozenset[str]) -> None:
-        """Set the peers that are known not to be reluctant, which are the preferred successors in a handover."""
+        """Set the peers that are willing to lead (not reluctant). A handover of leadership prefers these peers."""
         self._routinely(lambda replica: replica.handover.prefer(willing))
 
     def allow_promotion(self, peers: frozenset[str]) -> None:
@@ -442,9 +472,10 @@ class RaftDriver:
 
     @property
     def leader_silent(self) -> bool:
-        """Whether the leader (on a leader: the quorum) has been silent for an election timeout.
+        """Whether this member has heard nothing from a leader for an election timeout.
 
-        The value is False if this loop stalled during that time.
+        On a leader, the value says whether a quorum has been silent for that long. The value is False if this
+        member's own loop stalled recently, because messages may then be waiting unread.
         """
         now, replica = self.loop.time(), self._replica
         stalled = now - self._due > self.config.heartbeat or now - self._stalled < self.config.election_timeout
@@ -465,7 +496,10 @@ class RaftDriver:
         return self._replica is not None and self._failed is None and self._replica.handover.yielding
 
     def fail(self, reason: str) -> None:
-        """Stop this member because the layer above cannot continue, as after a fault of the log."""
+        """Stop taking part in the cluster, because the node cannot continue for the given reason.
+
+        The role becomes "failed", and the sessions, the port and the log are closed.
+        """
         self._fail(reason)
 
     # Life cycle (thread.Owner)
@@ -601,9 +635,10 @@ class RaftDriver:
 
     @property
     def _successor_is_missing(self) -> bool:
-        """Whether a voter is connected, but no other member is known to lead yet.
+        """Whether a leader that is stopping should keep waiting for a successor.
 
-        Between the old leader's vote and the new leader's election, neither leads.
+        This is the case while another voter is connected, but no other member is known to lead. Stepping down is not
+        enough: between the old leader's vote and the new leader's election, neither leads.
         """
         view = self.view
         return view.leader in {None, self.config.address} and bool(view.connected & view.members.voters)
@@ -632,7 +667,11 @@ class RaftDriver:
         self._routinely(step)
 
     def _routinely(self, step: Callable[[Replica], object]) -> None:
-        """Run ``step`` on the replica without setting ``eventful``. An exception leads to :meth:`_fail`."""
+        """Run ``step`` on the replica, for work that cannot change the member's role, term or peers.
+
+        The replica's ``eventful`` flag is not set, which spares the check for a changed view. If ``step`` raises, the
+        member enters the failed role.
+        """
         if self._replica is None or self._failed is not None or self._stopping:
             return
         try:
@@ -684,7 +723,10 @@ class RaftDriver:
             replica.compact(self._truncate_at)
 
     def _allow_for_stall(self) -> None:
-        """Notify the replica if the loop has stalled, before any timeout is evaluated (audit R15)."""
+        """Notify the replica if the loop has stalled, so that the stall is not mistaken for silent peers.
+
+        This must happen before any timeout is evaluated (audit R15).
+        """
         now = self.loop.time()
         if now - self._due > self.config.heartbeat:
             self._due = self._stalled = now

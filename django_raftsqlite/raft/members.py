@@ -96,7 +96,7 @@ class Members:
 
     @cached_property
     def founding(self) -> bool:
-        """Whether no member's id is known yet, because no leader has recorded the ids so far."""
+        """Whether this is still the founders' configuration, in which no leader has recorded any member's log id."""
         return not any(member.id for member in self.all)
 
     def __iter__(self) -> Iterator[Member]:
@@ -114,10 +114,10 @@ class Members:
         return len(self.voters & addresses) > len(self.voters) // 2
 
     def recognises(self, address: str, member_id: bytes) -> bool:
-        """Return whether the peer with this address and id is the recorded member, and has not lost its disk.
+        """Return whether a peer with this address and log id is a member that still has its original disk.
 
-        A voter without a recorded id is accepted only while no member has a recorded id. Later, such a voter could
-        already have voted under another id.
+        A non-voter without a recorded id is always accepted. A voter without a recorded id is accepted only while no
+        member has one. Later, such a voter might already have voted with another disk, and so could vote twice.
         """
         member = self.by_address.get(address)
         if member is None:
@@ -182,7 +182,7 @@ class Members:
     # Serialization
 
     def encode(self) -> bytes:
-        """Return the bytes to store in a log entry. The index is omitted, since the entry has the same index."""
+        """Return the members as bytes for a log entry. ``index`` is left out, since the entry has that index."""
         packed: bytes = msgpack.packb([[m.address, m.role.value, m.id] for m in self.all])
         return packed
 

@@ -40,7 +40,10 @@ class Owner(Protocol):
 
 
 class _Selector(selectors.DefaultSelector):
-    """A selector that gives the loop priority over reading threads, except while the loop waits for events."""
+    """A selector that makes threads which read the database yield to the loop, while the loop has work to do.
+
+    The priority is given up while the loop waits for events.
+    """
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         if timeout != 0:
@@ -123,7 +126,10 @@ class LoopThread:
         return self._wake(loop)
 
     def leave(self, fn: Callable[..., object], *args: Any) -> bool:
-        """Queue a call like :meth:`call`, in the same queue, but do not wake the loop while ``expects`` is true."""
+        """Queue ``fn(*args)`` for the loop, without waking the loop if an imminent event will wake it anyway.
+
+        :meth:`expect` sets whether such an event is imminent. The queue and the result are those of :meth:`call`.
+        """
         loop = self._loop
         if loop is None or loop.is_closed():
             return False
@@ -146,7 +152,10 @@ class LoopThread:
         self.calling = False
 
     def expect(self, expects: bool) -> None:
-        """Set whether an imminent event will make the loop call :meth:`run_calls` anyway. Loop thread only."""
+        """Set whether an imminent event will wake the loop anyway, so that :meth:`leave` need not wake the loop.
+
+        If ``expects`` is false and calls are queued, the loop is woken now. Loop thread only.
+        """
         self.expects = expects
         if self._inbox and not expects:
             self._wake(self.loop)

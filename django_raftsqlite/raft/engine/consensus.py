@@ -35,7 +35,10 @@ FOLLOWER, CANDIDATE, LEADER = library._RAFT_STATE.FOLLOWER, library._RAFT_STATE.
 
 
 def payload_of(command: bytes) -> bytes:
-    """Return the payload of an application entry or a carried motion; empty for Raft's internal entries."""
+    """Return the bytes of a log command that the state machine receives.
+
+    Application entries and motions that carry an abort have a payload. For all other entries the result is empty.
+    """
     if command[:1] == REGULAR:
         return command[1:]
     return decode_motion(0, command).payload if command[0] == Step.CARRIED else b""
@@ -46,7 +49,7 @@ APPLY_PER_TICK = 2048
 
 
 _INSTALLING = "installing"
-"""The metadata key for the index and term of a snapshot that is being installed, encoded by :func:`_place`."""
+"""The metadata key for the index and term of a snapshot that is being installed, separated by a space."""
 _INSTALLING_MEMBERS = "installing_members"
 """The metadata key for the configuration of a snapshot being installed: the index, a space, and the members."""
 
@@ -56,7 +59,11 @@ def _place(index: int, term: int | None) -> bytes:
 
 
 _NOBODY = MemberNode("")
-"""A phantom voter that corrects pysyncobj's majority on a non-voter; see :meth:`Consensus._follow_members`."""
+"""A phantom voter that never answers, used while this member is not a voter itself.
+
+pysyncobj always counts the local member as a voter. :meth:`Consensus._follow_members` adds the phantom where
+pysyncobj's majority would otherwise differ from the real one.
+"""
 
 
 def find_mismatch(log: RaftLog, applied: int, applied_term: int | None) -> str | None:
@@ -263,10 +270,11 @@ class Consensus(SyncObj):  # type: ignore[misc]
 
     @property
     def may_stand(self) -> bool:
-        """Whether this member may stand for election, as a voter that still has the disk it was admitted with.
+        """Whether this member may stand for election.
 
-        A voter may also stand while its removal is not known to be committed, because no other member may have the
-        entry and be able to commit the removal (Raft thesis section 4.2.2).
+        The member must be a voter, and must still have the disk with which it was admitted. A voter that is being
+        removed may stand until the removal is known to be committed. That voter may be the only member with the
+        removal's entry, and so the only one that can commit the entry (Raft thesis section 4.2.2).
         """
         members = self.members
         if self._votes_in(members):
@@ -399,7 +407,10 @@ class Consensus(SyncObj):  # type: ignore[misc]
         return self._append(CONFIGURATION + members.encode())
 
     def append_motion(self, step: Step, subject: int, payload: bytes) -> None:
-        """Append a motion about the entry ``subject``, if this member leads."""
+        """Append a motion, which proposes, carries or withdraws an abort of the log entry at index ``subject``.
+
+        Nothing happens unless this member leads.
+        """
         if self.is_leader:
             self._append(encode_motion(step, subject, payload))
 
@@ -412,9 +423,9 @@ class Consensus(SyncObj):  # type: ignore[misc]
         return index, term
 
     def awaited_by(self, peer: str) -> None:
-        """Send the log's current entries and their commit to ``peer`` without delay, as a caller waits there.
+        """Send ``peer`` the current entries and their commit without delay, because a caller there is waiting.
 
-        Only a leader sends anything.
+        In a burst of writes the leader would otherwise delay those messages. Only a leader sends anything.
         """
         progress = self._progress.get(peer)
         if progress is not None:
@@ -423,9 +434,10 @@ class Consensus(SyncObj):  # type: ignore[misc]
             self.announce()
 
     def announce(self) -> float:
-        """Send the followers the entries and the commit index that are due. Return the seconds until more is due.
+        """Send the followers any new entries and the new commit index, except messages that may still be delayed.
 
-        The messages are not heartbeats: one without entries requests no reply, and the heartbeat timer is unchanged.
+        Return the seconds until the next delayed message is due, or infinity. These messages are not heartbeats: a
+        message without entries requests no reply, and the heartbeat timer is unchanged.
         """
         if self._SyncObj__raftState != LEADER:
             return inf
@@ -441,7 +453,10 @@ class Consensus(SyncObj):  # type: ignore[misc]
         return soonest
 
     def replied(self, peer: str, message: dict[str, Any]) -> None:
-        """Update the peer's flow control and send further entries, after pysyncobj has handled a next_node_idx."""
+        """Handle a follower's reply to append_entries: update the follower's flow control, and send more entries.
+
+        pysyncobj must have handled the reply (a ``next_node_idx`` message) first.
+        """
         if not self.is_leader:
             return
         node, progress, next_index = self._node(peer), self._progress[peer], self._SyncObj__raftNextIndex
@@ -477,7 +492,11 @@ class Consensus(SyncObj):  # type: ignore[misc]
         return True
 
     def installed(self, index: int, term: int) -> None:
-        """Continue the log after a snapshot that is now on the state machine's disk (audit R4, R6)."""
+        """Advance the log and the commit index to an installed snapshot that ends at ``index`` and ``term``.
+
+        The snapshot must already be on disk. If the log lacks that entry, the log is replaced by one that begins
+        there (audit R4, R6). Raises LogFault if the snapshot contradicts a committed entry.
+        """
         log = self.log
         held = log.term_at(index)
         if held != term:
@@ -582,9 +601,10 @@ class Consensus(SyncObj):  # type: ignore[misc]
         return self.match(peer) == self.last_index and not self._progress[peer].probing
 
     def _resume(self, peer: str) -> None:
-        """Restart replication from the peer's match index, and require the peer to confirm that index.
+        """Restart replication to a reconnected peer, after the last entry that the peer acknowledged.
 
-        An operator may have put an older disk back since the last session.
+        The peer must acknowledge that entry again, because an operator may have restored an older disk since the last
+        session.
         """
         self._progress[peer].restart()
         node = self._node(peer)
@@ -593,7 +613,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
             self._SyncObj__raftMatchIndex[node] = 0
 
     def _send_entries(self, peer: str, *, quiet: bool = False) -> None:
-        """Send append_entries to ``peer`` while the window is open, or one heartbeat if no entry can be sent.
+        """Send ``peer`` as many entries as flow control allows, or one heartbeat if no entry can be sent.
 
         With ``quiet``, a message without entries carries only the commit index and requests no reply.
         """
@@ -631,7 +651,8 @@ class Consensus(SyncObj):  # type: ignore[misc]
     def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802, RUF100
         """Deliver committed entries to ``on_commit``.
 
-        Return False, so that :meth:`announce` notifies the followers instead of pysyncobj's tick.
+        Always return False. True would make pysyncobj send the followers the new commit index, which is the job of
+        :meth:`announce`.
         """
         applied = self._SyncObj__raftLastApplied
         for index in range(applied + 1, min(self._SyncObj__raftCommitIndex, applied + APPLY_PER_TICK) + 1):

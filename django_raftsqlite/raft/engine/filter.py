@@ -27,7 +27,7 @@ class ProtocolViolation(Exception):
 
 
 class MemberState(Protocol):
-    """The local member's state, as far as the filter reads it."""
+    """The parts of the local member's Raft state that :class:`Filter` reads to check a message."""
 
     @property
     def term(self) -> int: ...
@@ -51,7 +51,10 @@ class MemberState(Protocol):
 
     @property
     def leader_alive(self) -> bool:
-        """Whether the leader (on a leader: a quorum) was heard within the minimum election timeout."""
+        """Whether this member has heard from the leader within the minimum election timeout.
+
+        On a leader, the value says whether a quorum was heard in that time.
+        """
 
     def term_at(self, index: int) -> int | None:
         """Return the term of the entry at ``index``, or None if the log lacks the entry."""
@@ -178,10 +181,12 @@ def _entries(message: Mapping[str, Any]) -> list[tuple[bytes, int, int]]:
 
 
 class Filter:
-    """One member's rules for messages to and from pysyncobj.
+    """Drops or corrects the Raft messages that pysyncobj would mishandle, and completes outgoing messages.
 
     Incoming messages must already be validated, and belong to the peer's current session. The filter remembers which
-    peers voted in this term and, for each peer, the newest request that had been sent at the peer's last reset.
+    peers voted in this term, so that no vote counts twice. A peer whose log does not match makes the leader go back
+    to an earlier index (a reset). The filter remembers which requests preceded each peer's last reset, so that late
+    replies to those requests cause no further reset.
     """
 
     def __init__(self) -> None:
@@ -289,10 +294,11 @@ def _without_what_is_held(message: Message, state: MemberState) -> Message:
 
 
 def _without_what_was_compacted(message: Message, state: MemberState) -> None:
-    """Advance an append_entries that starts before this log to the log's first entry, or else to the commit index.
+    """Remove from an append_entries the leading entries that this member has already truncated from its log.
 
-    Compacted entries are committed, so every leader has the same ones (Leader Completeness), and no comparison is
-    needed.
+    The message then continues from the log's first entry. If the message ends before that entry, the message becomes
+    an empty one at the commit index. Truncated entries are committed, so every leader has the same ones (Leader
+    Completeness), and no comparison is needed.
     """
     first, prev, entries = state.first_index, message["prevLogIdx"], message["entries"]
     if prev >= first:

@@ -1,4 +1,4 @@
-"""The outbox, which numbers outgoing Raft messages and holds back promises until the log is synced."""
+"""The outbox, which numbers outgoing Raft messages and delays acknowledgements and votes until a log sync."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class Outbox:
         self.transfer_term: int | None = None
 
     def send(self, peer: str, message: Message) -> bool:
-        """Number and send a message, or hold a promise until the log is synced.
+        """Number and send a message. An acknowledgement, vote or vote request first waits for the log's sync.
 
         Return False if the message could be neither sent nor held for the peer.
         """

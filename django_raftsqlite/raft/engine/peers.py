@@ -58,9 +58,10 @@ class Peers:
         self.recognised = frozenset()
 
     def review(self, members: Members, *, waiting: bool) -> tuple[frozenset[str], frozenset[str]]:
-        """Recompute the recognised peers, and return two sets: the peers that lost recognition and that gained it.
+        """Recompute which connected peers are members that still have the disk they were admitted with.
 
-        ``waiting`` means that this node is not a member yet, and so recognises no peer.
+        Return two sets: the peers that no longer qualify, and the peers that newly qualify. ``waiting`` means that
+        this node is not a member yet, in which case no peer qualifies.
         """
         known = frozenset(
             peer
@@ -79,5 +80,9 @@ class Peers:
 
     @property
     def bindable(self) -> Mapping[str, bytes]:
-        """The member ids of this cluster's connected peers, recognised or not, keyed by address."""
+        """The log ids of the connected peers of this cluster, keyed by address.
+
+        The leader records missing ids in the configuration from here. A peer is included even if its id differs from
+        the recorded one.
+        """
         return {peer: self._ids[peer] for peer in self.sessions if peer not in self.strangers}

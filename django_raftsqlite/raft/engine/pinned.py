@@ -18,7 +18,10 @@ PINNED_SHA256 = "e8bdf06797085d734df86e24ab4802fe87893dff77268565ec036f7ad4a1cfe
 
 
 def check_library(version: str, source: bytes) -> None:
-    """Raise ImportError unless this is exactly the pysyncobj whose private names and handler order we know."""
+    """Raise ImportError unless pysyncobj has exactly the pinned version and unmodified source.
+
+    The wrapper depends on the library's private names, and on the order in which the library's handlers run.
+    """
     digest = hashlib.sha256(source).hexdigest()
     if version != PINNED_VERSION or digest != PINNED_SHA256:
         raise ImportError(

@@ -51,7 +51,7 @@ class Progress:
 
     @property
     def open(self) -> bool:
-        """Whether the window allows another message with entries."""
+        """Whether the leader may send the peer more entries without waiting for an acknowledgement."""
         if self.probing:
             return not self.in_flight
         return self.in_flight_bytes < WINDOW_BYTES
@@ -75,12 +75,15 @@ class Pace:
         self.needed: list[str] = []
 
     def follow(self, others: Iterable[str], enough: int) -> None:
-        """Set the other voters, of which ``enough`` must store an entry to complete a majority."""
+        """Set the other voters, and how many of them (``enough``) the leader needs to complete a majority.
+
+        That many voters receive new entries without delay.
+        """
         self._voters, self._enough = sorted(others), enough
         self.needed = self._voters[:enough]
 
     def prefer(self, peer: str) -> None:
-        """Make ``peer``, if a voter, the first of the voters that receive entries at once."""
+        """Put ``peer`` first among the voters that receive new entries without delay. A non-voter is ignored."""
         if peer in self._voters and peer != self._voters[0]:
             self._voters.remove(peer)
             self._voters.insert(0, peer)

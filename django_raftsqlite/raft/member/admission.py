@@ -26,9 +26,10 @@ _ADMITTED = "admitted"
 """The metadata key for the index of the configuration that admitted this log to the cluster."""
 _CONTACTS = "contacts"
 _ESTRANGED = "estranged"
-"""The metadata key for the index of a configuration that has this address with another log id.
+"""The metadata key that is set when this node learns that an existing cluster does not know this log.
 
-The key is set when this node's disk has been replaced, or when a would-be founder meets an existing cluster.
+Either the node's disk was replaced, or the node was about to found a cluster that already exists. The value is the
+index of the cluster's configuration at that time, or 1 if unknown.
 """
 _REMOVED = "removed"
 
@@ -45,7 +46,10 @@ def forget_admission(log: RaftLog) -> None:
 
 
 def is_joining(log: RaftLog) -> bool:
-    """Return whether this log has met an existing cluster, but holds none of that cluster's configurations yet."""
+    """Return whether this node is part-way through joining an existing cluster.
+
+    The node has contacted the cluster, but the log holds none of the cluster's configurations yet.
+    """
     return log.members.founding and bool(log.get_meta(_ESTRANGED) or log.get_meta(_ADMITTED))
 
 
@@ -76,17 +80,23 @@ class Admission:
 
     @property
     def estranged(self) -> bool:
-        """Whether the cluster has this address on record with another disk, and has not readmitted this node yet."""
+        """Whether this node has learned that an existing cluster does not know this log, and awaits admission.
+
+        Either the node's disk was replaced, or the node was about to found a cluster that already exists.
+        """
         return bool(self._log.get_meta(_ESTRANGED)) and not self.admitted_at
 
     @property
     def waiting(self) -> bool:
-        """Whether the cluster has yet to admit this log."""
+        """Whether this node still has to be admitted to the cluster before it may vote or accept entries."""
         return not self.admitted_at and (self.estranged or not self._log.members.index)
 
     @property
     def begins(self) -> bool:
-        """Whether the log has only the founding configuration and no admission."""
+        """Whether this node is still at the start of a cluster's life, as far as the log shows.
+
+        The node has not been admitted to an existing cluster, and the configuration records no member's id yet.
+        """
         return not self.admitted_at and self._log.members.founding
 
     def join_request(self) -> dict[str, Any] | None:
@@ -119,11 +129,18 @@ class Admission:
         return frozenset(known - {self._config.address})
 
     def introduce(self, leader: str) -> None:
-        """Accept sessions with a leader that a member has named, if this log does not list the leader."""
+        """Allow sessions with a leader that another member has reported, but that this log does not list yet.
+
+        A member that was offline needs such a session to receive the entry that added the leader.
+        """
         self.reported_leader = "" if leader in self._log.members else leader
 
     def review_introduction(self, *, led_by_member: bool) -> None:
-        """Forget the reported leader once the configuration suffices, so that a removed leader gets no session."""
+        """Forget the leader that another member reported, once the log's own list of members is sufficient.
+
+        That is the case when the log lists the reported leader, or a listed member leads (``led_by_member``).
+        Otherwise the reported leader would still get sessions after being removed from the cluster.
+        """
         if self.reported_leader and not self.waiting and (led_by_member or self.reported_leader in self._log.members):
             self.reported_leader = ""
 
@@ -148,7 +165,12 @@ class Admission:
         return True
 
     def on_not_member(self, peer: str, message: dict[str, Any]) -> None:
-        """Handle a notice that the committed configuration at ``index`` lacks this node, or has another ``id``."""
+        """Handle a peer's notice that this node is not a member of the cluster.
+
+        The committed configuration at the message's ``index`` lacks this address, or lists the address with another
+        log ``id``. An outdated notice is ignored. Otherwise this node records its removal, except that a new node
+        requests admission if it has replaced a disk or discovers the members through DNS.
+        """
         if message["id"] == self._log.member_id:
             return  # This node is a member. The session predates the admission, and is about to restart.
         index, other = message["index"], bool(message["id"])
@@ -186,9 +208,11 @@ class Admission:
         self.leave(reason)
 
     def abandon_founding(self) -> bool:
-        """Give up founding after meeting a running cluster. Return whether this node now requests admission.
+        """Stop founding a new cluster, because a running one was discovered. Return whether founding was stopped.
 
-        A cluster that already expects this node, as after `raft add`, sends no notice with the same effect.
+        This applies only to a node with an empty log that discovers the members through DNS. The node then requests
+        admission. Usually the cluster's ``not_member`` notice has this effect, but a cluster that already expects the
+        node, as after `raft add`, sends no such notice.
         """
         if not self._config.seeks or not self.begins or self.waiting or self._log.last_index > 1:
             return False
@@ -208,7 +232,10 @@ class Admission:
         return Members.founders(self._config.peers)
 
     def meet(self, named: frozenset[str], search: str | None) -> None:
-        """Keep a lookup's addresses until this node is admitted. ``search`` describes any problem with the result."""
+        """Store the addresses from a DNS lookup, which this node contacts until it is admitted.
+
+        ``search`` describes any problem with the lookup, and is logged when it changes.
+        """
         if search is not None and search != self.search:
             logger.warning("%s", search)
         self.named, self.search = named, search

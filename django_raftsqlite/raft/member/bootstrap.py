@@ -13,11 +13,15 @@ from ..storage.log import CONFIGURATION, RaftLog
 from .admission import ADDRESS, CLUSTER, RENAMED, UNLOGGED, cluster_id, forget_admission
 
 _DECIDED = "decided"
-"""The metadata key for the index of a log entry whose outcome an operator has decided."""
+"""The metadata key for the index of an entry whose outcome an operator has decided with `raft recover`."""
 
 
 def check_members(config: RaftConfig, log: RaftLog) -> None:
-    """Compare the settings with the log's members, which take precedence. Raise ValueError on a contradiction."""
+    """Check at startup that the settings agree with the members in the log. Raise ValueError if they do not.
+
+    The log's members take precedence over the settings. The function also stores this member's address and, in a
+    founder's new log, the cluster's id.
+    """
     stored = log.members
     address = (log.get_meta(ADDRESS) or config.address.encode()).decode()
     if stored.voters and len(stored.all) == 1 and config.address not in stored:
@@ -48,7 +52,10 @@ def check_members(config: RaftConfig, log: RaftLog) -> None:
 
 
 def note_unlogged(log: RaftLog, index: int) -> None:
-    """Record that the database has content up to ``index`` that the log lacks, so that new members need a copy."""
+    """Record that the database's state at ``index`` includes changes that never passed through the log.
+
+    A new member then needs a snapshot, since replaying the log would miss those changes.
+    """
     # A log's first entry stands for all earlier history. The second entry is the first that a follower receives.
     unlogged = max(index - 1, 1) if index else 0
     if unlogged > int(log.get_meta(UNLOGGED) or 0):
@@ -62,25 +69,29 @@ def leads_to_all(log: RaftLog) -> bool:
 
 
 def note_decision(log: RaftLog, index: int) -> None:
-    """Record that an operator is deciding the outcome of entry ``index``, so that the state will depart from the log.
+    """Record that `raft recover` is about to decide the outcome of entry ``index`` on the operator's behalf.
 
-    The node must not run until :func:`reset_to_single_voter` has followed, since the other members would apply that
-    entry as written.
+    The database will then differ from that of a member which applies the entry as written. So the node must not run
+    until :func:`reset_to_single_voter` has started a new cluster.
     """
     log.set_meta(_DECIDED, b"%d" % index)
     log.sync()
 
 
 def decided(log: RaftLog, applied: int) -> int:
-    """Return the index recorded by :func:`note_decision` if ``applied`` has reached that index, or else 0."""
+    """Return the index of the entry whose outcome `raft recover` has decided, or 0 if there is none.
+
+    A decision counts only once the database has applied the entry, which ``applied`` shows.
+    """
     index = int(log.get_meta(_DECIDED) or b"0")
     return index if applied >= index else 0
 
 
 def check_decision(log: RaftLog, applied: int | None) -> None:
-    """Raise ValueError if a recovery has decided an entry's outcome, but has not started the new cluster.
+    """Raise ValueError if `raft recover` was interrupted after deciding the outcome of a log entry.
 
-    A decision that never reached the state machine is discarded.
+    The database may then differ from the other members', so the node must not start before the recovery is finished.
+    A decision that never reached the database is discarded instead.
     """
     if not log.get_meta(_DECIDED):
         return

@@ -99,7 +99,10 @@ class Elections:
 
     @property
     def _latest_leader(self) -> str | None:
-        """The peer that has led this member in the current term, unless that peer has stood for election since."""
+        """The leader that this member last followed in the current term, even if that leader has gone silent.
+
+        The value is None once that leader has requested a pre-vote, which shows that it has stepped down.
+        """
         followed = self._followed
         return followed[0] if followed is not None and followed[1] == self._raft.term else None
 
@@ -124,9 +127,10 @@ class Elections:
         return None
 
     def forgot(self) -> bool:
-        """Return whether the cluster has moved to a later term without the entries that a peer reported as committed.
+        """Return whether the cluster has continued without entries that a peer reported as committed.
 
-        That peer then has a diverged history, and the peer's report is discarded.
+        This shows when an entry of a later term is committed at a lower index. The peer's history has then diverged,
+        so the peer's report is discarded and no longer keeps this member from leading.
         """
         raft = self._raft
         commit = raft.commit_index
@@ -141,7 +145,10 @@ class Elections:
         return self._raft.last_index < self._committed
 
     def missing_entries(self) -> str | None:
-        """Return advice if this member lacks committed entries that an unreachable member has reported."""
+        """Return a message for the operator if this member cannot lead because it lacks committed entries.
+
+        Return None if no entries are missing, or if the member that reported the entries is connected.
+        """
         source, reachable = self._committed_there, self._peers.recognised
         if not self.lacks_entries or source in reachable:
             return None
@@ -164,16 +171,26 @@ class Elections:
         self._reluctance.led()
 
     def answered(self) -> None:
-        """Record a follower's reply, which entitles the leader to a new grace period after a stall."""
+        """Record that a follower has replied to this leader.
+
+        A leader whose loop stalls gets extra time to hear from a quorum, but only once. A reply allows that extension
+        again.
+        """
         self._grace_given = False
 
     def follower_alive(self, peer: str, moment: float) -> None:
-        """As the leader, count a sign of life other than an acknowledgement towards the quorum."""
+        """Record on the leader that a follower was alive at ``moment``, as shown by a ping or a partial message.
+
+        Like an acknowledgement, this keeps the leader from stepping down for lack of a quorum.
+        """
         if self._raft.is_leader and peer in self._peers.recognised:
             self._raft.heard(peer, moment)
 
     def bytes_arrived(self, peer: str, moment: float) -> bool:
-        """Count a part of a peer's message that arrived at ``moment``. Return whether the peer is the leader."""
+        """Treat bytes of an incomplete message as proof that ``peer`` was alive at ``moment``.
+
+        If the peer is the leader and the bytes are the newest sign of life, postpone the election and return True.
+        """
         raft = self._raft
         self.follower_alive(peer, moment)
         if peer != self._latest_leader or moment <= self._leader_heard:
@@ -207,7 +224,11 @@ class Elections:
             raft.election_deadline = now + grace
 
     def gate(self) -> None:
-        """Allow an election only if the leader has requested a transfer, or this member has won the pre-vote."""
+        """Decide before each tick of pysyncobj whether this member may start an election.
+
+        An eligible member may do so if it is the only voter, has won the pre-vote, or was chosen as the leader's
+        successor. Otherwise a round of pre-votes begins once the election deadline has passed.
+        """
         raft = self._raft
         if raft.is_leader:
             return

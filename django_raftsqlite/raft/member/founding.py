@@ -1,4 +1,4 @@
-"""The precautions of a founder with an empty log, which may mean either a new cluster or a replaced disk."""
+"""The safety rules for a founding member with an empty log. Such a log may be new, or on a replaced disk."""
 
 from __future__ import annotations
 
@@ -27,9 +27,10 @@ class Founding:
 
     @property
     def under_way(self) -> bool:
-        """Whether the cluster has yet to start, according to this member's log.
+        """Whether the cluster is still being founded: the log has no entry after the initial one.
 
-        A candidate then needs the pre-votes of *all* founders, and a founder that has data refuses.
+        A candidate then needs the pre-votes of *all* founders, not only of a majority. If the cluster exists already,
+        a founder that has its data refuses the pre-vote, and so prevents a second, empty cluster.
         """
         return self._log.last_index <= 1 and self._admission.begins
 
@@ -51,7 +52,11 @@ class Founding:
         return self._config.founding_delay > 0 and self.under_way and not self._others
 
     def callers(self) -> frozenset[str]:
-        """Return the members of an existing cluster that have dialled this sole founder, and so know this address."""
+        """Return the nodes that have contacted this node while it waits to found a cluster of one.
+
+        Such a node has this address on record as a member's. A cluster therefore exists already, and this node must
+        not found another.
+        """
         return frozenset({*self._peers.strangers, *self._peers.refusals} if self._listens_first else ())
 
     @property
@@ -70,11 +75,12 @@ class Founding:
         self._log_ends.setdefault(peer, (0, 0))
 
     def may_vote(self, request: Message) -> bool:
-        """Return whether the candidate has every entry that this founder may have acknowledged with an earlier disk.
+        """Return whether this member may vote for a candidate, given that an empty log may mean a lost disk.
 
-        A candidate that has not stored the founders' ids yet cannot detect the new disk, and would count the vote.
-        Every committed entry is on another founder too, so the candidate's log must be as up to date as each
-        founder's.
+        With an earlier disk, this founder may have acknowledged entries that the candidate lacks. A candidate that
+        has not stored the founders' ids yet cannot detect the new disk, and would count the vote. Every committed
+        entry is on another founder too. So a founder with an empty log votes only if the candidate's log is as up to
+        date as that of each other founder.
         """
         if not self.under_way or request["last_log_index"] <= 1:  # an empty candidate needs all founders anyway
             return True

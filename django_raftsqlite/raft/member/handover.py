@@ -24,11 +24,13 @@ RETRY_TIMEOUTS = 10.0
 
 
 class Reluctance:
-    """The state of a member that avoids leading, because the host process is short-lived or no entries are applied.
+    """The rules by which a reluctant member, one that prefers not to lead, delays elections and hands over.
+
+    A member is reluctant if the settings say so (for a short-lived process, say), or while ``idle``, which means that
+    the state machine is not applying entries. Other members never delay an election or start a handover of this kind.
 
     ``timeout`` is the shortest election timeout, which may change. Times are monotonic seconds. ``willing`` holds the
-    peers that are known not to be reluctant; an unknown peer is not included. ``idle`` means that the state machine
-    applies no entries. A member that is not ``reluctant`` never delays an election or starts a handover of this kind.
+    peers that are known not to be reluctant; an unknown peer is not included.
     """
 
     def __init__(self, timeout: float, *, reluctant: bool) -> None:
@@ -65,9 +67,11 @@ class Reluctance:
         return self._attempt is not None and now < self._attempt + self.timeout
 
     def successor(self, now: float, last_index: int, matches: Iterable[tuple[str, int]]) -> str | None:
-        """Return the peer that should take over from this established leader now, or None.
+        """Return the peer to which this reluctant leader should hand over now, or None.
 
-        ``matches`` pairs each connected voter with the last log index on that voter's disk.
+        The peer must be willing to lead, and must have the whole log. If a willing peer is only slightly behind, an
+        attempt begins, during which proposals pause (:meth:`yielding`). ``matches`` pairs each connected voter with
+        the last log index on that voter's disk.
         """
         if not self.reluctant:
             return None
@@ -83,7 +87,7 @@ class Reluctance:
         return peer if match == last_index and self.yielding(now) else None
 
     def deposed(self) -> None:
-        """Forget the handover attempt, because this member is not an established leader."""
+        """Forget any handover attempt, because this member does not lead or has committed nothing in its term yet."""
         self._attempt = None
 
 
@@ -154,7 +158,7 @@ class Handover:
         return self._reluctance.yielding(clock.now())
 
     def _yield_leadership(self, now: float) -> None:
-        """Transfer a reluctant leader's leadership to a willing member."""
+        """If this leader is reluctant, transfer leadership to an up-to-date member that is willing to lead."""
         if not self._raft.established:
             self._reluctance.deposed()
             return

@@ -71,7 +71,10 @@ class Installation:
         return True
 
     def done(self, index: int, term: int) -> None:
-        """Continue the log after the installed snapshot, which must already be on the state machine's disk."""
+        """Finish installing a snapshot, and resume delivering entries after ``index``.
+
+        The snapshot must already be on disk. The database file counts as reliable again.
+        """
         self._raft.installed(index, term)
         self.halted = False
         self._leave_leading()

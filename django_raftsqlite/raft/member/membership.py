@@ -31,9 +31,12 @@ logger = logging.getLogger("django_raftsqlite.raft")
 JOIN_INTERVAL_SECONDS = 0.2
 """The interval between two requests for admission."""
 INTRODUCE_SECONDS = 2.0
-"""The interval at which a follower names the leader to the other followers."""
+"""The interval at which a follower sends the other followers the leader's address, if there is no secret."""
 REQUESTS_KEPT = 64
-"""The number of operator requests whose arrival the leader remembers. A forgotten request counts as new."""
+"""The number of an operator's membership requests that the leader remembers, in order to recognize retries.
+
+A retry of a forgotten request counts as a new request.
+"""
 _NO_ADMISSION: Message = {
     "type": "join_reply",
     "index": 0,
@@ -100,10 +103,11 @@ def check(members: Members, changed: Members, *, commit_index: int, established:
 
 
 def unbound(members: Members, ids: Mapping[str, bytes]) -> dict[str, bytes]:
-    """Return the log ids to record for connected members whose ids are not in the configuration yet.
+    """Return the log ids of the connected members whose ids the configuration does not record yet.
 
-    For a founding cluster, return the ids of all members or none. As soon as one id is recorded, voters without an id
-    are no longer recognised, and if one more voter failed, the remaining majority could not elect a leader.
+    While no id is recorded, return the ids of all members or of none. The reason is that voters without an id stop
+    counting as soon as one id is recorded. After a partial recording, one more failure could leave too few voters to
+    elect a leader.
     """
     missing = [member.address for member in members if not member.id]
     if members.founding and not all(ids.get(address) for address in missing):
@@ -197,9 +201,10 @@ class Membership:
         return place[0]
 
     def _confirm(self, request: bytes, changed: Members, heard: Set[str]) -> None:
-        """Raise ChangeRefused until a majority of ``changed`` has answered a message sent after the request arrived.
+        """Raise ChangeRefused until a majority of the new voters has proved to be alive since the request arrived.
 
-        This is needed because a machine that has just lost power still counts as heard. Heartbeats bring the replies.
+        The proof is a reply to a message sent after the request, usually a heartbeat. An earlier reply is not enough,
+        because the sender may have lost power since.
         """
         first_seq = self._requests.setdefault(request, self._outbox.seq + 1)
         if len(self._requests) > REQUESTS_KEPT:
@@ -211,9 +216,10 @@ class Membership:
 
     @property
     def must_truncate(self) -> bool:
-        """Whether the log must be truncated before a member joins.
+        """Whether the start of the log must be truncated before a node may join.
 
-        This is the case if the database has content that never passed through the log: a new member needs a snapshot.
+        This is the case if the database has changes that never passed through the log. Truncation forces the new node
+        to start from a snapshot, which includes those changes.
         """
         return self._log.first_index <= int(self._log.get_meta(UNLOGGED) or 0)
 
@@ -279,16 +285,27 @@ class Membership:
         return not self._admission.waiting and 0 < self._log.members.index <= self._raft.commit_index
 
     def excluded_at(self, address: str) -> int:
-        """Return the index of the current configuration if that is committed and lacks ``address``, or else 0."""
+        """Return the index of the committed configuration that shows that ``address`` is not a member.
+
+        Return 0 if the address is a member, if the newest configuration is uncommitted, or if this node is not
+        admitted yet.
+        """
         members = self._log.members
         return members.index if self._settled and address not in members else 0
 
     def on_not_member(self, peer: str, index: int) -> None:
-        """Handle a member's refusal of a session, which names a committed configuration that lacks this node."""
+        """Handle a peer's refusal to connect on the grounds that this node is not a member.
+
+        ``index`` is the committed configuration that lacks this node. The refusal is treated as a ``not_member``
+        message.
+        """
         self.receive(peer, "not_member", {"index": index, "id": b""})
 
     def _notify_non_members(self) -> None:
-        """Notify the peers that are not members, or have another disk, once per session and configuration."""
+        """Send a ``not_member`` notice to each connected peer that is not a member, or whose disk was replaced.
+
+        A peer gets the notice once per session and configuration.
+        """
         members, peers = self._log.members, self._peers
         if not self._settled:
             return
@@ -307,7 +324,7 @@ class Membership:
             self._outbox.send(peer, {"type": "not_member", "index": members.index, "id": known_as})
 
     def _introduce_leader(self, now: float) -> None:
-        """Periodically name the leader to the other followers, if the cluster has no secret.
+        """Periodically send the leader's address to the other followers, if the cluster has no secret.
 
         A member that was offline may not have the leader in its configuration. Such a member would refuse the
         leader's sessions, and so never receive the entry that adds the leader.

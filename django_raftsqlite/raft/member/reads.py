@@ -13,11 +13,14 @@ from ..engine.outbox import Outbox
 from ..engine.peers import Peers
 
 Done = Callable[[int | None], None]
-"""A read's callback. The argument is the index to apply before reading, or None if leadership was lost."""
+"""The callback of a linearizable read.
+
+The argument is the log index that must be applied before reading, or None if leadership was lost.
+"""
 
 
 class ReadIndex:
-    """The reads that wait for the confirmation of one term's leadership.
+    """The linearizable reads that wait until a quorum has confirmed that this member still leads.
 
     A round records the commit index and probes all peers. The round is confirmed when a quorum, including this
     member, has answered a request sent after the round began, and none of that quorum is in a higher term. Then no
@@ -118,7 +121,10 @@ class ReadRounds:
             self._reads.begin(first_seq, self._raft.commit_index)
 
     def resend(self, now: float) -> None:
-        """Send new probes to the peers that have not replied for a heartbeat. A probe can be lost with a session."""
+        """Probe again the peers that have not confirmed the pending reads within one heartbeat interval.
+
+        The first probe may have been lost when a session ended.
+        """
         if self._reads.in_flight and now - self._sent_at >= self._heartbeat:
             self._send_round([peer for peer in sorted(self._peers.recognised) if self._reads.unconfirmed(peer)])
 

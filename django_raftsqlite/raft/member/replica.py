@@ -227,7 +227,10 @@ class Replica:
 
     @property
     def distance(self) -> float:
-        """The seconds that the network adds to a request which the leader confirms with a majority."""
+        """The estimated network delay, in seconds, of a request that the leader must confirm with a majority.
+
+        This is the round trip to the leader plus the round trip to the nearest majority; 0 without a leader.
+        """
         if self.leader is None:
             return 0.0
         majority = self._round_trips.to_majority(self.members.voters - {self.config.address})
@@ -235,7 +238,7 @@ class Replica:
 
     @property
     def view(self) -> RaftView:
-        """This member's place in the cluster."""
+        """This member's current state in the cluster: role, term, leader, members and log indexes."""
         return self.standing.view
 
     # Sessions
@@ -265,7 +268,11 @@ class Replica:
         self._after()
 
     def note_peer_commit(self, peer: str, index: int, term: int) -> tuple[int, int] | None:
-        """Record a peer's commit index. :meth:`Elections.note_peer_commit` describes the result."""
+        """Record that ``peer`` has committed entry ``index`` of ``term``, so that a shorter log must not lead.
+
+        If this member already leads with a shorter log, the two logs have diverged. In that case, return the range of
+        indexes in which they diverge, and otherwise None.
+        """
         return self._elections.note_peer_commit(peer, index, term)
 
     def refused(self, peer: str, why: str | None) -> None:
@@ -410,7 +417,11 @@ class Replica:
         self.membership.tick(now)
 
     def _count_bytes(self, now: float) -> None:
-        """Count incomplete messages as signs of life. The leader gets a ping, since no acknowledgement is due yet."""
+        """Treat the bytes of incomplete messages as proof that the senders are alive.
+
+        If the sender is the leader, send a ping in return. The leader gets no acknowledgement until the message is
+        complete, and might otherwise step down.
+        """
         for peer in self._peers.sessions:
             silence = self._receiving(peer)
             if silence < self._raft.least_timeout and self._elections.bytes_arrived(peer, now - silence):
@@ -422,7 +433,10 @@ class Replica:
         self.membership.closed_in = None
 
     def expect_protocol(self) -> None:
-        """As the leader, admit no members until :meth:`require_protocol` is called or the term ends."""
+        """Stop admitting new members while this leader raises the cluster's protocol version.
+
+        Admissions resume with :meth:`require_protocol`, or when the term ends.
+        """
         self.membership.closed_in = self.term
 
     def flush(self) -> None:
@@ -445,9 +459,9 @@ class Replica:
         return self._leadership is not None and self.log.last_index > self._raft.commit_index
 
     def announce(self) -> float:
-        """Send the followers the entries and commit index that are due, and return the seconds until more are due.
+        """Send the followers any new entries and the new commit index, except messages that may still be delayed.
 
-        Every tick does this, too.
+        Return the seconds until the next delayed message is due, or infinity. Every tick calls this method, too.
         """
         return self._raft.announce()
 
@@ -463,10 +477,10 @@ class Replica:
         return self._raft.applied < self._raft.commit_index and self._raft.apply_fault is None
 
     def compact(self, index: int) -> None:
-        """Truncate the start of the log towards ``index``, but not past the last delivered entry.
+        """Truncate the start of the log by one limited step towards ``index``, but not past the last delivered entry.
 
-        See :meth:`RaftLog.compact`. The database file may briefly be ahead of the delivered entries, until
-        :meth:`Installation.done`.
+        ``index`` may be beyond that entry during the installation of a snapshot, when the database file is briefly
+        ahead. :meth:`RaftLog.compact` has the preconditions.
         """
         self.log.compact(min(index, self._raft.applied))
 
@@ -508,7 +522,10 @@ class Replica:
             self.log.sync()
 
     def _after(self) -> None:
-        """Update the derived state after any event that may have changed the member's place in the cluster."""
+        """Update the state that depends on the role, the term and the members, after an event that may change them.
+
+        For example, pending reads fail if the leadership has changed.
+        """
         self.eventful = True
         if self.log.members is not self._seen:
             self.review()
@@ -524,7 +541,11 @@ class Replica:
 
 
 Place = tuple[str, int, str | None, frozenset[str], bool, Members, bool, str | None]
-"""A member's role, term, leader, connected peers, established flag, members, waiting flag and problem."""
+"""The fields of a member's view whose changes the driver reports to the node.
+
+These are the role, the term, the leader, the connected peers, whether this leader has committed an entry of its term,
+the members, whether the node awaits admission, and a description of any problem.
+"""
 
 
 class MemberCondition:
@@ -553,7 +574,10 @@ class MemberCondition:
 
     @property
     def place(self) -> Place:
-        """The part of the view whose changes are reported. This must be cheap, being compared after every event."""
+        """The role, term, leader, members and other fields of the view whose changes are reported to the node.
+
+        The driver compares this tuple after every event, so computing the tuple must be cheap.
+        """
         raft = self._raft
         log = raft.log
         fault = log.fault
@@ -602,7 +626,11 @@ class MemberCondition:
         return "; ".join(f"no session with {peer}: {why}" for peer, why in sorted(refused.items())) or None
 
     def _lost_disks(self) -> str | None:
-        """Explain the lack of a leader, if a majority would need voters that came back with another disk."""
+        """Return a message for the operator if no leader can be elected because voters have lost their disks.
+
+        A voter that returns with another disk cannot vote. Return None if a leader exists, or if the other connected
+        voters are a majority.
+        """
         if self._raft.leader is not None or len(self._peers.sessions) == len(self._peers.recognised):
             return None
         members = self._raft.log.members
@@ -623,7 +651,7 @@ class MemberCondition:
 
     @property
     def view(self) -> RaftView:
-        """The member's place in the cluster, with the log positions of this member and the peers."""
+        """The member's current state in the cluster, with the log indexes of this member and of the peers."""
         raft = self._raft
         log = raft.log
         role, term, leader, connected, established, members, waiting, problem = self.place

@@ -21,13 +21,19 @@ SINCE = 2
 ROUND_TRIP_FACTOR = 10.0
 """The number of round trips in an election timeout: "an order of magnitude" (Raft paper section 5.6)."""
 MAX_TIMEOUT_SECONDS = 4.0
-"""The limit of a derived election timeout. Above this, a lost leader would cost more than a needless election."""
+"""The upper limit of an election timeout that is derived from round trips.
+
+With a longer timeout, the wait after a leader's failure would cost more than an occasional needless election.
+"""
 
 _SAMPLES = 8
 _FIRST = 4
 _SOON, _LATER, _SELDOM, _GIVE_UP = 0.1, 1.0, 5.0, 10.0
 _NEAR_SECONDS = 0.01
-"""The round trip below which a peer is pinged seldom, since no usual timeout depends on so short a time."""
+"""The round-trip time below which a peer is pinged less often.
+
+A round trip this short does not affect any usual election timeout.
+"""
 
 
 class RoundTrips:
@@ -79,7 +85,11 @@ class RoundTrips:
         return min(samples) if samples else None
 
     def to_majority(self, others: Collection[str]) -> float | None:
-        """Return the round trip to the nearest majority of ``others`` and this member, or None if not known yet."""
+        """Return the round-trip time within which enough of the voters ``others`` reply to form a majority.
+
+        This member counts toward the majority. Return None if there are no other voters, or too few have been
+        measured.
+        """
         needed = (len(others) + 1) // 2
         known = sorted(trip for peer in others if (trip := self.to(peer)) is not None)
         return known[needed - 1] if 0 < needed <= len(known) else None

@@ -19,7 +19,10 @@ logger = logging.getLogger("django_raftsqlite.raft")
 
 CHECK_INTERVAL_SECONDS = 1.0
 RETRY_INTERVAL_SECONDS = 30.0
-"""The interval at which rejected files are tried again although unchanged: a certificate may have become valid."""
+"""The interval at which rejected TLS files are loaded again, even if the files have not changed.
+
+A certificate that was not valid yet may have become valid meanwhile.
+"""
 _NO_CHECK_TIME = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which the ssl module has no name."""
 _FLIGHTS = 4
@@ -150,7 +153,11 @@ def tls_context(config: RaftConfig, *, server: bool) -> ssl.SSLContext | None:
 
 @contextmanager
 def _pem(path: Path) -> Iterator[Path]:
-    """Yield a temporarily valid path to a PEM file's content without a byte-order mark, which OpenSSL rejects."""
+    """Yield a path from which OpenSSL can load a PEM file, even if the file begins with a byte-order mark.
+
+    OpenSSL rejects that mark. So where the system allows, such a file is copied into memory without the mark. The
+    copy's path is valid only inside the ``with`` block.
+    """
     data = path.read_bytes()
     if data[:1] < b"\x80" or not hasattr(os, "memfd_create"):
         yield path

@@ -48,7 +48,7 @@ from .frames import MAX_HELLO
 MAGIC = "django-raftsqlite"
 
 LONGEST_FACT = 512
-"""The most characters that one fact in a hello may have."""
+"""The most characters in one fact. Facts are the named texts that describe a node's environment in a handshake."""
 
 _FIRST_FACTS = frozenset({"sqlite", "sqlite source", "architecture", "python", "django", "tz", "tzdata", "functions"})
 _FIRST_PROTOCOL = 2
@@ -71,7 +71,11 @@ class HandshakeError(Exception):
 
 
 class OutOfTurn(HandshakeError):
-    """A member that this node should dial has dialled instead, to check that this node still knows the member."""
+    """A member has dialled this node, although this node is the one of the pair that should dial.
+
+    The member does so to check that this node still knows it. The connection is refused, and this node dials back
+    soon.
+    """
 
 
 class Unfit(HandshakeError):
@@ -81,7 +85,8 @@ class Unfit(HandshakeError):
 class NotYetKnown(Unfit):
     """The other side has a valid certificate for the claimed address, but is not among this node's known members.
 
-    ``index`` is the log index of a committed configuration that lacks the other side, or 0 to withhold the index.
+    ``index`` is the log index of a committed configuration that lacks the other side. The refusal includes the index,
+    unless it is 0, so that a former member can learn of its removal.
     """
 
     def __init__(self, text: str, index: int) -> None:
@@ -133,7 +138,10 @@ def dials(source: str, target: str) -> bool:
 
 
 class Facts(Mapping[str, str]):
-    """A node's environment: ``lasting`` values, and functions (``asked``) that are called at each handshake."""
+    """The named texts that describe a node's environment in a handshake, such as the SQLite version.
+
+    ``lasting`` holds the fixed values. ``asked`` holds functions that compute a current value for each handshake.
+    """
 
     def __init__(self, lasting: Mapping[str, str], asked: Mapping[str, Callable[[], str]]) -> None:
         self._lasting = lasting
@@ -206,7 +214,7 @@ class Identity:
 
     @property
     def keys(self) -> tuple[bytes, ...]:
-        """The one or two keys with which proofs are made."""
+        """The HMAC keys that authenticate a handshake: the secret, and the second secret if one is set."""
         first = (self.secret or "").encode()
         return (first,) if self.second_secret is None else (first, self.second_secret.encode())
 
@@ -227,7 +235,7 @@ class Identity:
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """The first message of either side."""
+    """The first handshake message of either side, with the sender's identity, protocol versions and environment."""
 
     cluster: bytes
     source: str
@@ -241,7 +249,10 @@ class Hello:
 
     @property
     def of_first_release(self) -> bool:
-        """Whether the sender runs the first release. The second release has the same version, so the facts decide."""
+        """Whether the sender runs the first release of this package, which is too old to connect.
+
+        The first two releases report the same version number, so the names of the hello's facts are compared instead.
+        """
         return self.protocols[1] <= _FIRST_PROTOCOL and self.facts.keys() == _FIRST_FACTS
 
     def wire(self) -> dict[str, Any]:
@@ -260,7 +271,10 @@ class Hello:
         }
 
     def transcript(self) -> bytes:
-        """Return the hello's bytes for the proof, which do not depend on the order in which the fields were sent."""
+        """Return the hello in a canonical encoding, as input to the handshake's HMAC.
+
+        The encoding does not depend on the order in which the fields were sent.
+        """
         who = (self.cluster, self.source, self.target, self.nonce, self.member, self.fresh)
         packed: bytes = msgpack.packb((MAGIC, *who, self.protocols, self.package, sorted(self.facts.items())))
         return packed
@@ -330,12 +344,12 @@ class Handshake:
 
     @property
     def same_cluster(self) -> bool:
-        """Whether both sides have the same, non-empty cluster id. See :class:`Identity`."""
+        """Whether both sides have the same, non-empty cluster id. If not, only membership messages are exchanged."""
         return self._theirs is not None and self._theirs.cluster == self._identity.cluster != b""
 
     @property
     def claimed(self) -> str | None:
-        """The address that the other side claims, which may be unproven. Use this for messages only."""
+        """The address that the other side claims to have. The claim may be unproven, so use it only for reporting."""
         return None if self._theirs is None else self._theirs.source
 
     @property
@@ -369,7 +383,12 @@ class Handshake:
         return None if self._dial is not None else {"proof": self._proof("acceptor", key)}
 
     def _refusal(self, message: dict[str, Any]) -> HandshakeError:
-        """Return the error for a refusal. ``not_member`` counts only if TLS alone authenticates the sender."""
+        """Return the exception to raise when the other side has refused this node.
+
+        A refusal may claim that this node is not a member, which yields NotMember. The claim is believed only if the
+        cluster has no secret and the certificate names the dialled host. With a secret, the sender has not
+        authenticated yet.
+        """
         text, index = f"it refused this node: {message['refused'][:_REFUSAL]!r}", message.get("not_member")
         proven = self._dial is not None and not self._identity.secret and self._certifies(self._dial)
         return NotMember(text, index) if proven and type(index) is int and index > 0 else HandshakeError(text)
@@ -382,7 +401,7 @@ class Handshake:
             return False
 
     def _key_of(self, message: dict[str, Any]) -> bytes | None:
-        """Return the cluster key for which the message has a valid proof, or None."""
+        """Return the secret with which the other side computed the message's HMAC, or None if no secret matches."""
         label, fields = ("acceptor", ("proof",)) if self._dial is not None else ("dialer", ("proof", "also"))
         proofs = [message.get(name) for name in fields]
         matched = None
@@ -429,11 +448,12 @@ class Handshake:
             raise HandshakeError(f"its certificate does not name {split_address(hello.source)[0]}", tell=True)
 
     def _unknown(self, hello: Hello) -> HandshakeError:
-        """Return the refusal for a node that is not among the known members of a cluster without a secret.
+        """Return the error that refuses an unknown node, in a cluster that authenticates by certificates only.
 
-        A node with a certificate is joining, was removed, or is a member that this node's log does not list yet. Only
-        the refused node can decide which, by comparing the index with its own log. A fresh node gets no index, and so
-        waits for `raft add`.
+        An unknown node with a valid certificate may be joining, may have been removed, or may be a member that this
+        node's log does not list yet. Only the refused node can tell which. So the refusal names the index of this
+        node's committed configuration, which the refused node compares with its own log. A node with a new log gets
+        no index, and waits for `raft add`.
         """
         identity = self._identity
         if not self._certifies(hello.source):

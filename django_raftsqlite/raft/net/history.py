@@ -12,7 +12,7 @@ from ..storage.log import RaftLog
 from .handshake import LONGEST_FACT
 
 FACT: Final = "history"
-"""The name of the handshake fact that carries a member's :func:`marks`."""
+"""The name under which a handshake carries the summary of a member's log, as :func:`marks` returns it."""
 
 _NEWEST = 8
 _TERMS = 3
@@ -45,7 +45,7 @@ def marks(log: RaftLog) -> str:
 
 
 def committed(peer_marks: str) -> tuple[int, int]:
-    """Return the commit index and that entry's term from another log's :func:`marks`. A missing value is 0."""
+    """Return the commit index and that entry's term from the log summary in a peer's handshake; 0 where missing."""
     number, _, rest = peer_marks.partition(" ")
     match = _MARK.match(rest)
     if not number.isdecimal() or match is None or match[1] != number:
@@ -54,12 +54,14 @@ def committed(peer_marks: str) -> tuple[int, int]:
 
 
 def log_end(peer_marks: str) -> tuple[int, int]:
-    """Return the term and index of the last entry in another log's :func:`marks`, or zeros if there is none."""
+    """Return the term and index of the last entry in the log summary of a peer's handshake, or else zeros."""
     return max(((int(term), int(index)) for index, term, _ in _MARK.findall(peer_marks)), default=(0, 0))
 
 
 def parting(log: RaftLog, peer_marks: str) -> tuple[int, int] | None:
-    """Compare ``log`` with another log's :func:`marks`. Return the last common index and the first differing index.
+    """Return where ``log`` diverges from the log that a peer has summarized in its handshake (``peer_marks``).
+
+    The result is the last index known to be the same in both logs, and the first index known to differ.
 
     Committed entries never change, terms never decrease, and a term has one leader, which writes one entry per index.
     So two logs have diverged if an entry that both have committed differs, if entries of the same term differ, or if

@@ -31,7 +31,10 @@ def who_answers(config: RaftConfig, addresses: Collection[str]) -> dict[str, int
 
 
 def _query(config: RaftConfig, address: str) -> tuple[int | None] | None:
-    """Return a tuple with one member's commit index (None if unreported), or None if no member answers."""
+    """Contact the member at ``address``, and return None if no member answers.
+
+    Otherwise return a tuple of one item: the member's commit index, or None if the member did not report the index.
+    """
     # Every member answers the hello of a node without a cluster, since such a node may request admission.
     identity = Identity(
         address=config.address,

@@ -26,9 +26,9 @@ from .handshake import (
 logger = logging.getLogger("django_raftsqlite.raft")
 
 HANDSHAKE_SECONDS = 10.0
-"""The time that a connection may take to authenticate, including TLS. See :func:`handshake_timeout`."""
+"""The time that a connection may take to authenticate, including TLS. A long election timeout extends the time."""
 _LINGER_SECONDS = 2.0
-"""How long a refused connection stays open, so that the refusal leaves this machine."""
+"""The longest time that a refused connection stays open, so that the reason for the refusal can still be sent."""
 
 
 def handshake_timeout(election_timeout: float) -> float:
@@ -63,7 +63,10 @@ class Hub(Protocol):
         """Handle a completed handshake. ``session.peer`` is set from now on."""
 
     def unfit(self, peer: str, why: str) -> bool:
-        """Record that a peer was refused, and return whether the reason is new. The peer retries every second."""
+        """Record that a peer was refused as incompatible or unknown, and return whether the reason is new.
+
+        The peer retries every second, so only a new reason is worth logging.
+        """
 
     def dial_soon(self, peer: str) -> None:
         """Dial ``peer`` soon. The peer has called this node, and so is probably running again."""
@@ -75,7 +78,7 @@ class Hub(Protocol):
         """Handle one message from the peer. Raises PeerFault."""
 
     def settle(self) -> None:
-        """Finish the work for the messages that one read of the socket has delivered."""
+        """Finish handling the messages from one read of the socket, and send the buffered replies."""
 
     def released(self, session: Session) -> None:
         """Forget a connection whose socket is closed or closing, whether or not the session was opened."""
@@ -170,7 +173,7 @@ class Session(asyncio.Protocol):
                 self._transport.write(data)
 
     def flush(self) -> None:
-        """Write the messages that were buffered while the hub was corked."""
+        """Write the buffered messages to the socket. Messages are buffered so that several leave in one write."""
         if self._unsent:
             unsent, self._unsent = self._unsent, []
             if self._transport is not None and not self._closed:
@@ -330,7 +333,7 @@ class Session(asyncio.Protocol):
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """The harmless differences between the two nodes, which the hub logs once."""
+        """The harmless differences between the two nodes' environments, each of which the transport logs once."""
         return () if self._handshake is None else self._handshake.warnings
 
     def _claim(self, handshake: Handshake) -> str:

@@ -30,14 +30,18 @@ MAX_STRANGERS = 32
 
 _FIRST_DELAY, _LONGEST_DELAY = 0.05, 1.0
 _DIAL_BACK_SECONDS = 1.0
-"""The time without a session after which the accepting side dials too, in case the peer has forgotten this node.
+"""The time without a session after which this node dials a peer that would normally dial this node.
 
-This time plus ``_LONGEST_DELAY`` must be less than the time for which a founder with a new disk listens.
+The peer may have lost its disk, and with it this node's address. Such a peer listens for a while before founding a
+new cluster. This time plus ``_LONGEST_DELAY`` must be shorter than that wait.
 """
 _OVERDUE_SECONDS = 10.0
-"""The time after which a peer that should dial is overdue. Earlier failures to reach the peer are not reported."""
+"""How long this node waits for a peer that should dial, before reporting failures to reach that peer."""
 _FIRST_SHARE = 0.2
-"""The share of the handshake timeout that a first dial may take. A quick new attempt recovers from lost packets."""
+"""The fraction of the handshake timeout that the first attempt to dial a peer may take.
+
+The first attempt is short because, after lost packets, a new attempt succeeds sooner than waiting.
+"""
 _GRACE_SECONDS = 0.3
 _BACKLOG = 100
 
@@ -65,7 +69,7 @@ class Receiver(Protocol):
         """Handle a peer's refusal of a session because the committed configuration at ``index`` lacks this node."""
 
     def settle(self) -> None:
-        """Finish the work for the messages that one read of a socket has delivered."""
+        """Finish handling the messages from one read of a socket, with one log sync for all of the messages."""
 
 
 class Transport:
@@ -153,7 +157,11 @@ class Transport:
             self._dialers[peer] = task
 
     def renew(self) -> None:
-        """Restart all sessions and handshakes, which announced this node as having no cluster."""
+        """Close all connections, so that each peer is dialled again with a new handshake.
+
+        This is needed when the old handshakes are outdated, usually because this node has just joined or founded a
+        cluster.
+        """
         for session in list(self._all):
             session.close("this node is a member now")
 
@@ -257,14 +265,17 @@ class Transport:
         self._receiver.on_connected(peer, session.member, session.same_cluster)
 
     def unfit(self, peer: str, why: str) -> bool:
-        """Record a peer's refusal, and return whether the reason is new since the peer's last session."""
+        """Record that a peer was refused as incompatible or unknown, and notify the receiver.
+
+        Return whether the reason is new since the peer's last session.
+        """
         before, _ = self._unfit.get(peer, ("", 0.0))
         self._unfit[peer] = why, asyncio.get_running_loop().time()
         self._receiver.on_refused(peer, why)
         return before != why
 
     def dial_soon(self, peer: str) -> None:
-        """End the pause before a peer is dialled again."""
+        """Dial ``peer`` again soon, instead of waiting out the delay between two attempts."""
         if peer in self._called:
             self._called[peer].set()
 
@@ -327,9 +338,10 @@ class Transport:
             delay = min(2 * delay, _LONGEST_DELAY)
 
     async def _pause(self, peer: str, seconds: float) -> None:
-        """Wait before dialling ``peer`` again. A call from the peer shortens the wait.
+        """Wait ``seconds`` before dialling ``peer`` again, or less if the peer connects to this node meanwhile.
 
-        A short wait always remains, because that call is not authenticated.
+        A short wait always remains, because that connection is not authenticated and must not cause a flood of
+        attempts.
         """
         least, called = _FIRST_DELAY / 2, self._called[peer]
         await asyncio.sleep(least)

@@ -44,7 +44,7 @@ class FlatFile:
             raise
 
     def rewind(self) -> None:
-        """Begin a new round at the start of the file, with a new salt.
+        """Start writing at the beginning of the file again, with a new salt (the random tag of all valid records).
 
         Before the next :meth:`append`, the caller must store the new salt and the old records durably elsewhere.
         """
@@ -77,7 +77,7 @@ class FlatFile:
 
 
 def records(path: Path, salt: bytes) -> list[bytes]:
-    """Return the records of the round with this salt, omitting a torn last record.
+    """Return the file's records that are tagged with ``salt``, omitting a last record that was only partly written.
 
     A record is written only after the previous one is durable, so a bad record that is followed by another record
     means damage. Raises ValueError for damage, and OSError.

@@ -37,7 +37,11 @@ CONFIGURATION = b"\x10"
 """The type byte of an entry that holds a new configuration of the members."""
 
 FLAT_SINCE = 3
-"""The first protocol version that allows the flat file: no member can then downgrade to a release that ignores it."""
+"""The first protocol version at which the log may keep its newest entries in a flat file beside the SQLite file.
+
+Older releases would ignore that file and lose the entries. From this version on, no member can downgrade to such a
+release.
+"""
 
 HEADROOM = 512 * 1024
 """The spare bytes kept at the end of the log's -wal, so that the log stays writable if the state machine briefly
@@ -54,9 +58,9 @@ Older releases would mistake a motion for an empty entry; this id makes them ref
 """
 _FORMAT = 2
 _FORMAT_FLAT = 3
-"""The format number of a format 2 log whose newest entries may be in the flat file."""
+"""The format number of a log whose newest entries may be in the flat file. The tables are those of format 2."""
 _SALT = "flat_salt"
-"""The metadata key for the salt of the flat file's current records."""
+"""The metadata key for the salt, a random tag that marks the flat file's current records."""
 _BLOCK_ENTRIES = 64
 _BLOCK_BYTES = 1024 * 1024
 _TRUNCATE_ENTRIES = 512
@@ -68,11 +72,11 @@ _FRAME_BYTES = _PAGE_BYTES + 24  # a page in the -wal
 _WAL_HEADER_BYTES = 32
 _ROW_BYTES = 16  # The size of an entry's row without the command.
 _COMMITTED = "committed"
-"""The metadata key for the highest index known to be committed; see :meth:`RaftLog.note_commit`."""
+"""The metadata key for the highest index known to be committed, which is stored for the next start."""
 _MILESTONES = "milestones"
-"""The metadata key for the log's :class:`Milestones`."""
+"""The metadata key for the milestones: the index, term and checksum of each term's first entries."""
 _ARRIVING = "arriving_milestones"
-"""The metadata key for the milestones that came with the database copy about to be installed."""
+"""The metadata key for the milestones (each term's first entries) that came with a snapshot being installed."""
 _NOTHING: bytes = msgpack.packb([])
 _ADDRESSES = "addresses"
 """The metadata key for the addresses that an operator assigned to members, keyed by member id."""
@@ -272,9 +276,10 @@ class RaftLog(Journal):  # type: ignore[misc]
             self.motions = [decode_motion(index, self.entry(index)[0]) for (index,) in rows]
 
     def _take_in_flat_file(self) -> None:
-        """Copy the flat file's entries into SQLite.
+        """Copy the newest entries from the flat file, where the last process appended them, into SQLite.
 
-        The entries must be written again: after a failed fsync, the page cache may show data that the disk lacks.
+        The entries cannot simply stay in the flat file. If an fsync of that file failed, the page cache may show
+        entries that the disk lacks, and only writing them again makes them durable.
         """
         ((salt,),) = self._execute("SELECT value FROM meta WHERE key = ?", (_SALT,))
         try:
@@ -290,7 +295,9 @@ class RaftLog(Journal):  # type: ignore[misc]
         self._execute(f"PRAGMA user_version={_FORMAT}")
 
     def use_flat_file(self) -> None:
-        """Append entries through the flat file until the log is closed.
+        """Write new entries to a small flat file first, which is cheaper to sync than a SQLite commit.
+
+        This lasts until the log is closed.
 
         Raises OSError if the flat file cannot be created; the log then works as before.
         """
@@ -444,9 +451,10 @@ class RaftLog(Journal):  # type: ignore[misc]
         self.synced(monotonic() - began)
 
     def _tend_wal(self) -> None:
-        """Checkpoint a long -wal and extend the -wal by HEADROOM, as far as disk space allows.
+        """Checkpoint the -wal file if it is long, and reserve HEADROOM spare bytes at its end, if disk space allows.
 
-        The headroom consists of zeros, since SQLite ignores everything after the last valid frame.
+        The reserve keeps the log writable when the disk is briefly full. The reserve consists of zeros, since SQLite
+        ignores everything after the last valid frame.
         """
         connection = self._check()
         with suppress(apsw.Error, OSError):
@@ -496,9 +504,10 @@ class RaftLog(Journal):  # type: ignore[misc]
         return {index: (term, checksum) for index, term, checksum in rows}
 
     def expect_milestones(self, data: bytes, last: int) -> bool:
-        """Store an incoming snapshot's encoded milestones for :meth:`restart`. ``last`` is the snapshot's index.
+        """Store the milestones that came with a snapshot ending at index ``last``, for :meth:`restart` to adopt.
 
-        Return True, and store nothing, if the milestones contradict this log's committed entries. Raises ValueError.
+        Milestones are the index, term and checksum of each term's first entries. Return True, and store nothing, if
+        the milestones contradict this log's committed entries. Raises ValueError if ``data`` is invalid.
         """
         arriving = Milestones.read(data or _NOTHING, last)
         theirs = {index: (term, checksum) for index, term, checksum in arriving.all}
@@ -542,7 +551,10 @@ class RaftLog(Journal):  # type: ignore[misc]
         return self.last_index - self.first_index + 1
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:  # noqa: N802, N803, RUF100 - pysyncobj's names
-        """Do nothing: pysyncobj calls this on every overlap (audit R2), so :meth:`add` handles real conflicts."""
+        """Do nothing. pysyncobj calls this whenever received entries overlap the log, even if they are identical.
+
+        Deleting could lose acknowledged entries (audit R2). :meth:`add` truncates the log if entries really conflict.
+        """
 
     def deleteEntriesTo(self, entryTo: int) -> None:  # noqa: N802, N803, RUF100
         """Raise NotImplementedError: pysyncobj cannot know which state is durable. Use :meth:`compact`."""
@@ -669,9 +681,9 @@ class RaftLog(Journal):  # type: ignore[misc]
     def note_commit(self) -> None:
         """Store the commit index for the next start, durable after the next :meth:`sync`.
 
-        The delivery of entries after a start does not depend on the stored index (audit R11). But after a power
-        failure the state machine's file may lack committed entries, and another history must not replace such
-        entries.
+        The stored index protects committed entries from being replaced by a leader with a diverged history. The
+        database file cannot do that alone, since it may lack committed entries after a power failure. The stored
+        index is not used to deliver entries after a start (audit R11).
         """
         commit = self.getRaftCommitIndex()
         if commit > self._noted:
@@ -701,9 +713,10 @@ class RaftLog(Journal):  # type: ignore[misc]
             connection.close(True)
 
     def _leave_room(self, connection: apsw.Connection) -> None:
-        """Free the disk space of a write that hit a full disk, and skip a closing checkpoint that would not fit.
+        """Leave enough free disk space for the next start, just before the log is closed.
 
-        The next start needs that disk space.
+        If a write has filled the disk, shrink the -wal file to its valid frames and headroom. Also skip SQLite's
+        closing checkpoint if the checkpoint would not fit.
         """
         frames, _ = connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_NOOP)
         if frames < 0:

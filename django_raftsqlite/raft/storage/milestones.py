@@ -24,7 +24,7 @@ class Milestones:
 
     @classmethod
     def read(cls, data: bytes, last: int) -> Milestones:
-        """Decode the milestones sent with a copy of the database, up to index ``last``. Raises ValueError."""
+        """Decode the milestones that came with a snapshot, keeping those up to index ``last``. Raises ValueError."""
         try:
             known = [(int(index), int(term), int(checksum)) for index, term, checksum in msgpack.unpackb(data)]
         except (TypeError, ValueError, msgpack.UnpackException) as error:

@@ -38,10 +38,11 @@ class Motion(NamedTuple):
 
 
 class Verdict(NamedTuple):
-    """The combined effect of a log's motions on one entry.
+    """The state of the cluster's decision whether to abort one log entry, according to the log's motions.
 
-    ``held`` means that the entry must not be applied yet. ``proposal`` is the index of the open proposal if that is
-    committed, otherwise 0. ``carried`` are the motions that are carried and committed.
+    ``held`` means that the decision is pending, so the entry must not be applied yet. ``proposal`` is the index of
+    the undecided motion that proposes the abort, or 0 if no such motion is committed. ``carried`` are the committed
+    motions that have carried an abort of the entry.
     """
 
     held: bool
@@ -60,7 +61,10 @@ def decode_motion(index: int, command: bytes) -> Motion:
 
 
 def verdicts(motions: Iterable[Motion], committed: int) -> dict[int, Verdict]:
-    """Return a verdict for each entry that is held or has carried motions, keyed by the entry's index."""
+    """Return a :class:`Verdict` for each entry with a pending or carried abort, keyed by the entry's index.
+
+    ``committed`` is the commit index. An entry with an uncommitted motion counts as pending.
+    """
     by_subject: dict[int, Verdict] = {}
     for motion in motions:
         carried = by_subject[motion.subject].carried if motion.subject in by_subject else ()
@@ -76,8 +80,9 @@ def verdicts(motions: Iterable[Motion], committed: int) -> dict[int, Verdict]:
 
 
 def commit_index_for_follower(motions: Iterable[Motion], committed: int, held: int) -> int:
-    """Return the commit index to send to a follower whose log ends at ``held``.
+    """Return the commit index to send to a follower whose log ends at index ``held``.
 
-    The result stays below every entry that is the subject of a motion which the follower lacks.
+    The follower must not apply an entry before it has received all motions about aborting that entry. So the result
+    stays below every entry that is the subject of a motion which the follower lacks.
     """
     return min([committed, *(motion.subject - 1 for motion in motions if motion.index > held)])
