@@ -13,10 +13,13 @@ from ..node.status_types import NodeStatus
 from ..sqlite.determinism.capabilities import LOCAL_TIME
 
 CONNECT_TIMEOUT_SECONDS: Final = 2.0
-"""Seconds to wait for running members to connect before the first check."""
+"""The time that a process waits for the members to connect before first comparing their C library functions."""
 _POLL_SECONDS: Final = 0.05
 _VALID_SECONDS: Final = 1.0
-"""Seconds for which a successful comparison with all members stays valid for functions that the schema uses."""
+"""The time for which a check that all members compute the same results is cached.
+
+The cache only serves writes that use a C library function through the schema, not in the statement's text.
+"""
 
 # Any thread may use this mapping. A race for an entry only causes one more comparison.
 _valid_until: weakref.WeakKeyDictionary[Node, float] = weakref.WeakKeyDictionary()

@@ -24,19 +24,22 @@ FIRST_PAUSE_SECONDS = 0.003
 """Seconds that a transaction may be idle before it steps aside for the first time."""
 
 LONGEST_PAUSE_SECONDS = 0.05
-"""The limit of the idle time before a transaction steps aside, which doubles after each step aside.
+"""The longest time that a transaction may be idle before stepping aside.
 
-The host process allows a longer pause to a transaction whose script is slow to replay.
+The allowed idle time doubles after each step aside, up to this limit. The host process allows more time to a
+transaction whose script is slow to replay.
 """
 
 
 class ConcurrentTransaction(Transaction):
     """A transaction that steps aside (releases its turn to write) when idle while other writers wait.
 
-    The next statement rebases the transaction. Before stepping aside, the transaction reserves the ids that its
-    INSERTs have returned: the raised AUTOINCREMENT counters become that turn's COMMIT, and the ids are written into
-    the script. The transaction no longer steps aside once it requests a lock, changes the schema or runs a statement
-    that cannot be repeated, or once ``must_stay()`` is true.
+    The next statement rebases the transaction, which must then return the same ids for its new rows. So before
+    stepping aside, the transaction reserves those ids by committing only the raised AUTOINCREMENT counters. The
+    INSERTs in the script are then rewritten to name the ids explicitly.
+
+    The transaction no longer steps aside once it requests a lock, changes the schema or runs a statement that cannot
+    be repeated, or once ``must_stay()`` is true.
 
     :meth:`step_aside` runs in a thread of the node's watcher. All methods run under the Connection's lock.
     """
@@ -73,7 +76,10 @@ class ConcurrentTransaction(Transaction):
         super()._leave(undo=undo)
 
     def step_aside(self) -> None:
-        """Release the turn, unless a statement is running. A failure that matters surfaces at the next statement."""
+        """Release the turn so that other writers can run, unless a statement is running.
+
+        Errors are suppressed here. If one has harmed the transaction, the rebase at the next statement fails.
+        """
         lock = self._readers.lock
         if not lock.acquire(blocking=False):
             return
@@ -101,7 +107,10 @@ class ConcurrentTransaction(Transaction):
             session.rollback()
 
     def _pins(self) -> dict[Step, Pin] | None:
-        """Return a Pin for each INSERT that has returned new ids, or None if the transaction must keep its turn."""
+        """Return each INSERT that has returned new ids, rewritten to name those ids explicitly.
+
+        Return None if the transaction must keep its turn, for example because the ids cannot be reserved.
+        """
         if self._allowance.step_aside == inf or self.defines or not self._script.repeatable or self._must_stay():
             return None
         key_of = cache(partial(read_key, self._readers.idle().connection))
@@ -111,9 +120,10 @@ class ConcurrentTransaction(Transaction):
             return None
 
     def _reserve(self, session: WriteSession, pins: list[Pin]) -> bool:
-        """Undo the transaction on scratch, and commit only the raised AUTOINCREMENT counters.
+        """Reserve the ids of the transaction's new rows, so that other writers cannot use the same ids.
 
-        Return whether the counters were certainly committed.
+        This undoes the transaction on scratch, and commits only the raised AUTOINCREMENT counters. Return whether the
+        counters were certainly committed.
         """
         highest = {each.table: each.highest for each in sorted(pins, key=lambda each: each.highest)}
         statements = [Statement(*each, *self._moment()) for item in highest.items() for each in reservation(*item)]
@@ -139,7 +149,7 @@ class ConcurrentTransaction(Transaction):
         return False
 
     def _rewrite(self, pins: dict[Step, Pin]) -> None:
-        """Replace each INSERT by its pinned form, both in the script and in the statements that COMMIT sends."""
+        """Give each INSERT its explicit ids, both in the script and in the statements that COMMIT sends."""
         originals = {id(step.statement): step for step in pins}
         sent = [(place, originals.get(id(write.statement))) for place, write in enumerate(self._net)] if pins else []
         for step, pinned in pins.items():

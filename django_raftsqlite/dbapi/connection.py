@@ -181,7 +181,7 @@ class Connection:
 
     @property
     def in_transaction(self) -> bool:
-        """Whether a transaction is open, including a lost transaction that still needs a ROLLBACK."""
+        """Whether a transaction is open. A transaction that a failure rolled back counts as open until ROLLBACK."""
         return self._executor.transaction is not None
 
     @property
@@ -196,7 +196,7 @@ class Connection:
 
     @property
     def claim(self) -> bytes | None:
-        """The identifier of the open transaction's hold on the write lease, or None if there is no such hold."""
+        """The identifier under which the open transaction holds the write lease, or None if the lease is not held."""
         session = None if self._executor.transaction is None else self._executor.transaction.session
         return None if session is None else session.claim
 
@@ -206,7 +206,7 @@ class Connection:
             self._executor.transaction.keep_turn()
 
     def keep_turn_while(self, condition: Callable[[], bool]) -> None:
-        """Make concurrent transactions keep their turn to write if ``condition()`` is true.
+        """Keep concurrent transactions from stepping aside for other writers whenever ``condition()`` is true.
 
         ``condition`` is called from another thread.
         """
@@ -219,7 +219,10 @@ class Connection:
 
     @property
     def fences(self) -> Sequence[Fence]:
-        """The locks that must still be held at COMMIT. A new value applies to transactions that begin afterwards."""
+        """The cluster locks that this connection must still hold at COMMIT, or else the commit is refused.
+
+        A new value applies to transactions that begin afterwards.
+        """
         return self._executor.fences
 
     @fences.setter
@@ -272,24 +275,28 @@ class Connection:
     ) -> None:
         """Register a SQL function for the *reads* of this connection.
 
-        A write that uses the function raises NotSupportedError, because other nodes could not replay the write. So
-        does a read under the write lease. To avoid both limits, register the function with ``OPTIONS["functions"]``,
-        which is called on every connection of every node.
+        A write that uses the function raises NotSupportedError, because other nodes could not replay the write. A
+        read in a transaction that holds the write lease raises the same error, because such a read runs on scratch,
+        which lacks the function. To avoid both limits, register the function with ``OPTIONS["functions"]``, which is
+        called on every connection of every node.
         """
         self._create(name, narg, func, lambda on: on.create_function(name, narg, func, deterministic=deterministic))
 
     def create_aggregate(self, name: str, n_arg: int, aggregate_class: Callable[[], Any] | None, /) -> None:
-        """Register an aggregate for the *reads* of this connection; see :meth:`create_function`."""
+        """Register an aggregate for this connection's reads. Writes cannot use it, since other nodes lack it."""
         self._create(name, n_arg, aggregate_class, lambda on: on.create_aggregate(name, n_arg, aggregate_class))
 
     def create_window_function(self, name: str, num_params: int, aggregate_class: Any, /) -> None:
-        """Register a window function for the *reads* of this connection; see :meth:`create_function`."""
+        """Register a window function for this connection's reads.
+
+        Writes cannot use the function, because other nodes lack it; see :meth:`create_function`.
+        """
         self._create(
             name, num_params, aggregate_class, lambda on: on.create_window_function(name, num_params, aggregate_class)
         )
 
     def create_collation(self, name: str, callback: Callable[[str, str], int] | None, /) -> None:
-        """Register a collation for the *reads* of this connection; see :meth:`create_function`."""
+        """Register a collation for this connection's reads. As with :meth:`create_function`, writes cannot use it."""
         self._create(name, COLLATION, callback, lambda on: on.create_collation(name, callback))
 
     def _create(self, name: str, narg: int, code: object, register: Callable[[FunctionRegistry], None]) -> None:
@@ -304,9 +311,10 @@ class Connection:
             self._executor.functions.enable_loading(enabled=enabled)
 
     def load_extension(self, path: str, /, *, entrypoint: str | None = None) -> None:
-        """Load functions, collations and modules for the *reads* of this connection; see :meth:`create_function`.
+        """Load an extension's functions, collations and modules for the *reads* of this connection.
 
-        Nothing happens if ``OPTIONS["functions"]`` has loaded the same file.
+        Writes cannot use them, because other nodes lack them; see :meth:`create_function`. Nothing happens if
+        ``OPTIONS["functions"]`` has loaded the same file.
         """
         self.check()
         with self.lock:

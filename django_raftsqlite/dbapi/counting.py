@@ -21,7 +21,7 @@ class Inserted:
         self._seen = False
 
     def observe(self) -> int:
-        """Return the rowid and freeze it: from now on, a rebase that yields a different rowid fails."""
+        """Return the rowid for the application to read. From now on, a rebase that yields a different rowid fails."""
         self._seen = True
         return self._rowid
 
@@ -55,5 +55,8 @@ class Counting:
         self.inserted = inserted or self.inserted
 
     def counts(self) -> Counts:
-        """Return the current counters, for a statement that reads them. This freezes the last rowid."""
+        """Return the current counters, for a statement that reads them.
+
+        The last rowid then counts as read by the application, so a rebase may no longer change that rowid.
+        """
         return Counts(0 if self.inserted is None else self.inserted.observe(), self.changes, self.total)

@@ -21,7 +21,7 @@ from ..sqlite.text import statements
 
 
 def dump(source: apsw.Connection) -> Iterator[str]:
-    """Yield the statements of ``.dump`` for all but the node's internal tables.
+    """Yield SQL statements that recreate the database without the node's internal tables, as ``.dump`` would.
 
     The whole dump is taken at once, so the statements describe one consistent state.
     """

@@ -45,8 +45,8 @@ class Executor:
     """The executor of one Connection's statements. The caller holds the Connection's lock.
 
     Each statement may run on a different SQLite connection. The executor therefore keeps all state that affects a
-    statement's meaning: state pragmas, open savepoints and the transaction. ``functions`` tracks which SQLite
-    connections have a given function, collation or module.
+    statement's meaning: pragmas such as ``foreign_keys``, open savepoints and the transaction. ``functions`` tracks
+    which SQLite connections have a given function, collation or module.
     """
 
     def __init__(
@@ -77,7 +77,11 @@ class Executor:
         self._pragmas: dict[str, int] = {}
 
     def finish(self, action: Callable[[], None]) -> None:
-        """Run an action that may end the transaction. Forget an ended transaction, and report a commit."""
+        """Run ``action``, such as a commit or rollback, which may end the open transaction.
+
+        If the transaction has ended, return to autocommit mode. If a write was, or may have been, committed, call the
+        ``committed`` callback.
+        """
         transaction = self._opened
         try:
             action()
@@ -150,9 +154,9 @@ class Executor:
         return total
 
     def batchable_statement(self, sql: str, parameters: Any, schema: Schema) -> Statement | None:
-        """Return the bound statement if it may share a log entry's transaction with other writes, or else None.
+        """Return the bound statement if it may be sent in one transaction with other writes, or else None.
 
-        Only a direct INSERT, UPDATE, DELETE or REPLACE qualifies.
+        Only an INSERT, UPDATE, DELETE or REPLACE qualifies, and only if it needs no trial on scratch.
         """
         if type(parameters) in (tuple, list) and len(parameters) > MOST:
             sql, parameters = with_literals(sql, parameters)
@@ -311,7 +315,11 @@ class Executor:
     def _send(
         self, sql: str, parameters: Any, classified: Classified, pragmas: dict[str, int], definitions: int | None
     ) -> Result:
-        """Replicate a direct write. Raise LeaseLost if the schema's version is no longer ``definitions``."""
+        """Send a write straight to the log, without a trial on scratch, and return the result.
+
+        ``definitions`` is the schema version for which the write was judged safe to send this way. Raise LeaseLost if
+        the schema has changed since.
+        """
         try:
             bound = bind(self._readers.current(), sql, parameters)
         except OperationalError as error:
@@ -334,9 +342,10 @@ class Executor:
         return result
 
     def _try(self, sql: str, parameters: Any, classified: Classified, pragmas: dict[str, int]) -> Result:
-        """Try a write on scratch, then commit, so that a failing or endless statement affects only this node.
+        """Run a write on scratch first, and commit the write only afterwards.
 
-        Raise TransactionConflict if the caller should run the write again.
+        A statement that fails or never ends thus affects only this node, not every member. Raise TransactionConflict
+        if the caller should run the write again.
         """
         allowance = Allowance(self.timeout, self.timeout + self._node.config.apply_timeout)
         transaction = Transaction(self._node, self._readers, self.timeout, allowance=allowance, fences=self.fences)
@@ -362,9 +371,10 @@ class Executor:
         return result
 
     def _counts(self, classified: Classified, *, writes: bool) -> Counts | None:
-        """Return the connection's counters if the statement may read them, or else None.
+        """Return the counters behind ``last_insert_rowid()`` and ``changes()``, to be sent with a statement.
 
-        Other statements carry no counters, because older protocol versions do not support the field.
+        Older protocol versions cannot carry the counters. So return None if the statement cannot read the counters,
+        or if the statement is a write and the cluster uses such a version.
         """
         if not (classified.counting or (writes and self._readers.schema().counting)):
             return None
@@ -558,9 +568,10 @@ class Executor:
         return reader
 
     def _catch_up_after(self, error: BaseException | None, sql: str) -> bool:
-        """Wait for all committed entries if ``error`` may mean that this node has yet to apply a migration.
+        """Catch up with the cluster after a write failed to prepare, and return whether to prepare the write again.
 
-        This applies only to an autocommit write that failed to prepare. Return whether to prepare the write again.
+        An ``error`` such as "no such table" may only mean that this node has not applied a migration yet. So the call
+        waits until all committed entries are applied. This is done only for writes in autocommit mode.
         """
         if self.transaction is not None or not isinstance(error, apsw.SQLError) or "syntax error" in str(error):
             return False
@@ -581,10 +592,11 @@ class Executor:
         return self._classified_by_text(sql, error)
 
     def _classified_by_text(self, sql: Any, error: Exception) -> Classified:
-        """Classify a statement by its text, after preparing failed on this node's committed state.
+        """Classify a statement by its text alone, because preparing the statement on a reader raised ``error``.
 
-        Outside a transaction, raise the error. Within a transaction, leave the error to the execution: the session
-        may have a different schema, and an error raised here would be a result that is missing from the script.
+        Outside a transaction, raise the error instead. Within a transaction, the statement must still be executed,
+        for two reasons. The transaction may have changed the schema, so that the statement is valid on scratch. And
+        an error raised here would be missing from the script, which must record every result.
         """
         if not isinstance(sql, str):
             raise TypeError(f"execute() argument 1 must be str, not {type(sql).__name__}") from error

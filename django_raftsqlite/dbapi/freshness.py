@@ -16,7 +16,9 @@ MIN_WAIT_SECONDS = 0.05
 
 
 class SeenState:
-    """A database state that a client has seen on any node, at or before ``version`` of ``lineage``.
+    """A database state that a client has already seen on some node, so that later reads must not be older.
+
+    ``lineage`` and ``version`` identify the state, or a later one.
 
     ``reached`` is True once the local node is known to have applied the state. ``reached`` is False once the cluster
     is known never to have had the state, so that no read needs to wait. Until then, the value is None. A decided

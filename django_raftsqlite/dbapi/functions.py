@@ -43,9 +43,9 @@ _TEMP: Final = "Create an extension's virtual tables in the schema temp."
 class Functions:
     """The functions, collations and modules of one Connection. The caller holds the Connection's lock.
 
-    ``_local`` holds the names that only this Connection's readers define, or that the readers define differently.
-    ``_impure`` holds the local names that may register further names when called. Each reader's ``registry`` tracks
-    all other names.
+    ``_local`` holds the names that the application has defined or redefined on this Connection only. ``_impure``
+    holds those of the names whose call may register further names, such as ``load_extension``. The names that every
+    connection has are tracked by each reader's ``registry``.
     """
 
     def __init__(self, readers: Readers) -> None:
@@ -58,13 +58,17 @@ class Functions:
 
     @property
     def any_local(self) -> bool:
-        """Whether the application has registered a name on this Connection, or may have done so through SQL."""
+        """Whether this Connection may have a function, collation or module that other connections lack."""
         return bool(self._local or self._impure)
 
     # ---- registering
 
     def create(self, name: str, narg: int, code: object, register: Callable[[FunctionRegistry], None]) -> None:
-        """Register a Python function or collation on all readers, unless every connection has the same ``code``."""
+        """Register a Python function or collation on this Connection's readers.
+
+        Do nothing if the same callable, ``code``, is already registered under that name on every connection of the
+        node. The function then stays usable in writes.
+        """
         shared = code is not None and self._registry.registered(name, narg) == code
         name = collation(name) if narg == COLLATION else function(name)
         if shared and name not in self._local:
@@ -81,16 +85,20 @@ class Functions:
         self._impure |= {_LOAD}
 
     def _apply_loading(self) -> None:
-        """Apply the permission to load extensions to the readers.
+        """Allow or forbid the loading of extensions on the readers, as :meth:`enable_loading` last requested.
 
-        Callers delay this step until a load needs it, because an altered reader cannot return to the pool.
+        Callers allow loading only when a load needs it, because a reader whose settings were changed can no longer be
+        returned to the shared pool.
         """
         if (enabled := self._loading) != self._readers_load:
             self._readers.alter(lambda connection: connection.enable_load_extension(enabled))
             self._readers_load = enabled
 
     def load(self, library: Library) -> None:
-        """Load an extension on all readers, unless every connection has it. Raise OperationalError on failure."""
+        """Load an extension on this Connection's readers. Raise OperationalError on failure.
+
+        Do nothing if ``OPTIONS["functions"]`` has already loaded the same extension on every connection.
+        """
         if self._registry.has_loaded(library):
             return
         self._note_shared()
@@ -114,7 +122,11 @@ class Functions:
     # ---- statements on a reader
 
     def select(self, reader: Reader, sql: str, parameters: Any, read: Read | None = None) -> Answer:
-        """Start a statement on a reader, like :func:`.reading.select`, and record any names that it registers."""
+        """Start a statement on a reader, and return the answer.
+
+        Some statements, such as ``SELECT load_extension(...)``, register new functions. Those are recorded as local
+        to this Connection.
+        """
         registry = reader.connection.registry
         if not (self._local or self._impure or registry.impure):
             return select(reader, sql, parameters, self._readers, read)
@@ -140,7 +152,10 @@ class Functions:
                 self._repeat_on_others(reader, sql, parameters)
 
     def _repeat_on_others(self, reader: Reader, sql: str, parameters: Any) -> None:
-        """Repeat a statement that registered names on ``reader`` on this Connection's other readers."""
+        """Run a statement again on this Connection's other readers, after it registered new functions on ``reader``.
+
+        All readers of a Connection must have the same functions.
+        """
         bound = bind(reader, sql, parameters)
 
         def repeat(connection: apsw.Connection) -> None:
@@ -152,7 +167,10 @@ class Functions:
         self._readers.alter(repeat)
 
     def _check_indexes(self, text: Text) -> None:
-        """Refuse a read that could search an index with a function or collation redefined on this connection."""
+        """Refuse a read that could search an index with a function or collation that this connection has redefined.
+
+        The index was built with the original definition, so the search could miss rows.
+        """
         replaced = self._local & self._shared
         if not replaced:
             return
@@ -167,7 +185,10 @@ class Functions:
     # ---- statements on scratch, and in the log
 
     def reader_only(self, sql: str) -> str | None:
-        """Return the reason why a read cannot run on scratch with the same meaning, or None if the read can."""
+        """Return why a read must run on this Connection's own readers, or None if the read may also run on scratch.
+
+        For example, the read may call a function that scratch lacks.
+        """
         registry = self._registry
         if not (self._local or registry.direct_only):
             return None
@@ -179,7 +200,7 @@ class Functions:
         return None
 
     def check_locked_read(self, sql: str) -> None:
-        """Raise NotSupportedError for a read that cannot run under the write lease."""
+        """Raise NotSupportedError if a read cannot run on scratch, as it must once the transaction has the lease."""
         why = self.reader_only(sql)
         if why is not None:
             raise NotSupportedError(
@@ -188,7 +209,10 @@ class Functions:
             )
 
     def check_write(self, sql: str) -> None:
-        """Raise NotSupportedError if a write uses, directly or through the schema, a name that a member may lack."""
+        """Raise NotSupportedError if a write uses a function, collation or module that another member may lack.
+
+        Uses through the schema, such as in a trigger or an index, count too.
+        """
         unwritable = self._registry.unwritable
         if not (self._local or unwritable) or traits(sql).verb == "DROP":
             return
@@ -215,7 +239,7 @@ class Functions:
 
 
 def _through(text: Text, uses: Mapping[str, Names]) -> Names:
-    """Return the names that a statement uses through its tables and views."""
+    """Return the functions, collations and modules used in the definitions of a statement's tables and views."""
     return frozenset().union(*(uses[table] for table in uses.keys() & text.words))
 
 

@@ -36,7 +36,10 @@ class Key(NamedTuple):
 
 
 class Pin(NamedTuple):
-    """An INSERT rewritten with explicit ids, which are safe once the counter of ``table`` has reached ``highest``."""
+    """An INSERT rewritten to name its new ids explicitly, so that a rerun inserts the same ids.
+
+    Other writers cannot get those ids once the AUTOINCREMENT counter of ``table`` is raised to ``highest``.
+    """
 
     sql: str
     table: str
@@ -75,9 +78,9 @@ def _is_reservable(definition: str) -> bool:
 def pin(statement: Statement, rows: Sequence[Row], key_of: Callable[[str], Key | None]) -> Pin | None:
     """Rewrite an INSERT that returned ``rows`` to use explicit ids. Return None if the rows contain no new id.
 
-    Raise CannotPin if the ids cannot be pinned. Only a simple INSERT ... VALUES ... RETURNING is supported. With OR
-    REPLACE or an upsert, an id whose reservation was lost could overwrite another transaction's row and still give
-    the same result.
+    Only a simple INSERT ... VALUES ... RETURNING is supported; raise CannotPin otherwise, or if the ids cannot be
+    reserved. OR REPLACE and upserts are excluded for safety. If another transaction took the same id, a rerun would
+    overwrite that row and still give the same result, so the conflict would go unnoticed.
     """
     insert = _parse(statement.sql)
     key = key_of(insert.table)

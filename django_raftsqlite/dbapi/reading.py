@@ -67,21 +67,28 @@ class Reader:
         return self.connection.private
 
     def set_apart(self) -> None:
-        """Keep this reader out of the pool, and stop sharing its cache of classified statements.
+        """Mark this reader as modified, so that the pool never lends the reader to another Connection.
 
-        An altered reader may prepare statements that other readers cannot.
+        The reader also gets its own cache of classified statements. With extra functions or other limits, the reader
+        may be able to prepare statements that other readers cannot.
         """
         if self.reusable:
             self.reusable = False
             self.connection.classified = dict(self.connection.classified)
 
     def reads(self, what: str) -> None:
-        """Record that a statement or transaction starts to read. Overlapping reads share the first one's snapshot."""
+        """Record that a read begins, with the time and the description ``what``, so that old snapshots can be found.
+
+        If another read is still open, the earlier record stays, because both reads share one snapshot.
+        """
         if not self.open:
             self.connection.snapshot = Snapshot(monotonic(), what)
 
     def ended(self) -> None:
-        """Clear the record of the snapshot if no read remains open. The caller has already updated ``open``."""
+        """Record that a read has ended: if no other read is open, the reader no longer holds a snapshot.
+
+        The caller has already updated ``open``.
+        """
         if not self.open:
             self.connection.snapshot = None
 
@@ -115,7 +122,7 @@ class Answer:
 
 
 class Owner(Protocol):
-    """The owner of the readers that streams use.
+    """The interface through which a Stream (a half-read SELECT) reports to the object that lent the reader.
 
     ``lock`` is the Connection's lock. A stream calls ``began()`` when created, and ``finished()`` when the reader is
     no longer needed.
@@ -393,9 +400,10 @@ class Readers:
         return self.home
 
     def serves(self, reader: Reader) -> bool:
-        """Return whether ``reader`` is open on the node's current file, which a resync replaces.
+        """Return whether ``reader`` is open on the node's current database file.
 
-        Raise Unavailable while the node must not be read.
+        This is false after the file was replaced by another member's copy. Raise Unavailable while the node must not
+        be read.
         """
         return reader.connection.generation == self._pool.permit()
 
@@ -415,7 +423,7 @@ class Readers:
         return reader
 
     def schema(self) -> Schema:
-        """Return this process's cached view of the schema, which determines the writes that can be direct."""
+        """Return this process's cached view of the schema, which decides whether a write needs a trial on scratch."""
         return self._pool.schema.get(lambda: self.idle().connection)
 
     def forget_schema(self) -> None:
@@ -425,8 +433,8 @@ class Readers:
     def _another(self) -> Reader:
         """Switch to a new reader, and return that reader.
 
-        If none is available, keep the old reader and raise: later statements that read nothing, such as ROLLBACK TO,
-        must not fail.
+        If no reader is available, raise the error but keep the old reader. Statements that read nothing, such as
+        ROLLBACK TO, also need a reader, and must still work afterwards.
         """
         old, self.home = self.home, None
         try:
@@ -440,7 +448,7 @@ class Readers:
         self._streams.add(stream)
 
     def finished(self, reader: Reader) -> None:
-        """Handle the end of a half-read SELECT or a snapshot: release ``reader`` unless it is current or in use."""
+        """Return ``reader`` to the pool after a read has ended, unless the reader is current or still in use."""
         if reader is not self.home and not reader.open:
             self._release(reader)
 
@@ -454,11 +462,14 @@ class Readers:
         self._holder = None if transaction is None else weakref.ref(transaction)
 
     def free_snapshots(self, *, drain_before: float, end_before: float, far_above: bool) -> list[Snapshot]:
-        """End or hurry the old reads that prevent a reset of the WAL, and return the snapshots that were ended.
+        """Release the snapshots of old reads that prevent a reset of the WAL, and return the ones that were ended.
 
-        Autocommit SELECTs that began before ``end_before`` are ended, and others that began before ``drain_before``
-        are hurried. A transaction's snapshot is ended only if the WAL is ``far_above`` the limit. Another thread
-        calls this method, without the lock. If the lock is taken, a statement is running, and nothing is ended.
+        An autocommit SELECT that began before ``end_before`` is ended. One that began before ``drain_before`` buffers
+        all remaining rows at the next fetch. A transaction's snapshot is ended only if the WAL is also ``far_above``
+        the limit.
+
+        Another thread calls this method, without the lock. If the lock is taken, a statement is running, and nothing
+        is ended.
         """
         if not self.lock.acquire(blocking=False):
             return []
@@ -505,9 +516,9 @@ class Readers:
         return [snapshot]
 
     def release_idle_reader(self) -> None:
-        """Return the current reader to the pool, if idle and not private. The next statement gets another reader.
+        """Return the current reader to the pool, unless it has an open read, or temporary or attached tables.
 
-        Any thread may call this method, which never waits for the lock.
+        The next statement gets another reader. Any thread may call this method, which never waits for the lock.
         """
         if not self.lock.acquire(blocking=False):
             return
@@ -520,7 +531,11 @@ class Readers:
             self.lock.release()
 
     def alter(self, alteration: Callable[[apsw.Connection], _T]) -> _T:
-        """Apply ``alteration`` to this Connection's current and future readers, and return the first result."""
+        """Call ``alteration`` on the current reader's SQLite connection, and return the result.
+
+        The callable makes a change such as registering a function. Every reader that this Connection borrows later
+        gets the same change.
+        """
         reader = self.current()
         reader.set_apart()
         result = alteration(reader.connection)

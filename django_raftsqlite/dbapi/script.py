@@ -15,7 +15,7 @@ LIMIT = 64 * 1024 * 1024
 """The approximate limit, in bytes, on a script's statements. A larger transaction cannot be rebased."""
 
 KEPT_ROWS = 256
-"""The number of rows from which a read's result is kept only as a digest."""
+"""The number of rows at which a read's result is stored as a digest instead of as rows, to save memory."""
 
 KEPT_READS = 1000
 """The number of items in a script after which the results of all further reads are kept only as digests."""
@@ -72,7 +72,7 @@ class Read:
         self.complete = True
 
     def same(self, outcome: Result | StatementError) -> bool:
-        """Return whether the outcome of a rerun matches the part of the original outcome that was read."""
+        """Return whether a rerun of the read gave the same error, or the same rows as far as the application read."""
         return self.same_failure(outcome) if isinstance(outcome, StatementError) else self.same_rows(outcome.rows)
 
     def same_failure(self, error: StatementError) -> bool:
@@ -106,7 +106,10 @@ class Step:
         self.inserted = inserted
 
     def same(self, outcome: Result | StatementError) -> bool:
-        """Return whether the outcome of a rerun matches the original. An unread rowid is updated, not compared."""
+        """Return whether a rerun of the write gave the same outcome as the original run.
+
+        The inserted rowid may differ if the application has not read it yet. The new rowid then replaces the old one.
+        """
         if isinstance(outcome, StatementError):
             return result_digest(outcome.applied_code, None) == self.statement.expect
         if self.inserted is None:
@@ -129,13 +132,13 @@ class Script:
         self._unrepeatable: tuple[str, str] | None = None
 
     def read(self, statement: Statement) -> Read:
-        """Append and return a read whose result the caller will record."""
+        """Append a read to the script, and return the new item, in which the caller then records the result."""
         read = Read(statement, keep=len(self._items) < KEPT_READS)
         self._add(read)
         return read
 
     def step(self, statement: Statement, inserted: Inserted | None) -> Step:
-        """Append and return a write. ``statement.expect`` is the digest of the write's result."""
+        """Append a write to the script, and return the new item. ``statement.expect`` is the digest of the result."""
         step = Step(statement, inserted)
         self._add(step)
         return step

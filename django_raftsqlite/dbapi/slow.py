@@ -1,4 +1,7 @@
-"""The log of slow statements, which shows where each statement waited. Connections without the log pay no cost."""
+"""The log of slow statements, which shows what each statement waited for.
+
+Only connections that enable the log use this module's wrappers, so other connections have no overhead.
+"""
 
 from __future__ import annotations
 

@@ -29,14 +29,17 @@ _LARGEST_SEED = 2**63 - 1
 
 
 class NetWrite(NamedTuple):
-    """A statement that COMMIT sends. ``undone`` is false for a state pragma, which ROLLBACK TO does not undo."""
+    """A write that COMMIT will send to the cluster, unless a ROLLBACK TO removes the write first.
+
+    ``undone`` says whether ROLLBACK TO undoes the statement. It is false for a pragma such as ``defer_foreign_keys``.
+    """
 
     statement: Statement
     undone: bool
 
 
 class Savepoint(NamedTuple):
-    """An open savepoint: the name in lower case, and the number of net writes that precede the savepoint."""
+    """An open savepoint: the ``name`` in lower case, and in ``mark`` the number of uncommitted writes before it."""
 
     name: str
     mark: int
@@ -106,12 +109,18 @@ class Transaction:
             self.lock()
 
     def _moment(self) -> tuple[int, int]:
-        """Return the clock and seed for the next statement. A transaction's seeds derive from one random draw."""
+        """Return the current time in milliseconds and a random seed, which make the next statement repeatable.
+
+        Only the transaction's first seed is drawn at random. Each later seed is computed from the previous one.
+        """
         self._seed = (self._seed + _STEP) & _LARGEST_SEED
         return time.time_ns() // 1_000_000, self._seed
 
     def check(self) -> None:
-        """Raise TransactionConflict if the transaction was lost earlier, or Ended if it was ended from outside."""
+        """Raise an error if the transaction has already been rolled back because of a failure.
+
+        The error is Ended if the transaction was ended from outside, and TransactionConflict otherwise.
+        """
         if isinstance(self.lost, Ended):
             raise Ended(str(self.lost)) from self.lost
         if self.lost is not None:
@@ -126,7 +135,11 @@ class Transaction:
         self._allow(Allowance(idle=inf))
 
     def lock(self) -> None:
-        """Keep the write lease through pauses, because the application has requested a lock and will not retry."""
+        """Let the transaction keep the write lease while idle, instead of yielding to waiting writers.
+
+        The application has requested a lock, as with ``select_for_update()``, and so does not expect to have to
+        retry.
+        """
         config = self._node.config
         idle = 0.0 if config.fixed_lease_timeout else self._timeout + config.apply_timeout
         self._allow(self._allowance._replace(idle=max(idle, self._allowance.idle), step_aside=inf))
@@ -150,7 +163,7 @@ class Transaction:
     def open_snapshot(self, reader: Reader) -> None:
         """Open a snapshot of this node's newest state, on a reader without open statements.
 
-        Raise TransactionConflict if the transaction's earlier snapshot was ended by :meth:`give_up`.
+        Raise TransactionConflict if the node has ended the transaction's earlier snapshot for being too old.
         """
         if self._given_up is not None:
             conflict = TransactionConflict(
@@ -168,7 +181,10 @@ class Transaction:
         self._lineage = self.base.lineage
 
     def give_up(self, why: str) -> None:
-        """Release the snapshot, so that the next read from a snapshot fails with the reason ``why``."""
+        """Release the transaction's snapshot, which is too old and prevents a reset of the WAL.
+
+        The next read that needs the snapshot fails with the reason ``why``.
+        """
         self._given_up = why
         self._close_snapshot(undo=True)
 
@@ -177,7 +193,7 @@ class Transaction:
         return self._script.read(Statement(sql, parameters, *self._moment(), counts=counts))
 
     def record_unrepeatable(self, sql: str, why: str) -> None:
-        """Record a read that no other connection can run."""
+        """Record a read that scratch could not repeat, so that any later rebase fails with the reason ``why``."""
         self._script.unrepeatable(sql, f"{why}, and cannot be checked again")
 
     def _close_snapshot(self, *, undo: bool = False) -> None:
@@ -202,8 +218,7 @@ class Transaction:
         nowait: bool = False,
         unless_empty: Statement | None = None,
     ) -> None:
-        """Take the write lease and begin a write session, provided that all earlier reads still give the same
-        results.
+        """Take the write lease and begin a write session, if all earlier reads still give the same results.
 
         ``unless_empty`` is a SELECT. If that SELECT returns no rows once the turn comes, the lease is released at
         once, and the transaction stays unchanged, without a session.
@@ -292,9 +307,9 @@ class Transaction:
     def _run_again(self, session: WriteSession, deadline: float, cause: Exception | None = None) -> WriteSession:
         """Run the script again, and return the session on which the script ran.
 
-        ``cause`` is the error that invalidated ``session``, if any: Moved resumes the session, and any other error
-        begins a new one. Raise TransactionConflict if the results have changed, or if the wait for the lease times
-        out.
+        ``cause`` is the error that invalidated ``session``, if any. After Moved, scratch was only rolled back for the
+        applier, so the same session is resumed. After any other error, a new session is begun. Raise
+        TransactionConflict if the results have changed, or if the wait for the lease times out.
         """
         self._node.note("rebases")
         while True:
@@ -320,7 +335,10 @@ class Transaction:
             return session
 
     def _check_lineage(self, base: Base) -> None:
-        """Refuse to continue across a restore, even if the script gives the same results."""
+        """Raise TransactionConflict if the database was restored while the transaction was open.
+
+        A transaction must not continue after a restore, even if the script would give the same results.
+        """
         if self._lineage not in (None, base.lineage):
             raise TransactionConflict(
                 "the transaction was rolled back: the database was restored while it was open; nothing of it was "
@@ -328,7 +346,10 @@ class Transaction:
             )
 
     def _rebase(self, cause: Exception) -> None:
-        """Rebase after ``cause`` invalidated the session. Any exception marks the transaction as lost."""
+        """Run the script again on the newest state, after the error ``cause`` invalidated the write session.
+
+        If that fails for any reason, the transaction is rolled back and accepts only ROLLBACK.
+        """
         assert self.session is not None
         session, self.session = self.session, None
         try:
@@ -410,7 +431,10 @@ class Transaction:
         self._savepoints.append(Savepoint(name.lower(), len(self._net)))
 
     def release(self, name: str) -> None:
-        """Run RELEASE: merge the savepoint's writes into the enclosing level, or commit an implicit transaction."""
+        """Run RELEASE, which closes the savepoint and keeps its writes.
+
+        If this savepoint began the transaction (there was no BEGIN), the transaction is committed.
+        """
         place = self._place(name)
         if self._implicit and place == 0:
             self.commit()
@@ -419,7 +443,10 @@ class Transaction:
         del self._savepoints[place:]
 
     def rollback_to(self, name: str) -> None:
-        """Run ROLLBACK TO: drop the savepoint's net writes, but keep the savepoint open and the script intact."""
+        """Run ROLLBACK TO, so that COMMIT will not send the writes made since the savepoint.
+
+        The savepoint stays open. The script keeps the undone statements, because the application saw their results.
+        """
         place = self._place(name)
         self._control(f"ROLLBACK TO {quoted(name)}")
         mark = self._savepoints[place].mark
@@ -462,8 +489,9 @@ class Transaction:
     def _saw_the_newest(self) -> bool:
         """Return whether the state that the transaction read on scratch is committed, and is still the newest.
 
-        Uncommitted entries below the session may yet be lost, and a partitioned node may have lost the lease to
-        another node. The transaction would then have read data that is never committed, or that is out of date.
+        The state may include earlier COMMITs that are still being replicated, and those may yet fail. A partitioned
+        node may also have lost the lease to another node. The transaction would then have read data that is never
+        committed, or that is out of date.
         """
         if self.session is None:
             return True
@@ -516,8 +544,9 @@ class Transaction:
 
 
 def _is_empty(session: WriteSession, select: Statement, deadline: float) -> bool:
-    """Return whether a SELECT returns no rows. Return False on a SQL error, which the transaction's own run raises.
+    """Run a SELECT on ``session``, and return whether the result has no rows.
 
+    On a SQL error, return False. The caller then runs the SELECT normally, which raises the error to the application.
     Raise LeaseLost, HostLost or LeaseTimeout.
     """
     while True:

@@ -63,16 +63,16 @@ BATCH_ENTRIES = 64
 BATCH_SECONDS = 0.01
 """A batch (entries that share a SQLite transaction) is committed after this time, or after BATCH_ENTRIES entries."""
 BRIEF_BYTES = 16 * 1024
-"""The maximum size of the entries that the loop thread applies at once without the apply thread."""
+"""The maximum total size of entries that the loop thread applies directly, to save waking the apply thread."""
 BRIEF_PAUSE_ENTRIES = 32
-"""The number of entries that go straight to the apply thread after the loop thread could not apply an entry."""
+"""The number of entries that the loop thread leaves to the apply thread after failing to apply one directly."""
 
 
 class AppliedState(NamedTuple):
     """A summary of the database file after the entry ``at``, as published to other threads and members.
 
-    ``counts`` are up to half a second old, except for the number of transactions with stored parts. ``protocol`` is
-    the cluster's protocol version.
+    ``counts`` are statistics of the file, and may be half a second old. Only the count of large transactions whose
+    parts are being stored is always current. ``protocol`` is the cluster's protocol version.
     """
 
     at: int
@@ -128,17 +128,20 @@ class Applier:
     """The owner of the state machine and the apply thread, which applies committed entries in order.
 
     Only the thread that holds ``_working`` may use the machine. The apply thread holds that lock except while waiting
-    for a task. The loop thread may then apply brief entries directly, which saves waking the apply thread. The loop
-    thread never waits for the lock.
+    for a task. The loop thread may then apply small, quick entries directly, which saves waking the apply thread. The
+    loop thread never waits for the lock.
 
     :meth:`put` is called on the loop thread, with every committed index in order. An entry that cannot be applied is
     retried indefinitely. Later entries wait, since this node would otherwise diverge from the others; ``stuck`` holds
-    the reason meanwhile. ``verdicts`` say which entries are held back, and which requests are aborted. ``promised``
-    is the abort proposal for which the apply thread has found the next entry unapplied and is holding that entry
-    back.
+    the reason meanwhile.
 
-    Two parts share the apply thread through :meth:`call`: ``installer`` installs other nodes' copies, and ``guard``
-    handles writes by other programs. While the guard is halted, entries are dropped.
+    ``verdicts`` has the state of the cluster's abort decisions, by log index: which entries must wait for a decision,
+    and which requests are aborted. While the apply thread holds the next entry back for such a decision, ``promised``
+    is the log index of the abort proposal.
+
+    Two helpers share the apply thread through :meth:`call`: ``installer`` installs other nodes' copies, and ``guard``
+    handles writes by other programs. Once the guard distrusts the file, entries are dropped until the file is
+    replaced.
 
     ``file_identity`` identifies the file after :meth:`close`, if the WAL was merged into the file. Any thread may
     read ``file_identity``, ``state``, ``digests``, ``applied``, ``stuck``, ``promised`` and ``closing``, and call
@@ -158,7 +161,7 @@ class Applier:
         wal_limit: int,
         halted: bool = False,
     ) -> None:
-        """Set up the applier. If ``halted`` is true, begin as if :meth:`halt` had been called."""
+        """Set up the applier. If ``halted`` is true, no entry is applied until the untrusted file is replaced."""
         self._host = host
         self._figures = figures
         self._machine = machine
@@ -200,14 +203,17 @@ class Applier:
         self._thread.start()
 
     def put(self, index: int, term: int, payload: bytes) -> None:
-        """Queue a committed entry until :meth:`wake`. An empty payload marks an internal Raft entry. Loop thread."""
+        """Queue a committed entry, to be applied after the next call of :meth:`wake`. Loop thread.
+
+        An empty payload marks an internal Raft entry.
+        """
         self._bytes_in += len(payload)
         self._entries_in += 1
         self._collected.append((index, term, payload))
 
     @property
     def collected(self) -> int:
-        """The number of entries that are waiting for :meth:`wake`."""
+        """The number of entries that :meth:`put` has queued and the apply thread has not received yet."""
         return len(self._collected)
 
     @property
@@ -216,7 +222,10 @@ class Applier:
         return self._entries_in > self._entries_out
 
     def wake(self) -> None:
-        """Apply the collected entries here if that is quick, and pass the rest to the apply thread. Loop thread."""
+        """Start applying the entries that :meth:`put` has queued. Loop thread.
+
+        Small, quick entries are applied in this call if the apply thread is idle. The rest go to the apply thread.
+        """
         if self._collected and self._collected[0][0] >= self._brief_from and self._working.acquire(blocking=False):
             try:
                 self._apply_briefly()
@@ -238,7 +247,7 @@ class Applier:
                 self._brief_from = entries[0][0] + BRIEF_PAUSE_ENTRIES
 
     def hand_over(self) -> None:
-        """Pass the collected entries to the apply thread. Loop thread."""
+        """Pass the entries that :meth:`put` has queued to the apply thread. Loop thread."""
         if self._collected:
             collected, self._collected = self._collected, deque()
             self._queue.put(collected)
@@ -249,16 +258,25 @@ class Applier:
         self.try_again()
 
     def try_again(self) -> None:
-        """Retry the failed entry at once, or repair the WAL if no entry is waiting. Any thread."""
+        """Retry the entry that could not be applied, without waiting for the backoff to end. Any thread.
+
+        If no entry is waiting, the apply thread instead rewrites any WAL data that a failed fsync has lost.
+        """
         self._queue.put(RetryApply())
 
     def follow(self, verdicts: Mapping[int, Verdict]) -> None:
-        """Use ``verdicts`` from now on to hold entries back and to abort requests. Loop thread."""
+        """Take over the current state of the cluster's abort decisions. Loop thread.
+
+        ``verdicts`` says, by log index, which entries must wait for a decision and which requests are aborted.
+        """
         self.verdicts = verdicts
         self.call(self._reconsider)
 
     def _reconsider(self) -> None:
-        """End the backoff only if the next entry's verdict has changed, since a retry may crash the process."""
+        """Retry the next entry at once if the state of an abort decision on that entry has changed.
+
+        Otherwise the backoff continues, because a needless retry may crash the process again.
+        """
         if self._put_off:
             verdicts = self.verdicts
             self._check_aborts(verdicts)
@@ -266,18 +284,21 @@ class Applier:
                 self._backoff.end()
 
     def promised_ahead(self, index: int) -> int:
-        """Return the abort proposal for which the entry at ``index`` will be held back. Loop thread.
+        """Return the index of the abort proposal for which this node is certain to hold back entry ``index``.
 
-        Return 0 if there is no such proposal, or unless the apply thread is still at an earlier entry. The apply
-        thread rereads the verdicts for each entry, so a thread that is at an earlier entry after :meth:`follow` has
-        returned is certain to find the proposal.
+        Return 0 if there is no such proposal. Also return 0 unless the apply thread is working on, or stuck at, an
+        earlier entry. The thread rereads ``verdicts`` before each entry, so only then is the thread certain to find
+        the proposal in time. Call on the loop thread, after :meth:`follow`.
         """
         verdict, present, stuck = self.verdicts.get(index), self._present, self.stuck
         at = present[0] if present is not None else stuck.index if stuck is not None else index
         return verdict.proposal if verdict is not None and max(at, self._machine.applied_index) < index else 0
 
     def interrupt_if_overruled(self) -> None:
-        """Interrupt the current attempt if the entry's verdict has changed. Call repeatedly, on the loop thread."""
+        """Interrupt the entry that is being applied if an abort was proposed or decided since the attempt began.
+
+        Call repeatedly, on the loop thread.
+        """
         present = self._present
         if present is not None and self._machine.work is not None and self.verdicts.get(present[0]) != self._verdict:
             self._machine.interrupt()
@@ -334,7 +355,7 @@ class Applier:
 
     @property
     def layout(self) -> Layout:
-        """The layout of the database file."""
+        """The page size and text encoding of the database file."""
         return self._machine.file.layout
 
     @property
@@ -352,11 +373,11 @@ class Applier:
         return self._machine.locks
 
     def is_open(self, origin: bytes) -> bool:
-        """Return whether requests from ``origin`` are accepted. Apply thread."""
+        """Return whether the writing process ``origin`` is registered and may send requests. Apply thread."""
         return self._machine.is_open(origin)
 
     def has_backup(self, name: bytes) -> bool:
-        """Return the result of :meth:`StateMachine.has_backup` for the backup ``name``. Apply thread."""
+        """Return whether the backup ``name`` is recorded as a backup of this database. Apply thread."""
         return self._machine.has_backup(name)
 
     def close(self) -> None:
@@ -434,14 +455,21 @@ class Applier:
             self._clear_stuck()
 
     def _check_aborts(self, verdicts: Mapping[int, Verdict]) -> None:
-        """Distrust the file if an applied request was aborted, which an operator can force without this member."""
+        """Mark the database file as untrusted if this node has applied a request that the cluster later aborted.
+
+        That can happen when an operator forces an abort without this member's consent.
+        """
         applied, known = self._machine.applied_index, self._machine.last_abort
         for index, verdict in verdicts.items():
             if not self.guard.halted and any(index <= applied < each.index > known for each in verdict.carried):
                 self.guard.distrust(Distrust(f"it has applied a request of log entry {index} that was aborted"))
 
     def _apply_batch(self, entries: deque[Committed], *, brief: bool = False) -> bool:
-        """Apply the first entries in one SQLite transaction. Return False if the next entry must be applied alone."""
+        """Apply the first of ``entries`` together, in one SQLite transaction, and remove the applied ones.
+
+        Return False if the next entry must be applied alone. ``brief`` is true on the loop thread, which may only do
+        quick work.
+        """
         machine, first, index = self._machine, monotonic(), 0
         outcomes: Outcomes = []
         steps: list[tuple[int, bytes, float, int, int]] = []
@@ -548,7 +576,11 @@ class Applier:
         self._host.on_stuck_changed(self.stuck)
 
     def _clear_stuck(self) -> None:
-        """Clear ``stuck``. The host is notified first, so that a caller who sees the recovery is not refused."""
+        """Record that the node is no longer stuck at an entry.
+
+        The host is notified before ``stuck`` is cleared. Otherwise a caller could see that the node has recovered,
+        and still have a request refused.
+        """
         if self.stuck is not None:
             self._host.on_stuck_changed(None)
             self.stuck, self.promised = None, 0
@@ -557,7 +589,7 @@ class Applier:
 
     @contextmanager
     def working_on(self, index: int) -> Iterator[None]:
-        """Let :meth:`applying` report this index while the block runs. Apply thread."""
+        """Report the log index ``index`` as being applied for as long as the ``with`` block runs. Apply thread."""
         self._present = index, monotonic()
         try:
             yield

@@ -18,10 +18,10 @@ NAME = "applying"
 
 FIRST_PAUSE_SECONDS = 30.0
 MAX_PAUSE_SECONDS = 3600.0
-"""The longest pause before an entry that has crashed two or more processes in a row. Each crash doubles the pause."""
+"""The longest delay before retrying an entry that has crashed several processes. Each crash doubles the delay."""
 
 NO_POSITION = 2**32 - 1
-"""The position of an attempt that has not executed any request yet."""
+"""The value recorded instead of a request's position in the entry, while no request has been executed yet."""
 
 _PRESENT = struct.Struct("<BQI")
 _BEFORE = struct.Struct("<QI36s")
@@ -30,14 +30,16 @@ _IDLE, _APPLYING = 0, 1
 
 
 class ApplyAttempt(NamedTuple):
-    """The request at ``position`` in the log entry ``entry``."""
+    """An attempt to apply a request: the log index of the ``entry``, and the request's ``position`` in that entry."""
 
     entry: int
     position: int
 
 
 class Attempts:
-    """A small file in which each entry is recorded before being applied. Without a sync, a write takes a microsecond.
+    """A small file that names the entry being applied, so that the next process can detect a crash at that entry.
+
+    The file is written before each entry. The write is not synced, and so takes only a microsecond.
 
     The record survives when the process is killed. A record from before a reboot is not counted as a crash, since a
     power failure may lose writes and says nothing about the entry. The death of a process that was asked to stop is
@@ -95,7 +97,10 @@ class Attempts:
         self._write(bytes([_IDLE]), 0)
 
     def pause(self, index: int) -> float:
-        """Return the seconds to wait before applying an entry that has caused crashes. Later calls return 0."""
+        """Return the seconds to wait before applying entry ``index``, if that entry has crashed several processes.
+
+        Return 0 for any other entry. A process waits only once, so later calls return 0 too.
+        """
         if index != self.index or self.deaths < 2:
             return 0.0
         seconds = min(FIRST_PAUSE_SECONDS * 2.0 ** (self.deaths - 2), MAX_PAUSE_SECONDS)

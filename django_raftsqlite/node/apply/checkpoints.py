@@ -24,14 +24,20 @@ if TYPE_CHECKING:
 logger = logging.getLogger("django_raftsqlite.node")
 
 FIRST_WAIT_SECONDS = 0.005
-"""The time that a first checkpoint waits for readers while entries are queued. Each attempt doubles the time."""
+"""The time that the first attempt to empty the WAL waits for readers while log entries are queued.
+
+Each further attempt waits twice as long.
+"""
 MAX_WAIT_SECONDS = 0.1
 OVERSIZED_WAIT_SECONDS = 2.0  # the longest wait once the WAL exceeds FAR_ABOVE times the limit
 IDLE_WAIT_SECONDS = 0.1  # the shortest wait while no entry is queued
 
 FIRST_PAUSE_SECONDS = 0.1
 PAUSE_FACTOR = 20
-"""The limit on the doubling pause after a failed checkpoint, as a multiple of the time waited for readers."""
+"""The longest delay between two attempts to empty the WAL, as a multiple of the time that an attempt may wait.
+
+The delay doubles after each failed attempt until this limit is reached.
+"""
 WARN_AFTER_SECONDS = 5.0
 POLL_SECONDS = 0.001
 
@@ -83,7 +89,7 @@ class Checkpoints:
         return self._file.wal_seen > self._limit
 
     def left(self) -> float | None:
-        """Return the seconds until :meth:`maintain` is due, or None if the WAL need not be emptied."""
+        """Return the seconds until the next attempt to empty the WAL, or None if the WAL need not be emptied."""
         return None if self._since is None else max(self._next - monotonic(), 0.0)
 
     def on_idle(self) -> None:
@@ -130,7 +136,7 @@ class Checkpoints:
         self._failed(self._since, size, problem)
 
     def give_back(self) -> None:
-        """Trim the WAL, which a failed write has grown to fill the available disk space."""
+        """Shrink the -wal file to free disk space, after a failed write has filled the disk with WAL data."""
         with suppress(apsw.Error, OSError, ForeignWrite), self._lane.apply():
             self._file.trim_wal()
 
@@ -164,7 +170,10 @@ class Checkpoints:
             return self._file.empty_wal(keep_waiting)
 
     def _fills(self) -> bool:
-        """Return whether the transaction on scratch has already been interrupted for a checkpoint."""
+        """Return whether the transaction on scratch seems to fill the WAL with its own changes.
+
+        This is assumed if the same transaction was already interrupted for an earlier checkpoint.
+        """
         return self._interrupted is not None and self._interrupted is self._lane.turn
 
     def _failed(self, since: float, size: int, problem: str | None) -> None:

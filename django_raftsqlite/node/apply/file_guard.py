@@ -50,11 +50,14 @@ class FileGuard:
                 self._file.watch.check()
 
     def confirm(self, go_on: Callable[[], object], *, resyncs: int) -> None:
-        """Wait for confirmation that no other program's write is in the data that the caller has read.
+        """Wait until the apply thread confirms that no other program has changed the data that the caller read.
 
-        Such a write may be detected up to a second after the caller has copied the data. ``resyncs`` is the value of
-        that attribute before the caller began to read. ``go_on`` is called repeatedly, and may raise to end the wait.
-        Raises Distrust, or Stopped if the applier is halted or the file was replaced meanwhile.
+        The wait is needed because such a write may go undetected for up to a second. The caller passes the value that
+        ``self.resyncs`` had before the read, so that a replacement of the file is noticed. ``go_on`` is called
+        repeatedly, and may raise to end the wait.
+
+        Raises Distrust if the file cannot be trusted. Raises Stopped if the applier is halted, or the file was
+        replaced meanwhile.
         """
 
         def left() -> float:
@@ -70,7 +73,7 @@ class FileGuard:
             raise Stopped
 
     def _answer(self) -> Exception | bool:
-        """Return True if only this node has written to the file, otherwise the exception for :meth:`confirm`."""
+        """Check the file for other programs' writes. Return True if there are none, or else the exception."""
         if self.halted:
             return Stopped()
         try:
@@ -93,7 +96,11 @@ class FileGuard:
             logger.warning("%s", error)
 
     def distrust(self, error: Distrust) -> None:
-        """Halt and notify the host, unless this node is the only member and can adopt another program's changes."""
+        """Stop applying entries to a file that can no longer be trusted, and notify the host.
+
+        There is one exception. If another program edited the file and this node is the only member, the node accepts
+        the edited content and continues.
+        """
         if isinstance(error, ForeignWrite):
             if error.edited and self._host.alone() and self._adopt(str(error)):
                 return

@@ -23,7 +23,9 @@ Done = Callable[[Exception | None], object]
 
 
 class Installer:
-    """A stateless helper that installs copies of the database, and decides whether an error fails the node.
+    """A stateless helper that replaces the database's content by another node's copy.
+
+    If an error leaves the content on disk unknown, the helper puts the node into the failed state.
 
     :meth:`install` is called on the loop thread. The work is done on the apply thread.
     """

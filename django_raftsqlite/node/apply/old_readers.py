@@ -14,9 +14,9 @@ logger = logging.getLogger("django_raftsqlite.node")
 
 CHECK_INTERVAL_SECONDS = 5.0
 MAX_AGE_SECONDS = 60.0
-"""The age at which a partly read SELECT in autocommit is read to the end by the next fetch.
+"""The age at which a partly read SELECT in autocommit must release its snapshot, if the WAL is too large.
 
-A SELECT that reaches twice this age without such a fetch is ended.
+The next fetch then buffers the remaining rows. If no fetch comes, the SELECT is ended at twice this age.
 """
 
 FAR_ABOVE = 4
@@ -27,12 +27,14 @@ Writes then wait longer for readers, and the snapshots of transactions are ended
 
 
 class SnapshotWatch:
-    """A thread that frees the snapshots of this process's old SELECTs while the -wal file exceeds ``limit`` bytes.
+    """A thread that ends this process's long-running reads while the -wal file exceeds ``limit`` bytes.
 
-    At first, only SELECTs in autocommit are affected. A read-only transaction is logged once, and ended when the -wal
-    file exceeds FAR_ABOVE times the limit. The thread never waits for an application thread: a reader that is in use
-    is skipped until the next check. ``also`` is called before each check, for the process's other periodic work.
-    ``old`` and ``every`` are in seconds.
+    SQLite cannot reset the WAL while a read holds an old snapshot. At first, only SELECTs in autocommit are affected.
+    A read-only transaction is logged once, and ended when the -wal file exceeds FAR_ABOVE times the limit. The thread
+    never waits for an application thread: a reader that is in use is skipped until the next check.
+
+    A read counts as long-running after ``old`` seconds, and a check runs every ``every`` seconds. ``also`` is called
+    before each check, for the process's other periodic work.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Time limits for a statement on the scratch connection, which keeps other writers from getting the write lease."""
+"""Time limits for a statement on the scratch connection. While such a statement runs, all other writers wait."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ _ENDLESS = re.compile(r"\b(?:SELECT|REGEXP|UPDATE\b.*\bFROM)\b", re.IGNORECASE |
 class Running:
     """A statement that is running on the scratch connection.
 
-    ``meant`` means that the transaction has already changed the schema, as in a table rebuild, so no time limit
-    applies. ``stopped`` is the reason why the statement was interrupted. An interrupt without a reason came from the
-    applier, and the statement is run again.
+    ``meant`` is true if the transaction has already changed the schema. Slow statements are then expected, as in a
+    table rebuild, so no time limit applies. ``stopped`` is the reason why the statement was interrupted, or None. The
+    applier interrupts without setting a reason, and the statement is then run again.
     """
 
     __slots__ = ("_interrupted", "_since", "_sql", "meant", "stopped")
@@ -34,9 +34,9 @@ class Running:
         self._interrupted: float | None = None
 
     def ignores_interrupt(self) -> bool:
-        """Return whether the statement is still running too long after the first call of this method.
+        """Return whether the statement has kept running for more than a second after being interrupted.
 
-        Call after each interrupt, and always from the same thread.
+        The first call starts the timer. So call after each interrupt, and always from the same thread.
         """
         self._interrupted = self._interrupted or monotonic()
         return monotonic() - self._interrupted > _ABANDON_AFTER_SECONDS

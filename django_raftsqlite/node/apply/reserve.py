@@ -13,10 +13,13 @@ from ...common.disks import free_bytes
 
 NAME = "reserve"
 SIZE = 1024 * 1024
-"""The size of the reserve in bytes: enough to store an abort's outcome, and to restore the log's headroom."""
+"""The size of the reserve file in bytes: enough to store an abort's outcome and let the Raft log continue."""
 START_NAME = "start-reserve"
 START_SIZE = 512 * 1024
-"""The size in bytes of a second reserve, for starts only. A running node releases the first one on a full disk."""
+"""The size in bytes of a second reserve file, which is only released while a node starts.
+
+A second file is needed because a running node uses up the first reserve when the disk is full.
+"""
 
 
 class Reserve:
@@ -58,7 +61,7 @@ class Reserve:
 
 
 def has_room_to_continue(folder: Path) -> bool:
-    """Return whether a node that is opened now would have disk space for writes after releasing the reserve."""
+    """Return whether a node that starts now could write: the reserve file exists, or as much disk space is free."""
     return (folder / NAME).exists() or free_bytes(folder) >= SIZE
 
 

@@ -32,7 +32,10 @@ INTERRUPT_INTERVAL_SECONDS = 0.01
 POLL_SECONDS = 0.1
 
 MOST_BELOW = 24
-"""The limit on pending COMMITs below a transaction. All pending COMMITs are run again whenever one is applied."""
+"""The limit on the pending COMMITs (sent, but not applied yet) on top of which a new transaction runs.
+
+The limit bounds repeated work: whenever one COMMIT is applied, scratch must run all the others again.
+"""
 
 MAX_WORK_SECONDS = 0.05  # A transaction that took longer on scratch, or whose encoding is larger, is
 MOST_BYTES = 64 * 1024  # quicker to wait for than to run again below the next transaction.
@@ -49,12 +52,15 @@ class Committing(NamedTuple):
 
 
 class ScratchLane:
-    """The arbiter between the scratch connection and the applier, which also stacks transactions on pending COMMITs.
+    """The coordinator that lets the scratch connection and the applier share SQLite's single writer.
+
+    A transaction need not wait for this node's pending COMMITs, which were sent but are not applied yet. Scratch
+    keeps the changes of those COMMITs, and the transaction runs on top of the changes.
 
     A transaction's statements run in the transaction's own thread under the mutex, so that a long statement does not
-    block the node's loop. SQLite has one writer, so the applier first interrupts the statement and rolls scratch
-    back. The current transaction is then marked as ``moved``. To continue, the author calls :meth:`enter`, which runs
-    the pending COMMITs again, and then repeats the transaction's statements.
+    block the node's loop. Before writing, the applier interrupts the statement and rolls scratch back. The current
+    transaction is then marked as ``moved``. To continue, the transaction's thread calls :meth:`enter`, which runs the
+    pending COMMITs again. The thread then repeats the transaction's own statements.
 
     No change on scratch is ever kept: the applier runs each transaction from the log. Invariants:
 
@@ -80,10 +86,12 @@ class ScratchLane:
         return self._turn
 
     def enter(self, turn: Turn, pragmas: Mapping[str, int], left: Callable[[], float]) -> Base:
-        """Begin or restart a transaction on top of all committed and pending transactions, and return the base.
+        """Begin or restart a transaction on scratch, and return the state on which the transaction is based.
 
-        Raises LeaseLost if the lease is lost. Also raises LeaseLost if no seconds are ``left`` while waiting for the
-        applier, or for a COMMIT on which no transaction can be stacked. May raise NodeFault.
+        That state includes all applied entries and this node's pending COMMITs. The call may have to wait for the
+        applier, or for a COMMIT that must be applied first. ``left()`` returns the seconds that remain for the wait.
+
+        Raises LeaseLost if the lease is lost or the time runs out. May raise NodeFault.
         """
         with self._mutex_in_time(turn, left):
             self._check_lease(turn)
@@ -139,8 +147,9 @@ class ScratchLane:
     def limit(self, *, wanted: bool) -> str | None:
         """Interrupt the running statement if a time limit is exceeded. Never waits. Loop thread.
 
-        ``wanted`` means that other writers are waiting for the write lease. If the statement ignores the interrupt,
-        return the reason why scratch is unusable: SQLite stops between two steps, not within a function.
+        ``wanted`` means that other writers are waiting for the write lease. Normally return None. SQLite cannot stop
+        a statement inside a SQL function, so the interrupt may have no effect. Scratch is then unusable, and the
+        result is the reason why the statement had to stop.
         """
         running, turn = self._running, self._turn
         if running is not None and turn is not None:
@@ -168,12 +177,19 @@ class ScratchLane:
                 self._scratch.undo()
 
     def seen(self, turn: Turn) -> SeenChanges | None:
-        """Return the transaction's changes, as :meth:`Scratch.seen` describes. Raises Moved or LeaseLost."""
+        """Return a digest of the transaction's changes on scratch, which the applier later compares with the replay.
+
+        Return None if no comparison is possible. Raises Moved or LeaseLost.
+        """
         with self._mutex, _Working(self, turn):
             return self._scratch.seen()
 
     def commits(self, turn: Turn, request: Request) -> None:
-        """Register a COMMIT that is about to be sent, as the next transaction's base. Raises Moved or LeaseLost."""
+        """Record that the transaction's COMMIT is about to be sent, so that the next transaction sees the changes.
+
+        The changes normally stay on scratch. If running them again would be too slow or unsafe, the next transaction
+        waits until the COMMIT is applied. Raises Moved or LeaseLost.
+        """
         with self._mutex, _Working(self, turn):
             request.seen = self._scratch.seen()
             alone = request.solo or self._scratch.changed_schema or turn.worked > MAX_WORK_SECONDS
@@ -186,7 +202,7 @@ class ScratchLane:
             self._committing.append(Committing(request.id, request.payload, alone))
 
     def commits_alone(self, turn: Turn, request: Request) -> None:
-        """Register the COMMIT of a transaction that has already left scratch. Raises LeaseLost.
+        """Record that a COMMIT is about to be sent whose changes are no longer on scratch. Raises LeaseLost.
 
         The next transaction waits until this COMMIT is applied.
         """
@@ -195,7 +211,10 @@ class ScratchLane:
             self._committing.append(Committing(request.id, b"", alone=True))
 
     def forget(self, request: RequestId) -> None:
-        """Drop all pending COMMITs if ``request`` is among them: a failed or abandoned request must not be a base."""
+        """Drop all pending COMMITs if the failed or abandoned ``request`` is among them.
+
+        Otherwise later transactions would run on top of changes that may never be applied.
+        """
         if any(committing.request == request for committing in self._committing):
             with self._preempting():
                 if any(committing.request == request for committing in self._committing):
@@ -203,13 +222,16 @@ class ScratchLane:
                 self._settled.notify_all()  # also wakes a transaction that was interrupted needlessly
 
     def interrupt(self, turn: Turn) -> None:
-        """Interrupt the statement of a turn that has lost the lease (see ``lost``). Never waits. Any thread."""
+        """Interrupt the running statement of a transaction that has lost the write lease. Never waits. Any thread."""
         if self._turn is turn and turn.busy:
             self._scratch.interrupt()
 
     @contextmanager
     def apply(self) -> Iterator[Callable[[Iterable[tuple[RequestId, Outcome]]], None]]:
-        """Keep transactions off scratch while the applier writes. Yield a function that takes the outcomes."""
+        """Roll scratch back, and block all transactions while the applier writes in the ``with`` block.
+
+        Yield a callback for the outcomes of the applied requests, which removes those from the pending COMMITs.
+        """
         with self._preempting():
             self._applying = True
         try:
@@ -220,7 +242,7 @@ class ScratchLane:
                 self._settled.notify_all()
 
     def reserve(self) -> bool:
-        """Reserve scratch if unused, and return whether that succeeded.
+        """Keep new transactions off scratch if none is running there, and return whether that succeeded. Never waits.
 
         After a success, the caller must enter :meth:`apply`, which then need not wait.
         """
@@ -308,7 +330,11 @@ class ScratchLane:
             raise
 
     def _stack(self, pragmas: Mapping[str, int]) -> Base | None:
-        """Stack the pending COMMITs on the newest state, and return the base, or None if that is not possible yet."""
+        """Prepare scratch for a new transaction on top of the pending COMMITs, and return the transaction's base.
+
+        The COMMITs are run again if scratch was rolled back. Return None if the transaction must wait until some of
+        the COMMITs are applied.
+        """
         scratch, below = self._scratch, self._committing
         if len(below) >= MOST_BELOW or any(committing.alone for committing in below):
             return None
@@ -367,7 +393,10 @@ class ScratchLane:
 
 
 class _Busy:
-    """A context manager that marks a turn as busy and times the work. A class is cheap enough for every statement."""
+    """A context manager that marks a turn as busy, and adds the elapsed time to the turn's working time.
+
+    This is a class rather than a generator because a class is faster, and every statement uses one.
+    """
 
     __slots__ = ("_began", "_turn")
 
@@ -387,7 +416,10 @@ class _Busy:
 
 
 class _Working(_Busy):
-    """A :class:`_Busy` that also checks that the turn's transaction is on scratch. Use under the lane's mutex."""
+    """A context manager that times a turn's work on scratch. Use under the lane's mutex.
+
+    Entering raises Moved or LeaseLost if the turn's transaction is no longer on scratch.
+    """
 
     __slots__ = ("_lane",)
 

@@ -35,27 +35,27 @@ class Stuck:
 
 
 class Backoff:
-    """The growing pauses between attempts to apply an entry.
+    """The growing delays between attempts to apply an entry.
 
-    A pause is never shorter than the last attempt, so that a table rebuild without enough disk space does not keep
-    the machine busy.
+    A delay is never shorter than the last attempt took. Otherwise a slow entry that always fails, such as a table
+    rebuild without enough disk space, would keep the machine busy.
     """
 
     def __init__(self) -> None:
         self.reset()
 
     def reset(self) -> None:
-        """Clear the current pause, and start again with the shortest one."""
+        """Cancel the current delay, and use the shortest delay after the next failure."""
         self._pause = FIRST_PAUSE_SECONDS
         self._next = float("-inf")
 
     def failed(self, took: float) -> None:
-        """Start the pause after a failed attempt that lasted ``took`` seconds."""
+        """Start the delay before the next attempt, after a failed attempt that lasted ``took`` seconds."""
         self._next = monotonic() + max(self._pause, took)
         self._pause = min(2 * self._pause, MAX_PAUSE_SECONDS)
 
     def end(self) -> None:
-        """End the current pause, so that the next attempt is due now."""
+        """End the current delay, so that the next attempt is due now."""
         self._next = float("-inf")
 
     def left(self) -> float:

@@ -39,12 +39,15 @@ logger = logging.getLogger("django_raftsqlite.node")
 SEGMENT_BYTES = 2 * 1024 * 1024
 """The maximum size of the entries in one segment, before compression. A segment holds at least one entry."""
 MOTION_BYTES = LARGEST // 2
-"""The maximum size of the entries in a segment that is extended to include the aborts of the segment's requests."""
-RECENT = 500
-"""The number of the newest known segments that are listed again before an upload.
+"""The size limit for a segment that has to grow beyond SEGMENT_BYTES because a request in it was aborted.
 
-Segments written by another database appear in that range, and a folder with tens of thousands of segments costs a
-single request.
+The abort is a later log entry, and is stored in the same segment as the request.
+"""
+RECENT = 500
+"""The number of the newest known segments that are listed again before each upload.
+
+The listing looks for segments that another database has written, which would appear in that range. The limit keeps
+the listing to a single request, even in a folder with tens of thousands of segments.
 """
 MAX_RETRY_SECONDS = 60.0
 LOG_READ_TIMEOUT_SECONDS = 2.0
@@ -63,10 +66,11 @@ class Archiver:
     log no longer has are fetched from other members through ``missing``. ``gap`` is the first index after a range
     that the archive lacks, because all reachable logs were truncated before the upload.
 
-    Segments carry the digests that this node still remembers. No upload waits for a digest.
+    A segment (one file of the archive) also stores the database's digest after each entry, if this node still has
+    that digest in memory. No upload waits for a digest.
 
-    A log entry assigns an archive to the cluster, and ``raft recover`` leads to a new archive. So no upload starts
-    until this node has applied all entries that were committed when the node became leader.
+    The name of the cluster's archive is set by a log entry, and changes after ``raft recover``. To be sure of the
+    name, a new leader uploads nothing until it has applied all entries that were committed when it began to lead.
 
     A copy of this database that runs elsewhere may write to the same storage. So segments that this node did not
     write are compared with the node's log, at the first listing and whenever such a segment appears. If the entries
@@ -144,13 +148,19 @@ class Archiver:
         }
 
     def report(self, view: RaftView) -> dict[str, Any]:
-        """Return the archive's part of this node's report. The leader's view of the archive is authoritative."""
+        """Return the archive's part of the report that this node sends to the other members.
+
+        Followers take the archived index, and any gap or upload problem, from the leader's report.
+        """
         state = {"index": self.archived, "gap": self.gap, "problem": self.problem, "sure": self._sure}
         own = {"written": self._written, "unshared": self._check.problem, "drills": self._drills.own()}
         return {**state, **own, "has": self._entry_fetcher.has(view)}
 
     def hold(self, view: RaftView) -> Hold:
-        """Return the hold on unarchived entries, which a follower also keeps in case of becoming the next leader."""
+        """Return a Hold that protects the entries that are not archived yet from truncation.
+
+        A follower keeps such entries too, because the follower may become the next leader and have to upload them.
+        """
         index = view.first_index if self.archived is None else max(self.archived, view.first_index)
         return Hold(index, self._config.hold)
 
@@ -264,9 +274,10 @@ class Archiver:
     def _compare(
         self, archive: Archive, names: Iterable[SegmentName], committed: int, *, since: int = 0
     ) -> int | None:
-        """Return the last index shared with this node's log, or None if no entry differs. Worker thread.
+        """Compare the segments ``names`` with this node's log, to detect another database's entries. Worker thread.
 
-        See :func:`parting`.
+        Return None if no entry differs. Otherwise return the last index before the first difference. :func:`parting`
+        describes the arguments.
         """
         return parting(names, lambda name: self._read(archive, name), self._own, committed=committed, since=since)
 
@@ -285,10 +296,10 @@ class Archiver:
         return entries
 
     def _part(self, archive: Archive, last: int, view: RaftView) -> None:
-        """Switch to a new archive, because another database writes to the current archive.
+        """Switch to a new archive, because another database has written the entries after index ``last``.
 
-        The writer may instead be this cluster's next leader, of which this node has not heard yet. So the first call
-        only schedules a second inspection.
+        The unknown entries may instead come from this cluster's next leader, of which this node has not heard yet. So
+        the first call only schedules a second inspection, and the second call decides to switch.
         """
         if self._doubted != archive.name:
             self._doubted, self._term = archive.name, None
@@ -358,7 +369,11 @@ class Archiver:
         return self._decided(first, view)
 
     def _decided(self, first: int, view: RaftView) -> Sequence[LogEntry]:
-        """Return entries that are applied here, and so can no longer be aborted, together with any aborts."""
+        """Return the entries for the next segment, from index ``first`` on.
+
+        Only entries that this node has applied are returned, because an unapplied request may still be aborted. If a
+        request was aborted, the result extends to the entry with the abort, and is empty until that entry is applied.
+        """
         applied = min(self._applier.applied.index, view.commit_index)
         entries = self._driver.entries(first, applied, SEGMENT_BYTES)
         if not entries:
@@ -372,9 +387,10 @@ class Archiver:
         return entries if last == entries[-1][0] else self._driver.entries(first, last, MOTION_BYTES)
 
     def _keep(self, archive: Archive, name: SegmentName, data: bytes, committed: int) -> int | None:
-        """Write a segment, replacing a partial file of the same name, and read the segment back. Return None.
+        """Upload a segment, read the segment back to verify the upload, and return None.
 
-        If another database has written to the archive, skip the write and return the last common index.
+        A partial file of the same name is replaced. If another database has written to the archive, nothing is
+        uploaded, and the result is the last index at which the archive matches this node's log.
         """
         store, path = self._opened(), name.path(archive.name)
         recent = sorted(self._known)[-RECENT:]

@@ -43,7 +43,10 @@ class EntryFetcher:
 
     @staticmethod
     def has(view: RaftView) -> list[int]:
-        """Return the first and last index that this node can serve. The log's first entry may be a placeholder."""
+        """Return the first and last index of the entries that other members can fetch from this node.
+
+        The log's very first entry is excluded, because after a truncation that entry may have no payload.
+        """
         return [view.first_index + 1, view.last_index]
 
     def drop(self) -> None:
@@ -76,7 +79,10 @@ class EntryFetcher:
         return ()
 
     def _all_heard(self, reports: Mapping[str, Message], view: RaftView) -> bool:
-        """Return whether all peers have reported since the fetch began. An older report may predate the entries."""
+        """Return whether every other member has sent a report since the fetch began.
+
+        Only then can the fetch conclude that no member has the entries, since an older report may be out of date.
+        """
         others = view.members.by_address.keys() - {self._address}
         return all(peer in reports and reports[peer]["heard"] > self._since for peer in others)
 

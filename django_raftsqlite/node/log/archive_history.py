@@ -43,5 +43,8 @@ def parting(
 
 
 def _differ(theirs: LogEntry, ours: LogEntry | None) -> bool:
-    """Return whether two entries differ. An empty payload in ``ours`` may be a placeholder, so is not compared."""
+    """Return whether an archived entry (``theirs``) differs from the entry in this node's log (``ours``).
+
+    If ``ours`` has an empty payload, only the terms are compared: the log's first entry may lack the real payload.
+    """
     return ours is not None and (theirs[1] != ours[1] or (ours[2] != b"" and theirs[2] != ours[2]))

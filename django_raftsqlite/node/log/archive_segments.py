@@ -1,7 +1,8 @@
 """Segments of the archive: files of committed log entries, each named after an index range and a hash.
 
-The gzip header's comment (RFC 1952) holds the leader's digest after each entry, against which a replay is checked.
-Releases without digests skip the comment, but would delete a segment with a changed body format as damaged.
+A segment also stores the leader's digest after each entry, so that a replay of the entries can be verified. The
+digests are in the comment of the gzip header (RFC 1952), which older releases ignore. Putting the digests in the body
+would change the format, and older releases would delete such a segment as damaged.
 """
 
 from __future__ import annotations
@@ -22,15 +23,24 @@ SUFFIX = ".entries.gz"
 LARGEST = 64 * 1024 * 1024
 """The maximum size in bytes of a decompressed segment. A larger file is rejected."""
 BLOCK_BITS = 16
-"""Segments whose first entries have an index in the same block of 65,536 share a folder."""
+"""The number of low bits of a segment's first index that are ignored to choose the segment's folder.
+
+Each folder thus covers 65,536 log indexes.
+"""
 DIGEST_BYTES = 4
-"""The length of each stored digest. A digest covers all earlier entries, so each one repeats the earlier checks."""
+"""The number of bytes of each digest that a segment stores.
+
+A few bytes suffice: each digest covers all earlier entries, so a later digest catches a difference that one misses.
+"""
 
 _HEADER_BYTES = 10
 _FLAGS = 3  # the position of the flags in the header
 _HAS_COMMENT = 0x10
 _DIGESTS = b"raftsqlite digests 1:"
-"""The prefix of the gzip comment. One hexadecimal field per entry follows, which is empty for an unknown digest."""
+"""The prefix of the gzip comment that holds the digests.
+
+One hexadecimal field per entry follows the prefix. The field is empty if the entry's digest is unknown.
+"""
 _NAME = re.compile(rf"(\d{{20}})-(\d{{20}})-([0-9a-f]{{32}}){re.escape(SUFFIX)}")
 
 LogEntry = tuple[int, int, bytes]
@@ -114,7 +124,7 @@ def decode_segment(name: SegmentName, archive: bytes, data: bytes) -> list[LogEn
 
 
 def decode_digests(name: SegmentName, data: bytes) -> dict[int, str]:
-    """Return the beginnings of the digests in a segment, in hexadecimal, by log index. Raises BadSegment."""
+    """Return the shortened digests that a segment stores, in hexadecimal, by log index. Raises BadSegment."""
     if not data.startswith(_DIGESTS, _HEADER_BYTES):
         return {}
     start = _HEADER_BYTES + len(_DIGESTS)

@@ -1,4 +1,4 @@
-"""The checks of the archive's storage and of restore drills, which each member runs locally and reports."""
+"""Two checks that each member reports to the others: access to the archive, and the outcomes of restore drills."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from ...common.clock import monotonic
 from ..threads import Stopped, Worker
 
 CHECK_INTERVAL_SECONDS = 60.0
-"""The interval between a member's requests to the storage, while the leader uploads segments."""
+"""The interval at which a follower checks that the leader's newest segment is visible in the storage."""
 RETRY_SECONDS = 2.0
-"""The time until a failed request is repeated. The segment may just have been pruned."""
+"""The delay before a failed check of the storage is repeated. The segment may merely have been pruned just then."""
 READ_INTERVAL_SECONDS = 5.0
 """The time for which the drills' outcomes are cached before the files are read again."""
 
@@ -36,7 +36,7 @@ class StorageCheck:
         self.problem: str | None = None
 
     def follow(self, leader: str | None, segment: object) -> None:
-        """Check for the ``segment`` that the ``leader`` has reported, if a check is due."""
+        """Start a check that this machine can read ``segment``, the leader's newest upload, if a check is due."""
         if self._busy or not isinstance(segment, str) or segment == self._found:
             return
         if leader != self._leader or monotonic() >= self._due:
@@ -84,12 +84,12 @@ class Drills:
 
 
 def drill_note(folder: Path, outcome: str) -> Path:
-    """Return the file in a node's folder that has the Unix time of the last drill with this outcome."""
+    """Return the path of the file that stores the Unix time of the last restore drill with the given outcome."""
     return folder / f"drill-{outcome}"
 
 
 def read_drills(folder: Path) -> dict[str, float]:
-    """Return the Unix time of the last drill that has "passed", "failed" or was "skipped" on this machine."""
+    """Map each outcome ("passed", "failed", "skipped") to the Unix time of this machine's last such restore drill."""
     found = {}
     for outcome in ("passed", "failed", "skipped"):
         with suppress(OSError, ValueError):

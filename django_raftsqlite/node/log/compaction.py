@@ -22,9 +22,9 @@ CHECK_INTERVAL_SECONDS = 1.0
 TIGHT_TICK_SECONDS = 0.1
 """The interval between checks when the disk has no space for a log of the configured size."""
 SLACK_FACTOR = 1.25
-"""The multiple of the limits at which the log is truncated. The slack avoids a truncation for every entry."""
+"""The factor by which the log must exceed a limit before being truncated, so that not every entry causes that."""
 TRUNCATE_INTERVAL_SECONDS = 600.0
-"""The time after the last truncation from which SLACK_FACTOR no longer applies, and any excess is truncated."""
+"""The time without a truncation after which the log is truncated even if only slightly above a limit."""
 RETRY_AFTER_SECONDS = 10.0
 FAR = 4
 """The multiple of the size limit above which even entries that lagging members need are truncated.
@@ -45,12 +45,19 @@ class LogPort(Protocol):
 
     @property
     def must_truncate(self) -> bool:
-        """Whether the log must be truncated regardless of size."""
+        """Whether the log must be truncated regardless of size, so that a joining member gets a snapshot.
+
+        This is needed if the database has content that never passed through the log.
+        """
 
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """A claim on the log entries after ``index``. Keeping the entries saves sending ``worth`` bytes."""
+    """A request not to truncate the log entries after ``index``, which a member or the archive still needs.
+
+    ``worth`` is the number of extra bytes by which the log may grow for this purpose, such as the size of a snapshot
+    that would otherwise have to be sent again.
+    """
 
     index: int
     worth: int = 0
@@ -80,16 +87,18 @@ TruncateRequest = Callable[[Truncation | Exception], object]
 
 
 class Compaction:
-    """The task that keeps the log at about ``entries`` entries and ``size`` bytes, for members that lag a little.
+    """The task that truncates the Raft log to about ``entries`` entries and ``size`` bytes.
 
-    The database file is the snapshot that replaces the truncated entries (Raft paper section 7), so no data is
-    copied. On the worker thread, the applier fsyncs the WAL and returns the index up to which the file would survive
-    a crash of the machine. Entries under a :class:`Hold` are kept until the log exceeds FAR times ``size`` plus the
-    hold's ``worth``.
+    The remaining entries let a member that lags a little catch up without a snapshot. The database file is the
+    snapshot that replaces the truncated entries (Raft paper section 7), so no data is copied. On the worker thread,
+    the applier fsyncs the WAL and returns the index up to which the file would survive a crash of the machine.
+    ``synced`` is that index, or None before the first sync.
 
-    ``room`` is the log size for which the disk has space. ``room`` caps ``size``, and no hold counts once the log
-    exceeds FAR times ``room``. ``synced`` is the index that the last sync returned, or None before the first sync.
-    Loop thread.
+    A :class:`Hold` protects entries that a member or the archive still needs. Such entries are kept until the log
+    exceeds FAR times ``size`` plus the hold's ``worth``.
+
+    ``room`` is the log size for which the disk has space, and replaces ``size`` if smaller. Once the log exceeds FAR
+    times ``room``, even protected entries are truncated. Loop thread.
     """
 
     def __init__(
@@ -110,7 +119,7 @@ class Compaction:
 
     @property
     def synced_ago(self) -> float | None:
-        """The seconds since ``synced`` was last set, or None before the first sync."""
+        """The seconds since the database file was last synced for a truncation, or None before the first sync."""
         return None if self.synced is None else monotonic() - self._truncated_at
 
     def truncate(self, request: TruncateRequest) -> None:

@@ -86,7 +86,10 @@ class Upkeep:
         self._worker.start()
 
     def stop(self) -> None:
-        """End the worker thread. The loop must still run, to close the worker's files. Not on the loop thread."""
+        """End the worker thread. Call from a thread other than the loop thread.
+
+        The loop must still be running, because the loop closes the files that the worker has opened.
+        """
         self._worker.close()
 
     def close(self) -> None:
@@ -127,7 +130,10 @@ class Upkeep:
                 raise ValueError(f"no such message: {kind!r:.40}")
 
     def truncate(self, request: TruncateRequest) -> None:
-        """Request a truncation of the log; see :meth:`Compaction.truncate`."""
+        """Request a truncation of all log entries that no reachable member needs, regardless of the log's size.
+
+        ``request`` is called with the result or the error.
+        """
         self._compaction.truncate(request)
 
     def limit_log(self, size: int) -> None:
@@ -161,7 +167,11 @@ class Upkeep:
         }
 
     def held(self) -> list[Hold]:
-        """Return the holds on entries that are unarchived, or follow a member's applied index or a copy's index."""
+        """Return a Hold for each range of log entries that should not be truncated yet.
+
+        These are the entries that are not archived, that a healthy member has not applied, or that a member will need
+        after installing a snapshot.
+        """
         held = [self._source.needed] if self._source.needed is not None else []
         if self._archiver is not None:
             held.append(self._archiver.hold(self._driver.view))
@@ -190,7 +200,8 @@ class Upkeep:
     ) -> None:
         """Replace the database file's content by a received copy.
 
-        ``done`` is called with None or with the error. Stopped means that the copy is no longer needed.
+        ``done`` is called with None on success, or else with the error. The error is Stopped if the copy is no longer
+        needed.
         """
         resync = self._driver.halted
         try:

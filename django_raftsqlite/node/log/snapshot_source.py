@@ -32,11 +32,17 @@ if TYPE_CHECKING:
 logger = logging.getLogger("django_raftsqlite.node")
 
 PART = 64 * 1024
-"""The minimum size in bytes of every piece but the last. On a slow link, a heartbeat waits behind one or two."""
+"""The minimum size in bytes of a piece of a snapshot, except for the last piece.
+
+Pieces are small because on a slow link, a heartbeat has to wait until one or two pieces are sent.
+"""
 LARGEST_PART = 4 * PART
 OFFER_INTERVAL_SECONDS = 1.0
 OFFER_DELAY_SECONDS = 0.5
-"""The time for which a member must lack entries before getting an offer. Raft first probes for a matching entry."""
+"""The time for which a member must lack entries before being offered a snapshot.
+
+The delay lets Raft first probe for a matching entry, which may make the snapshot unnecessary.
+"""
 KEEP_SECONDS = 120.0
 """The time for which an unrequested copy is kept, so that a transfer can resume after a broken connection."""
 KEEP_TAKEN_SECONDS = 3.0
@@ -68,7 +74,11 @@ class Copy:
 
 @dataclass(slots=True)
 class SnapshotReceiver:
-    """The state of a member that lacks entries: since when, the time of the last offer, and the bytes sent so far."""
+    """The sender's record of a member that needs a snapshot.
+
+    ``since`` is the time at which the need began, ``offered`` the time of the last offer, and ``sent_up_to`` the
+    offset up to which the copy was sent.
+    """
 
     since: float
     offered: float = float("-inf")
@@ -80,14 +90,15 @@ class SnapshotSource:
 
     Two kinds of members get a copy:
 
-    - Members that need truncated entries are served as soon as this node leads. The leader may need such members to
-      commit the first entry of the term, and every applied entry is committed in every later term (Raft paper section
-      7 requires no more).
-    - Members that request a copy from a certain index on still have the log, so no commit depends on the copy. That
-      index may not be known to be committed yet, so only an established leader serves such members.
+    - Members that need truncated entries are served as soon as this node leads, because the leader may need such
+      members to commit the first entry of the term. That is safe: a copy holds only applied entries, which stay
+      committed in every later term (Raft paper section 7 requires no more).
+    - A member that still has the log may request a copy that includes a certain index. No commit depends on such a
+      copy, and the leader may not know yet that the index is committed. So the member is served only after the leader
+      has committed an entry of its own term.
 
-    A copy carries the log index that is stored in the database file. Raft's internal entries do not change that
-    index, so if the index is too low, the leader proposes an ordinary entry.
+    A copy's log index is the one stored in the database file, and Raft's internal entries do not advance that index.
+    If the index is too low for a member, the leader therefore proposes an ordinary entry.
 
     Loop thread; ``worker`` does the slow work.
     """
@@ -125,7 +136,10 @@ class SnapshotSource:
 
     @property
     def needed(self) -> Hold | None:
-        """The hold on the entries that follow the current copy, or None if no copy exists or is being made."""
+        """A Hold that keeps the log entries after the current copy, which a receiver needs to catch up.
+
+        The value is None if no copy exists and none is being made.
+        """
         copy = self._copy
         return self._making if copy is None else Hold(copy.copied.index, copy.copied.size)
 

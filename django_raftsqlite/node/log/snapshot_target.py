@@ -26,10 +26,16 @@ if TYPE_CHECKING:
 logger = logging.getLogger("django_raftsqlite.node")
 
 MOST_UNDER_WAY = 2 * 1024 * 1024
-"""The maximum window: the bytes that are requested and not yet written. A session starts at FIRST_UNDER_WAY."""
+"""The maximum number of bytes of a snapshot that may be requested but not yet written to disk.
+
+This window starts at FIRST_UNDER_WAY bytes, and grows while the pieces arrive promptly.
+"""
 FIRST_UNDER_WAY = 4 * PART
 QUEUEING_SECONDS = 0.1
-"""The extra delay of a piece, compared with the fastest piece, above which the window is halved."""
+"""The delay that indicates a congested link, measured against the fastest piece of the transfer.
+
+If a piece arrives later than that, the receiver halves the amount of data that is requested at a time.
+"""
 STALL_SECONDS = 2.0
 SOURCE_TIMEOUT_SECONDS = 10.0
 """The time without a piece after which a transfer ends, so that another copy can be taken. The partial file stays."""
@@ -367,6 +373,9 @@ class SnapshotTarget:
 
 
 def _index_of(path: Path) -> int:
-    """Return the log index in a partial file's name, or -1 (outdated) for the first release's names without one."""
+    """Return the log index in the name of a partly received snapshot file.
+
+    The first release put no index in the name. Return -1 for such a file, so that the file counts as outdated.
+    """
     found = re.match(r"snapshot-(\d+)-", path.name)
     return int(found[1]) if found else -1

@@ -1,7 +1,8 @@
 """The adoption of a database file that was edited, replaced, or moved without the log, in a single-node cluster.
 
-No other node has different content, so the file is taken to be right. But the log did not produce the file: no
-existing entry may be applied to a different file, and a member that joins later needs a copy.
+No other node has different content, so the file is taken to be right. But the log did not produce the file, which has
+two consequences. The log's existing entries must not be applied to a file that replaced the original. And a member
+that joins later needs a snapshot, because replaying the log would not give the same content.
 """
 
 from __future__ import annotations
@@ -75,11 +76,13 @@ def prepare(config: NodeConfig, note: FileNote) -> None:
 
 
 def adopt(config: NodeConfig, note: FileNote, machine: StateMachine) -> None:
-    """Accept the file's content as the node's state. Idempotent until ``note`` records that the node is running.
+    """Accept a database file that was changed while the node was stopped as the node's new state.
 
-    After an edit, the log entries that were not applied yet are still applied. A different file counts as the state
-    after the whole log. An empty file is rebuilt from the log, provided that the log is complete. Raises
-    OperationalError.
+    If the file was only edited, the log entries that were not applied yet are still applied. If the file was
+    replaced, the new file counts as the state after the whole log. An empty file is rebuilt from the log, provided
+    that the log is complete.
+
+    The call can safely be repeated until ``note`` records that the node is running. Raises OperationalError.
     """
     if not machine.holds_tables() or not _path(config).exists():
         logger.warning("node %s: %s", config.address, note.changed)
@@ -98,9 +101,11 @@ def adopt(config: NodeConfig, note: FileNote, machine: StateMachine) -> None:
 def adopt_copy(config: NodeConfig, machine: StateMachine) -> bool:
     """Start a new log for a node's file that was copied without the log, and return whether that was the case.
 
-    The original node may still be running, and this node forks the history. So the copy gets a new lineage, and no
-    claim on the original's backups. A node that listens on a port adopts no file, since other members may have
-    joined, and the log that recorded the members is gone. Raises OperationalError.
+    The original node may still be running, and the two databases will then diverge. So the copy gets a new lineage,
+    and does not count the original's backups as its own.
+
+    A node that listens on a port never adopts such a file. Its cluster may have other members, and only the missing
+    log could tell. Raises OperationalError.
     """
     if machine.applied_index == 0 or not config.closed:
         return False
@@ -116,7 +121,7 @@ def adopt_copy(config: NodeConfig, machine: StateMachine) -> bool:
 
 
 def accept(config: NodeConfig, note: FileNote, machine: StateMachine) -> None:
-    """Accept a file that another program may have edited, as no member exists to compare with.
+    """Accept a database file that another program may have edited, because no other member has a file to compare.
 
     Raises OperationalError.
     """

@@ -34,8 +34,9 @@ _SHOWN = 3
 class Agreement:
     """The record of which C library functions the cluster uses, and of the members that compute different results.
 
-    A use counts permanently, since similar writes will follow. Uses are stored in a file, to survive a restart in the
-    middle of an upgrade. Loop thread, except for :meth:`uses` and :meth:`unlike`.
+    Once a write has used such a function (``sin()``, for example), the function counts as used forever, since similar
+    writes will follow. The names are stored in a file, to survive a restart in the middle of an upgrade. Loop thread,
+    except for :meth:`uses` and :meth:`unlike`.
     """
 
     def __init__(self, config: NodeConfig, machine: StateMachine) -> None:
@@ -61,7 +62,10 @@ class Agreement:
             logger.warning("%s could not be written: %s", self._path, error)
 
     def compare(self, here: Hello, there: Hello) -> Iterable[Difference]:
-        """Record which functions the peer computes differently, and return all :func:`differences`."""
+        """Return all differences between this node's handshake facts (``here``) and a peer's (``there``).
+
+        Also record which C library functions the peer computes differently.
+        """
         ours, theirs = _computes(here), _computes(there)
         self._unlike[there.source] = frozenset(name for name in ours.keys() & theirs if ours[name] != theirs[name])
         return differences(here, there)
@@ -139,9 +143,10 @@ def cluster_name_fact(name: str) -> dict[str, str]:
 
 
 def _of_cluster_names(here: Hello, there: Hello) -> Iterator[Difference]:
-    """Compare the configured cluster names, which keep a node with copied settings out of the original cluster.
+    """Yield a fatal difference if the two nodes are configured with different cluster names.
 
-    An existing member may lack the name, since the name is added to the settings node by node. A new node may not.
+    The name keeps a node with copied settings out of the original cluster. An existing member may lack the name,
+    because operators add the name to the settings node by node. A new node must have the name.
     """
     ours, theirs = here.facts.get(_CLUSTER_NAME), there.facts.get(_CLUSTER_NAME)
     nameless = there if ours else here
@@ -177,7 +182,10 @@ def _of_extensions(here: Hello, there: Hello) -> Iterator[Difference]:
 
 
 def _only(words: list[str], others: list[str]) -> str:
-    """List the words that ``others`` lacks. A `NAME=value` counts only if ``others`` has NAME with another value."""
+    """Return, for a message, the first few of ``words`` that are missing from ``others``.
+
+    A word of the form `NAME=value` is listed only if ``others`` has the same NAME with another value.
+    """
     names = {word.partition("=")[0] for word in others}
     found = [word for word in words if word not in others and ("=" not in word or word.partition("=")[0] in names)]
     more = [f"and {len(found) - _SHOWN} more"] if len(found) > _SHOWN else []

@@ -18,13 +18,22 @@ logger = logging.getLogger("django_raftsqlite.node")
 
 NAME = "clock.json"
 AHEAD_MS = 10_000
-"""The distance from the log time to a new ceiling. The ceiling is renewed when half the distance is left."""
+"""How far ahead of the current log time the stored upper bound (the ceiling) is set, in milliseconds.
+
+The file is rewritten with a new ceiling when the clock has covered half of that distance.
+"""
 LEAP_MS = 100
-"""The clock leap above which the file is rewritten at once, so that attached processes can follow."""
+"""The size of a forward jump of the log time, in milliseconds, above which the file is rewritten at once.
+
+Attached processes learn of the jump by reading the file.
+"""
 
 
 class Reading(NamedTuple):
-    """The log time at one moment of a machine's :func:`uptime`, and a ``ceiling`` that the host stays below."""
+    """The content of the clock file: the log ``time`` at a given ``uptime`` of the machine, in the given ``boot``.
+
+    ``ceiling`` is an upper bound on the log time. The hosting process raises the bound before the clock gets there.
+    """
 
     time: int
     uptime: int
@@ -32,13 +41,16 @@ class Reading(NamedTuple):
     ceiling: int
 
     def continued(self) -> int | None:
-        """Return the log time as of now, or None if the machine may have been restarted since."""
+        """Return the current log time: the stored time plus the uptime that has passed since.
+
+        Return None if the machine may have rebooted, because the two uptimes cannot be compared then.
+        """
         passed = uptime() - self.uptime
         return self.time + passed if passed >= 0 and self.boot == boot() != "" else None
 
 
 def read(folder: Path) -> Reading | None:
-    """Return the reading that a host wrote last, or None if the file is missing or invalid."""
+    """Return the content of the clock file in ``folder``, or None if the file is missing or invalid."""
     try:
         reading = Reading(**json.loads((folder / NAME).read_text()))
     except (OSError, ValueError, TypeError):
@@ -47,13 +59,19 @@ def read(folder: Path) -> Reading | None:
 
 
 def host_time(folder: Path) -> int:
-    """Return a log time that the host has certainly reached. Attached processes use this to follow clock leaps."""
+    """Return a log time that the hosting process has certainly reached, according to the clock file.
+
+    Attached processes call this to catch up when the host's clock has jumped forward.
+    """
     reading = read(folder)
     return 0 if reading is None else reading.continued() or reading.time
 
 
 class ClockFile:
-    """The writer of the clock file. A new host's clock starts at the latest time that the last host may have reached.
+    """The writer of the file that carries the log time over to the next hosting process.
+
+    The new process starts its clock at the latest time that the previous process may have reached, so the log time
+    never goes back.
 
     :meth:`tick` keeps the file up to date, and belongs to the loop thread. A worker thread does the writing.
     """
@@ -73,7 +91,7 @@ class ClockFile:
         self._worker.start()
 
     def tick(self) -> None:
-        """Renew the file if the clock is about to reach the ceiling, or has leapt."""
+        """Rewrite the file if the log time is close to the stored upper bound, or has jumped forward."""
         now, moment, written = self._log_time.now(), uptime(), self._written
         if self._writing:
             return
@@ -87,7 +105,10 @@ class ClockFile:
             self._worker.run(lambda: self._put(reading), self._done)
 
     def close(self) -> None:
-        """End the thread, and lower the ceiling to the present time, so that the next host need not leap."""
+        """End the worker thread, and store the present log time as the upper bound.
+
+        The next hosting process may start its clock at that bound, and then need not jump ahead.
+        """
         self._worker.close()
         if self._written is not None:
             now = self._log_time.now()

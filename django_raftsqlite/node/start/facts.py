@@ -1,4 +1,7 @@
-"""The handshake's facts about the software and hardware on which replay may depend; see :mod:`.agreement`."""
+"""The facts that a node sends in the handshake: the software and hardware that can affect the results of SQL.
+
+:mod:`.agreement` compares the facts of two members.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,10 @@ from ...sqlite.determinism import capabilities
 from ...sqlite.determinism.functions import Registrar
 
 _OUR_REGISTRAR = "django_raftsqlite.configuration.sql.register_django_functions"
-"""The name under which members identify this package's registrar: part of the protocol, and not an import path."""
+"""The fixed name under which the handshake lists this package's function that registers Django's SQL functions.
+
+Members compare the name, so the name is part of the protocol and must not change. It is not used as an import path.
+"""
 
 EXTENSIONS, READ_EXTENSIONS = "extensions", "extensions for reads"
 """The names of the facts about extensions that writes may use, and about extensions for reads only.
@@ -65,7 +71,7 @@ def _extensions(registrars: Sequence[Registrar]) -> dict[str, str]:
 
 
 def _functions(registrars: Sequence[Registrar]) -> str:
-    """Return a digest of the registrars' names."""
+    """Return a digest of the names of the registrars, which register SQL functions on each connection."""
     paths = (f"{each.__module__}.{getattr(each, '__qualname__', each)}" for each in registrars)
     names = sorted(_OUR_REGISTRAR if path.startswith("django_raftsqlite.") else path for path in paths)
     return hashlib.sha256("\n".join(names).encode()).hexdigest()[:16]

@@ -28,7 +28,7 @@ def denied(error: BaseException | None) -> bool:
 
 
 def refusal(closed: tuple[str, str]) -> OperationalError:
-    """Return an OperationalError for the problem and advice that :func:`find_closed` returned."""
+    """Return an OperationalError about an inaccessible file. ``closed`` holds the problem and the advice to show."""
     return OperationalError(f"Permission denied: {' '.join(closed)}")
 
 

@@ -76,7 +76,8 @@ class Plan:
     def carry_out(self) -> None:
         """Make this node the only voter of a new cluster.
 
-        Raises OperationalError. The node is then unchanged, or cannot start until the recovery is repeated.
+        Raises OperationalError on failure. After a failure, either the node is unchanged, or the node refuses to
+        start until the recovery is repeated.
         """
         config = self.config
         lock = _lock(config)
@@ -180,7 +181,10 @@ with OPTIONS["join"] = ["{config.address}"]. Those that are named here become vo
 
 
 def _failing(config: NodeConfig, request: StuckRequest, later: LaterWrites, *, agreed: bool) -> str:
-    """Describe the effects of failing a request. Raises OperationalError for a loss that was not ``agreed`` to."""
+    """Return the text that tells the operator what will happen if ``request`` is recorded as failed.
+
+    Raises OperationalError if later writes depend on the request, unless the operator has ``agreed`` to lose them.
+    """
     if later.dependent and not agreed:
         raise OperationalError(
             f"this node is stopped at a request in log entry {request.index}:\n\n    {request.text}\n\n"
@@ -190,7 +194,10 @@ def _failing(config: NodeConfig, request: StuckRequest, later: LaterWrites, *, a
 
 
 def refusal(config: NodeConfig, effects: str, cure: str) -> str:
-    """Return the message that refuses to fail a request on which later writes were based, with the alternatives."""
+    """Return the error message for a request that cannot be failed, because later writes were based on the request.
+
+    The message includes the ``effects`` on those writes, and the ``cure`` that would lose nothing.
+    """
     files = f"{shlex.quote(str(config.name))}*"
     return f"""\
 Nothing was done, because later writes were based on that request. If a member has applied it, they may have been
@@ -242,7 +249,10 @@ def _about(running: Mapping[str, int | None]) -> str:
 
 
 def _standing(folder: Path, log: RaftLog, applied: int) -> StuckRequest | None:
-    """Return the request that was attempted last if it is in the first unapplied entry, otherwise None."""
+    """Return the request at which the stopped node was stuck, or None.
+
+    That is the request that the node attempted last, provided that the request is in the first unapplied entry.
+    """
     attempt = last_attempt(folder)
     for index in range(max(applied + 1, log.first_index), log.last_index + 1):
         command, _, term = log.entry(index)
@@ -266,7 +276,10 @@ def _later_writes(log: RaftLog, request: StuckRequest, state: State) -> LaterWri
 
 
 def _decide(config: NodeConfig, log: RaftLog, fails: StuckRequest) -> None:
-    """Apply the entry with the request marked as failed. Raises OperationalError, leaving the file unchanged."""
+    """Apply the entry at which the node is stuck, and record the request ``fails`` as failed instead of running it.
+
+    Raises OperationalError, leaving the file unchanged.
+    """
     note = FileNote(config)
     try:
         machine, suspect = open_machine(config, note, None, has_log=True)

@@ -30,9 +30,11 @@ def open_machine(
 ) -> tuple[StateMachine, str | None]:
     """Open the database file, and return the state machine and the reason why the file is suspect, or None.
 
-    ``suspect`` is a reason that is already known; otherwise the previous process's ``note`` decides. ``has_log``
-    means that the caller has the file's log open. Raises OperationalError for tables that did not come through the
-    cluster's log, and for a cluster that uses a newer protocol than this version supports.
+    ``suspect`` is a reason that the caller already knows. Otherwise ``note``, the previous process's record of the
+    file, shows whether the file has changed since. ``has_log`` means that the caller has the file's Raft log open.
+
+    Raises OperationalError if the file has tables that did not come through the cluster's log, or if the cluster uses
+    a newer protocol than this version supports.
     """
     changed = suspect is None and not adoption.begins_from_log(config) and note.changed is not None
     adopts = changed and adoption.is_alone(config)
