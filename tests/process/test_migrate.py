@@ -83,7 +83,7 @@ def test_a_migration_keeps_its_place_however_long_its_python_pauses(new_cluster:
     assert rows(cluster[0], "SELECT amount FROM store_price") == [[500]]
 
 
-@pytest.mark.parametrize("release", ["format1", "format3"])
+@pytest.mark.parametrize("release", ["format3", "format4"])
 def test_members_of_an_older_release_apply_changes_in_place(new_cluster: NewCluster, project, release: str) -> None:
     cluster = new_cluster(election_timeout=1, timeout=30)
     (wheel,) = (FIXTURES / release).glob("*.whl")
@@ -103,7 +103,7 @@ def test_members_of_an_older_release_apply_changes_in_place(new_cluster: NewClus
         """
     )
     printed = finish(project.start(cluster[0], "migrate"))
-    assert ("has no locks yet" in printed) == (release == "format1")
+    assert "has no locks yet" not in printed
 
     def in_step() -> bool:
         status = cluster[0].status()
