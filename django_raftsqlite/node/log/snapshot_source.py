@@ -68,7 +68,7 @@ class Copy:
     copied: Copied
     descriptor: int
     used: float
-    requested_at: bool = False
+    requested: bool = False
     takers: set[str] = field(default_factory=set)
 
 
@@ -185,10 +185,10 @@ class SnapshotSource:
             copy.takers -= {
                 peer for peer in copy.takers if peer not in lacking and self._has(copy, reports.get(peer))
             }
-            taken = copy.requested_at and not copy.takers and not lacking
+            taken = copy.requested and not copy.takers and not lacking
             of_no_use = bool(due) and copy.copied.index < least
         if copy is not None and (of_no_use or now - copy.used > (KEEP_TAKEN_SECONDS if taken else KEEP_SECONDS)):
-            if not copy.requested_at:
+            if not copy.requested:
                 self._later(now)
             self._drop(copy)
             copy = None
@@ -216,7 +216,7 @@ class SnapshotSource:
         if not (0 <= offset < copy.copied.size and 0 < length <= LARGEST_PART):
             raise ValueError("a piece that is not there")
         copy.takers.add(peer)
-        copy.used, copy.requested_at, self._retry = monotonic(), True, RETRY
+        copy.used, copy.requested, self._retry = monotonic(), True, RETRY
         self._wanted.append((peer, offset, length))
         self._serve()
 
