@@ -9,7 +9,7 @@ from ..messages import RaftPort
 from .lease import UNUSABLE_LEASE_SECONDS
 from .sequencer import Lease
 
-SILENCE_MARGIN_SECONDS = 0.35
+SILENCE_MARGIN_SECONDS = 0.3
 """The time, in seconds, that a lease holder may be silent beyond the election timeout before losing the lease.
 
 A silent holder thus stops writes for less time than the loss of a leader does, since a new leader first waits for the
