@@ -183,7 +183,7 @@ def reads_before_established() -> list[Patch]:
     def begin(self: Any) -> None:
         while self._reads.waiting and not self._reads.in_flight and self._raft.is_leader:
             first_seq = self._outbox.seq + 1
-            self._ask(list(self._peers.sessions))
+            self._send_round(list(self._peers.sessions))
             self._reads.begin(first_seq, self._raft.commit_index)
 
     return [(ReadRounds, "begin", begin)]
@@ -537,7 +537,7 @@ def stuck_entries_passed_over() -> list[Patch]:
     def applied(self: Any, *arguments: Any) -> bool:
         done = original(self, *arguments)
         if not done and not self.guard.halted:
-            self._go_on()
+            self._clear_stuck()
         return done or not self.guard.halted
 
     return [(Applier, "_apply_one", applied)]
