@@ -228,6 +228,9 @@ class RequestSender:
         while True:
             if session is None:
                 self.need_origin(deadline)
+                # A registration may wait out a long statement, which must not use up the write's own time.
+                if monotonic() >= deadline:
+                    deadline = monotonic() + timeout
             request = self.origin.create(encode, solo=solo, lease=lease if session is None else session.claim)
             try:
                 if request.pieces:
