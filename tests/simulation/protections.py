@@ -386,7 +386,7 @@ PROTECTIONS = (
         "nobody reads a suspect file, nor one that was replaced",
         "stale `leader` reads",
         switches.read_while_suspect,
-        seeds=5,
+        seeds=10,
     ),
     Protection(
         "reads after a power failure",
