@@ -39,10 +39,7 @@ class Place(NamedTuple):
 
 
 def disk_space(folder: Path) -> tuple[int, int]:
-    """Return the size of a folder's disk, and the bytes that are free there. Raises OSError.
-
-    The accounting of disk space reads the disk only through this function, which the simulation replaces.
-    """
+    """Return the size of a folder's disk, and the bytes that are free there. Raises OSError."""
     usage = shutil.disk_usage(folder)
     return usage.total, usage.free
 
