@@ -19,7 +19,7 @@ from rich.table import Table
 from tests.process.cluster import Cluster, ClusterNode
 from tests.process.migrating import Project, finish, prices
 
-PATIENCE = 3600.0
+TIMEOUT_SECONDS = 3600.0
 CHANGES = {
     "a new column with db_default": 'migrations.AddField("price", "tax", models.IntegerField(db_default=19))',
     "a changed max_length": 'migrations.AlterField("price", "name", models.CharField(max_length=40, null=True))',
@@ -47,14 +47,14 @@ def main() -> None:
 def pauses(rows: int, code: str) -> list[float]:
     """Return the longest write during each change. ``code`` is put into each migration."""
     with tempfile.TemporaryDirectory(prefix="migrations-") as folder, closing(Project(Path(folder))) as project:
-        cluster = Cluster(Path(folder, "cluster"), timeout=PATIENCE / 6, election_timeout=3)
+        cluster = Cluster(Path(folder, "cluster"), timeout=TIMEOUT_SECONDS / 6, election_timeout=3)
         try:
             cluster.start(migrate=False)
             project.add(f'migrations.RunSQL("{prices(rows)}")')
-            finish(project.start(cluster[0], "migrate"), timeout=PATIENCE)
+            finish(project.start(cluster[0], "migrate"), timeout=TIMEOUT_SECONDS)
             found = []
             for operation in CHANGES.values():
-                cluster.converge(PATIENCE)
+                cluster.converge(TIMEOUT_SECONDS)
                 project.add(operation, code)
                 command = project.start(cluster[0], "migrate")
                 with ThreadPoolExecutor() as pool:
@@ -70,7 +70,7 @@ def longest_write(node: ClusterNode, command: subprocess.Popen[str]) -> float:
     longest = 0.0
     while command.poll() is None:
         began = time.monotonic()
-        node.call("sql", wait=PATIENCE, query="INSERT INTO store_price (name, amount) VALUES ('new', 1)")
+        node.call("sql", wait=TIMEOUT_SECONDS, query="INSERT INTO store_price (name, amount) VALUES ('new', 1)")
         longest = max(longest, time.monotonic() - began)
         time.sleep(0.01)
     return longest

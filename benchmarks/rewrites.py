@@ -19,7 +19,7 @@ from django_raftsqlite import dbapi
 from django_raftsqlite.node.registry import close_nodes
 
 MB = 1024 * 1024
-PATIENCE = 3600.0
+TIMEOUT_SECONDS = 3600.0
 STATEMENTS = ("UPDATE t SET done = done + 1", "DELETE FROM t")
 
 
@@ -51,7 +51,7 @@ def main() -> None:
 
 def fill(file: Path, rows: int, size: int) -> None:
     """Make the table, a part at a time."""
-    connection = dbapi.connect(file, timeout=PATIENCE)
+    connection = dbapi.connect(file, timeout=TIMEOUT_SECONDS)
     connection.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, done INTEGER NOT NULL, b BLOB)")
     for begun in range(0, rows, 10_000):
         connection.execute(
@@ -72,7 +72,7 @@ def in_a_process(file: Path, sql: str, *, atomic: bool) -> list[float]:
 
 def run(file: Path, sql: str, *, atomic: bool) -> None:
     """Run the statement; print the memory of this process before it, its peak, and the seconds that it took."""
-    connection = dbapi.connect(file, timeout=PATIENCE)
+    connection = dbapi.connect(file, timeout=TIMEOUT_SECONDS)
     connection.execute("UPDATE t SET done = done WHERE id = 1")
     before, began = resident("VmRSS"), time.monotonic()
     if atomic:

@@ -23,7 +23,7 @@ MIXES: dict[str, Sequence[Weights]] = {
 }
 THREADED = ("waiting", "waiting-briefly")
 """The mixes whose requests wait for another service, so that gunicorn needs threads."""
-PATIENCE = 60.0
+TIMEOUT_SECONDS = 60.0
 
 
 class RequestFailed(Exception):
@@ -32,7 +32,7 @@ class RequestFailed(Exception):
 
 def get(port: int, view: str) -> bytes:
     """Return the whole response, with its headers."""
-    return asyncio.run(asyncio.wait_for(_get(port, view, ""), PATIENCE))
+    return asyncio.run(asyncio.wait_for(_get(port, view, ""), TIMEOUT_SECONDS))
 
 
 def log_in(port: int) -> list[str]:
@@ -53,7 +53,7 @@ def visit(port: int, mix: str, cookies: Sequence[str], seconds: float) -> dict[s
             times[view].append(time.monotonic() - began)
 
     async def everybody() -> None:
-        await asyncio.wait_for(asyncio.gather(*map(visitor, MIXES[mix], cookies)), seconds + PATIENCE)
+        await asyncio.wait_for(asyncio.gather(*map(visitor, MIXES[mix], cookies)), seconds + TIMEOUT_SECONDS)
 
     asyncio.run(everybody())
     return times

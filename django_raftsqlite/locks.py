@@ -17,7 +17,7 @@ from asgiref.sync import iscoroutinefunction, sync_to_async
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.transaction import TransactionManagementError
 
-from .gateway import LONGEST_NAME, MAX_LEASE_MS, gateway, locks
+from .gateway import MAX_LEASE_MS, MAX_NAME_LENGTH, gateway, locks
 from .gateway.connections import (
     check_at_commit,
     fenced,
@@ -98,8 +98,8 @@ class lock:
     def __init__(self, name: str, *, lease: float = 30.0, wait: float = 10.0, using: str | None = None) -> None:
         if not isinstance(name, str):
             raise TypeError(f'lock({name!r}): the name must be a string. As a decorator, write @lock("name").')
-        if not 1 <= len(name) <= LONGEST_NAME:
-            raise ValueError(f"lock(): the name must have 1 to {LONGEST_NAME} characters, not {len(name)}.")
+        if not 1 <= len(name) <= MAX_NAME_LENGTH:
+            raise ValueError(f"lock(): the name must have 1 to {MAX_NAME_LENGTH} characters, not {len(name)}.")
         if not name.isprintable():
             raise ValueError(f"lock({name!r}): the name must consist of printable characters.")
         if not SHORTEST_LEASE <= lease <= MAX_LEASE_MS / 1000:

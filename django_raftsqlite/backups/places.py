@@ -29,7 +29,8 @@ class PlaceError(Exception):
 class Place(ArchiveStore, Protocol):
     """A store that is thread-safe, lists names in order, never overwrites a file, and raises only PlaceError.
 
-    A name may include folders: ``folder/name``. ``write`` calls ``told`` with the size of each piece it has written.
+    A name may include folders: ``folder/name``. ``write`` calls ``on_progress`` with the size of each piece it has
+    written.
     """
 
 
@@ -41,8 +42,8 @@ def _told_as(what: str) -> Iterator[None]:
     except PlaceError:
         raise
     except Exception as error:
-        told = str(error).partition("\n")[0]
-        raise PlaceError(f"{what}: {told or type(error).__name__}") from error
+        line = str(error).partition("\n")[0]
+        raise PlaceError(f"{what}: {line or type(error).__name__}") from error
 
 
 class Folder:
@@ -76,7 +77,7 @@ class Folder:
         with _told_as(f"{self._path / name} cannot be read"):
             return (self._path / name).open("rb")
 
-    def write(self, name: str, source: IO[bytes], told: Callable[[int], object]) -> None:
+    def write(self, name: str, source: IO[bytes], on_progress: Callable[[int], object]) -> None:
         """See Place."""
         path = self._path / name
         made = path.with_name(f".{path.name}.{os.getpid()}.part")
@@ -91,7 +92,7 @@ class Folder:
                 with os.fdopen(descriptor, "wb") as file:
                     for block in iter(lambda: source.read(BLOCK), b""):
                         file.write(block)
-                        told(len(block))
+                        on_progress(len(block))
                     file.flush()
                     files.sync_descriptor(descriptor)
                 made.rename(path)
@@ -151,13 +152,13 @@ class StoragePlace:
         with _told_as(what):
             return _Opened(self._store.open(self._name(name)), what)
 
-    def write(self, name: str, source: IO[bytes], told: Callable[[int], object]) -> None:
+    def write(self, name: str, source: IO[bytes], on_progress: Callable[[int], object]) -> None:
         """See Place."""
         path = self._name(name)
         with _told_as(f"{path} in {self._label} cannot be written"):
             if self._storage.exists(path):
                 raise PlaceError(f"{path} already exists in {self._label}")
-            saved = self._store.save(path, _Told(source, told))
+            saved = self._store.save(path, _CountingReader(source, on_progress))
             if saved != path:
                 self._storage.delete(saved)
                 raise PlaceError(f"{self._label} gave {path} another name, {saved}: another program wrote it")
@@ -196,12 +197,12 @@ class _Opened(io.BufferedIOBase):
         super().close()
 
 
-class _Told(io.BufferedIOBase):
+class _CountingReader(io.BufferedIOBase):
     """A file that reports how much of it was read. Its owner closes it."""
 
-    def __init__(self, file: IO[bytes], told: Callable[[int], object]) -> None:
+    def __init__(self, file: IO[bytes], on_progress: Callable[[int], object]) -> None:
         self._file = file
-        self._told = told
+        self._on_progress = on_progress
         self._furthest = 0
 
     def readable(self) -> bool:
@@ -221,7 +222,7 @@ class _Told(io.BufferedIOBase):
         # Some clients read twice: for the hash, and to send it.
         place = self._file.tell()
         if place > self._furthest:
-            self._told(place - self._furthest)
+            self._on_progress(place - self._furthest)
             self._furthest = place
         return data
 
@@ -245,22 +246,22 @@ class OpenStorage:
         return storage_place(self.storage, self.alias)
 
 
-def digest_of(file: io.BufferedIOBase, told: Callable[[int], object] = lambda _: None) -> tuple[str, int]:
+def digest_of(file: io.BufferedIOBase, on_progress: Callable[[int], object] = lambda _: None) -> tuple[str, int]:
     """Return the SHA-256 (hexadecimal) and the size of the rest of a file."""
     digest, size = hashlib.sha256(), 0
     for block in iter(lambda: file.read(BLOCK), b""):
         digest.update(block)
         size += len(block)
-        told(len(block))
+        on_progress(len(block))
     return digest.hexdigest(), size
 
 
 def check_kept(
-    place: Place, name: str, sha256: str, size: int, told: Callable[[int], object] = lambda _: None
+    place: Place, name: str, sha256: str, size: int, on_progress: Callable[[int], object] = lambda _: None
 ) -> None:
     """Read a file back and compare it. Raises PlaceError if it differs."""
     with _told_as(f"{name} cannot be read from {place}"), place.open(name) as file:
-        found = digest_of(file, told)
+        found = digest_of(file, on_progress)
     if found != (sha256, size):
         raise PlaceError(
             f"{name} in {place} is not what was written: {found[1]} bytes of {size}, or different content"

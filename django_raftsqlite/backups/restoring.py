@@ -66,7 +66,7 @@ class Ready:
                     told(max(size - seen, 0))
                     seen = max(seen, size)
 
-                lineage = node.restore(self.path, timeout=timeout, told=sent)
+                lineage = node.restore(self.path, timeout=timeout, on_progress=sent)
                 sent(self.size)
         except (Error, OSError, ValueError) as error:
             raise RestoreFailed(str(error)) from error

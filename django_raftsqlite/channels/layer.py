@@ -222,10 +222,10 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
         node, outbox = process.node, process.outbox
 
         def has_no_room() -> bool:
-            under_way = outbox.under_way(Kind.DIRECT, channel)
-            values = (channel, node.log_time(), json.dumps(under_way))
+            in_progress = outbox.in_progress(Kind.DIRECT, channel)
+            values = (channel, node.log_time(), json.dumps(in_progress))
             stored: int = node.rows(table.UNREAD, values)[0][0] if node.rows(TABLE.lookup) else 0
-            return bool(stored + len(under_way) >= self.get_capacity(channel))
+            return bool(stored + len(in_progress) >= self.get_capacity(channel))
 
         if not has_no_room():
             return False

@@ -80,7 +80,7 @@ class Outbox:
             self._failure = monotonic(), str(error)
             raise
 
-    def under_way(self, kind: int, target: str) -> list[str]:
+    def in_progress(self, kind: int, target: str) -> list[str]:
         """Return the ids of the messages to a target that may not be in the table yet."""
         rows = (batch.statements[-1][1] for batch in self._relay.unsettled())
         return [values[2] for values in rows if values[:2] == (kind, target)]

@@ -23,7 +23,7 @@ from .transaction import Transaction
 FIRST_PAUSE_SECONDS = 0.003
 """Seconds that a transaction may be idle before it steps aside for the first time."""
 
-LONGEST_PAUSE_SECONDS = 0.05
+MAX_PAUSE_SECONDS = 0.05
 """The longest time that a transaction may be idle before stepping aside.
 
 The allowed idle time doubles after each step aside, up to this limit. The host process allows more time to a
@@ -97,7 +97,7 @@ class ConcurrentTransaction(Transaction):
             self._allow(self._allowance._replace(step_aside=inf))
             return
         self._given_up_session = session
-        pause = min(2 * self._allowance.step_aside, LONGEST_PAUSE_SECONDS)
+        pause = min(2 * self._allowance.step_aside, MAX_PAUSE_SECONDS)
         self._allowance = self._allowance._replace(step_aside=pause)
         try:
             session.step_aside()

@@ -35,7 +35,7 @@ from .counting import Counting, Inserted
 from .errors import from_reader, from_statement, operational
 from .freshness import LOCAL, Freshness, ensure
 from .functions import Functions
-from .literals import MOST, with_literals
+from .literals import MAX_PARAMETERS, with_literals
 from .reading import Answer, Reader, Readers, bind, moment
 from .transaction import Transaction
 from .types import adapt_all
@@ -103,7 +103,7 @@ class Executor:
 
     def run(self, sql: str, parameters: Any) -> Answer:
         """Run one statement."""
-        if type(parameters) in (tuple, list) and len(parameters) > MOST:
+        if type(parameters) in (tuple, list) and len(parameters) > MAX_PARAMETERS:
             sql, parameters = with_literals(sql, parameters)
         home = self._readers.home or self._readers.current()
         try:
@@ -158,7 +158,7 @@ class Executor:
 
         Only an INSERT, UPDATE, DELETE or REPLACE qualifies, and only if it needs no trial on scratch.
         """
-        if type(parameters) in (tuple, list) and len(parameters) > MOST:
+        if type(parameters) in (tuple, list) and len(parameters) > MAX_PARAMETERS:
             sql, parameters = with_literals(sql, parameters)
         reader = self._readers.current()
         try:

@@ -9,7 +9,7 @@ from typing import Any, Final
 from ..sqlite.entry import SQLiteValue
 from .types import adapt_all
 
-MOST: Final = 32_766
+MAX_PARAMETERS: Final = 32_766
 """The maximum number of parameters in a default build of SQLite (SQLITE_MAX_VARIABLE_NUMBER)."""
 
 _PLACEHOLDER = re.compile(
@@ -28,7 +28,7 @@ def with_literals(sql: str, parameters: Sequence[Any]) -> tuple[str, Sequence[SQ
     adapted = adapt_all(parameters)
     assert isinstance(adapted, tuple)
     values = iter(adapted)
-    surplus = len(adapted) - MOST
+    surplus = len(adapted) - MAX_PARAMETERS
     remaining: list[SQLiteValue] = []
 
     def replace(match: re.Match[str]) -> str:

@@ -20,7 +20,7 @@ from .reading import Answer, Readers, Stream
 
 logger = logging.getLogger("django_raftsqlite.statements")
 
-LONGEST = 1000
+MAX_LOGGED_LENGTH = 1000
 """The maximum number of characters of a statement that are logged."""
 
 _NODE_WAITS = {
@@ -90,8 +90,8 @@ class WatchedExecutor(Executor):
             "%.2f s%s: %s%s",
             watched.seconds,
             f" ({', '.join(waits)})" if waits else "",
-            sql[:LONGEST],
-            "..." if len(sql) > LONGEST else "",
+            sql[:MAX_LOGGED_LENGTH],
+            "..." if len(sql) > MAX_LOGGED_LENGTH else "",
         )
         if watched.parameters:
             logger.debug("with the parameters %s", _shortened.repr(watched.parameters))

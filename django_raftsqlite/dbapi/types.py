@@ -42,7 +42,7 @@ def TimeFromTicks(ticks: float) -> datetime.time:
 
 _LARGEST = 2**63 - 1
 _SMALLEST = -(2**63)
-_PLAIN = frozenset((type(None), int, float, str, bytes))
+_BUILT_IN = frozenset((type(None), int, float, str, bytes))
 
 _adapters: dict[type, Adapter] = {}
 _converters: dict[str, Converter] = {}
@@ -97,7 +97,7 @@ def adapt(value: Any) -> SQLiteValue:
     as :mod:`sqlite3` does.
     """
     kind = type(value)
-    if kind not in _PLAIN:
+    if kind not in _BUILT_IN:
         adapter = _adapters.get(kind)
         # Fall back in sqlite3's order: the adapters registered there, then the value's own __conform__.
         value = adapter(value) if adapter is not None else sqlite3.adapt(value, sqlite3.PrepareProtocol, value)
@@ -164,9 +164,9 @@ def bindable(parameters: Any) -> Any:
     """Return the parameters to pass to APSW for a read, unchanged if all values have SQLite's built-in types."""
     kind = type(parameters)
     if kind is tuple or kind is list:
-        if _PLAIN.issuperset(map(type, parameters)):
+        if _BUILT_IN.issuperset(map(type, parameters)):
             return parameters
-    elif kind is dict and _PLAIN.issuperset(map(type, parameters.values())):
+    elif kind is dict and _BUILT_IN.issuperset(map(type, parameters.values())):
         return parameters
     return adapt_all(parameters)
 

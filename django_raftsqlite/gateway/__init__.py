@@ -19,7 +19,7 @@ from ..node.telemetry.clocks import uptime
 from ..sqlite.determinism.connections import Connection as SQLiteConnection
 from ..sqlite.entry import Fence, Result, Row, SQLiteValue
 from ..sqlite.forking import keep_for_ever
-from ..sqlite.replay.locks import LONGEST_NAME, MAX_LEASE_MS
+from ..sqlite.replay.locks import MAX_LEASE_MS, MAX_NAME_LENGTH
 from ..sqlite.tables import PREFIX
 from .access import Gateway, Position, gateway
 from .files import DatabaseFile
@@ -28,8 +28,8 @@ from .tables import ENTRY_TIME, OwnTable, memory_database
 __all__ = [
     "ENTRY_TIME",
     "LOCAL",
-    "LONGEST_NAME",
     "MAX_LEASE_MS",
+    "MAX_NAME_LENGTH",
     "PREFIX",
     "Availability",
     "Connection",

@@ -16,7 +16,15 @@ from ..exceptions import CommitOutcomeUnknown, Error, LeaseTimeout, LockLost, Lo
 from ..node.api import Node
 from ..sqlite.entry import Fence
 from ..sqlite.errors import StatementError
-from ..sqlite.replay.locks import LONGEST_NAME, OVERDUE_SHARE, Claim, LockAction, LockRequest, read_claims, read_left
+from ..sqlite.replay.locks import (
+    MAX_NAME_LENGTH,
+    OVERDUE_SHARE,
+    Claim,
+    LockAction,
+    LockRequest,
+    read_claims,
+    read_left,
+)
 from .batches import flush_fenced
 
 logger = logging.getLogger("django_raftsqlite.locks")
@@ -58,29 +66,29 @@ class Held:
     def __init__(
         self,
         node: Node,
-        wish: LockRequest,
+        request: LockRequest,
         token: int,
         renewed: float,
         tell: Callable[[float], object] = lambda _renewed: None,
     ) -> None:
-        self.fence = Fence(wish.name, token)
-        self.lease = wish.lease / 1000
+        self.fence = Fence(request.name, token)
+        self.lease = request.lease / 1000
         self.renewed = renewed
         self.lost: str | None = None
         self._node = node
-        self._wish = wish._replace(act=LockAction.RENEW)
+        self._request = request._replace(act=LockAction.RENEW)
         self.tell = tell
         self._over = threading.Event()
         self._release_later = False
         self._checker: threading.Thread | None = None
-        self._thread = threading.Thread(target=self._keep, name=f"raftsqlite-lock {wish.name}", daemon=True)
+        self._thread = threading.Thread(target=self._keep, name=f"raftsqlite-lock {request.name}", daemon=True)
         node.before_close.append(self.release)
         self._thread.start()
 
     @property
     def renewal(self) -> LockRequest:
         """The request that renews the lock."""
-        return self._wish
+        return self._request
 
     def check(self) -> None:
         """Ask the leader whether it is held; this waits for no transaction, nor writes anything.
@@ -103,7 +111,7 @@ class Held:
         """Raises LockLost, and as :meth:`Node.request_lock`."""
         sent = boottime()
         if self.lost is None:
-            token, who = _ask(self._node, self._wish, renewal_timeout(self.lease, self._node.config.timeout))
+            token, who = _send(self._node, self._request, renewal_timeout(self.lease, self._node.config.timeout))
             if token == self.fence.token:
                 self._note(sent)
                 return
@@ -145,17 +153,17 @@ class Held:
         self._over.set()
         with contextlib.suppress(ValueError):
             self._node.before_close.remove(self.release)
-        if wait and self.lost is None and not _leave(self._node, self._wish, RELEASE_TIMEOUT_SECONDS, claim):
+        if wait and self.lost is None and not _leave(self._node, self._request, RELEASE_TIMEOUT_SECONDS, claim):
             # Another transaction may have the write lease for longer than the caller should wait.
             threading.Thread(target=self._release_eventually, name=self._thread.name, daemon=True).start()
 
     def _release_eventually(self) -> None:
         """Try to give the lock back for as long as its lease. In a long outage, each attempt fails at once."""
-        deadline, request = monotonic() + self.lease, self._wish._replace(act=LockAction.RELEASE)
+        deadline, release = monotonic() + self.lease, self._request._replace(act=LockAction.RELEASE)
         with contextlib.suppress(Error):
             while (left := deadline - monotonic()) > 0:
                 with contextlib.suppress(Unavailable):
-                    _ask(self._node, request, left)
+                    _send(self._node, release, left)
                     return
                 time.sleep(RETRY_SECONDS)
 
@@ -199,18 +207,18 @@ def take(
     nobody wants it any more. Raises LockTimeout, and as :meth:`Node.request_lock` does.
     """
     thread = " ".join(threading.current_thread().name.split())
-    who = f"process {os.getpid()} of {node.config.address}, {thread}"[:LONGEST_NAME]
-    wish = LockRequest(
+    who = f"process {os.getpid()} of {node.config.address}, {thread}"[:MAX_NAME_LENGTH]
+    request = LockRequest(
         LockAction.TAKE if wait > 0 else LockAction.TRY, name, os.urandom(16), round(lease * 1000), who
     )
-    line = _Line(node, wish, monotonic() + wait, given_up or threading.Event())
+    line = _Line(node, request, monotonic() + wait, given_up or threading.Event())
     asked_again = False
     try:
         while True:
             sent = boottime()
             try:
                 timeout = min(max(line.left, node.config.timeout), REQUEST_TIMEOUT_SECONDS)
-                token, holder = _ask(node, wish, timeout, claim)
+                token, holder = _send(node, request, timeout, claim)
             except (CommitOutcomeUnknown, LeaseTimeout):
                 if line.left <= 0:
                     raise
@@ -219,12 +227,12 @@ def take(
                 asked_again = True  # the grant waited behind a long statement, and may have expired since
                 continue
             if token:
-                return Held(node, wish, token, sent, tell)
+                return Held(node, request, token, sent, tell)
             if not line.wait():
                 raise LockTimeout(f"the lock {name!r} is not free: {holder} has it, or is next in line")
     except BaseException as error:
-        if wish.act is LockAction.TAKE or not isinstance(error, LockTimeout):
-            _leave(node, wish, RELEASE_TIMEOUT_SECONDS, claim)
+        if request.act is LockAction.TAKE or not isinstance(error, LockTimeout):
+            _leave(node, request, RELEASE_TIMEOUT_SECONDS, claim)
         raise
 
 
@@ -234,9 +242,9 @@ class _Line:
     A waiter asks the group when its turn has come, and repeatedly if the one ahead of it may have died.
     """
 
-    def __init__(self, node: Node, wish: LockRequest, deadline: float, given_up: threading.Event) -> None:
+    def __init__(self, node: Node, request: LockRequest, deadline: float, given_up: threading.Event) -> None:
         self._node = node
-        self._wish = wish
+        self._request = request
         self._deadline = deadline
         self._given_up = given_up
         self._ahead: Claim | None = None
@@ -257,7 +265,7 @@ class _Line:
                 return True
             if ahead != self._ahead:
                 self._ahead, self._since = ahead, now
-            every = self._wish.lease / 1000 / RENEWALS
+            every = self._request.lease / 1000 / RENEWALS
             if now - self._since > ahead.lease / 1000 * OVERDUE_SHARE:
                 every = min(every, REQUEST_INTERVAL_SECONDS)
             if now - asked > every:
@@ -269,21 +277,21 @@ class _Line:
     def _look(self) -> Claim | None:
         """The claim before this one, if there is one."""
         with borrowed(self._node.readers) as reader:
-            claims = read_claims(reader, self._wish.name)
-        place = next((place for place, claim in enumerate(claims) if claim.owner == self._wish.owner), 0)
+            claims = read_claims(reader, self._request.name)
+        place = next((place for place, claim in enumerate(claims) if claim.owner == self._request.owner), 0)
         return claims[place - 1] if place else None
 
 
-def _ask(node: Node, wish: LockRequest, timeout: float, claim: bytes | None = None) -> tuple[int, str]:
+def _send(node: Node, request: LockRequest, timeout: float, claim: bytes | None = None) -> tuple[int, str]:
     try:
-        return node.request_lock(wish, timeout=timeout, claim=claim)
+        return node.request_lock(request, timeout=timeout, claim=claim)
     except StatementError as error:
         raise from_statement(error) from error
 
 
-def _leave(node: Node, wish: LockRequest, timeout: float, claim: bytes | None) -> bool:
+def _leave(node: Node, request: LockRequest, timeout: float, claim: bytes | None) -> bool:
     try:
-        node.request_lock(wish._replace(act=LockAction.RELEASE), timeout=timeout, claim=claim)
+        node.request_lock(request._replace(act=LockAction.RELEASE), timeout=timeout, claim=claim)
     except (Error, StatementError):
         return False
     return True

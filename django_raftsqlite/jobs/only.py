@@ -20,7 +20,7 @@ from django.core.management.base import BaseCommand, CommandError
 
 from django_raftsqlite.common.clock import boottime, monotonic
 from django_raftsqlite.exceptions import Error, LockTimeout, NotSupportedError
-from django_raftsqlite.gateway import LONGEST_NAME, MAX_LEASE_MS, Gateway, NodeConfig
+from django_raftsqlite.gateway import MAX_LEASE_MS, MAX_NAME_LENGTH, Gateway, NodeConfig
 from django_raftsqlite.gateway.locks import RENEWALS, Held
 from django_raftsqlite.locks import SHORTEST_LEASE
 
@@ -65,8 +65,8 @@ def make_runner(
     """Return the runner for the command. Raises CommandError for bad arguments, and where this is not Linux."""
     if sys.platform != "linux":
         raise CommandError("`raft only` and `raft once` need Linux: on this system, run the command without them")
-    if not 1 <= len(options["name"]) <= LONGEST_NAME or not options["name"].isprintable():
-        raise CommandError(f"NAME must have 1 to {LONGEST_NAME} characters, all of them printable")
+    if not 1 <= len(options["name"]) <= MAX_NAME_LENGTH or not options["name"].isprintable():
+        raise CommandError(f"NAME must have 1 to {MAX_NAME_LENGTH} characters, all of them printable")
     check_lease(options["lease"])
     return CommandRunner(
         Gateway.open(config), options["name"], options["lease"], command.stderr.write, verbose=verbose

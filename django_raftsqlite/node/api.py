@@ -48,8 +48,8 @@ class ArchiveStore(Protocol):
     def open(self, name: str) -> BufferedIOBase:
         """Open a file for reading."""
 
-    def write(self, name: str, source: IO[bytes], told: Callable[[int], object]) -> None:
-        """Store the content of ``source`` under ``name``, and call ``told`` with the size of each block."""
+    def write(self, name: str, source: IO[bytes], on_progress: Callable[[int], object]) -> None:
+        """Store the content of ``source`` under ``name``, and call ``on_progress`` with the size of each block."""
 
     def delete(self, name: str) -> None:
         """Remove a file, if it exists."""

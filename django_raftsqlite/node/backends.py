@@ -23,7 +23,7 @@ from ..sqlite.errors import NodeFault
 from ..sqlite.file.readers import ReaderPool
 from .api import Backend, NodeConfig
 from .apply.old_readers import SnapshotWatch
-from .apply.reserve import reserve_next_start, room_to_start
+from .apply.reserve import reserve_next_start, space_to_start
 from .attach import wire
 from .attach.client import AttachedNode
 from .attach.server import AttachServer
@@ -122,11 +122,11 @@ class Backends:
         finally:
             self._mutex.release()
 
-    def call_idempotent(self, question: Callable[[Backend, float], T], deadline: float) -> T:
+    def call_idempotent(self, call: Callable[[Backend, float], T], deadline: float) -> T:
         """Make an idempotent call on the backend, and repeat the call on the next backend if the host is lost."""
         while True:
             try:
-                return self.recheck_before_read(question(self.current(deadline), left(deadline)))
+                return self.recheck_before_read(call(self.current(deadline), left(deadline)))
             except HostLost:
                 if monotonic() >= deadline:
                     raise
@@ -164,10 +164,10 @@ class Backends:
             with self._notes_mutex:
                 self._notes.update(notes)
 
-    def close(self, farewell: Callable[[Backend], object]) -> None:
+    def close(self, before_close: Callable[[Backend], object]) -> None:
         """Stop hosting the node, or detach from the host. Idempotent.
 
-        If the backend still works, ``farewell(backend)`` is called before the backend is closed.
+        If the backend still works, ``before_close(backend)`` is called before the backend is closed.
         """
         self.flush_notes()
         self.closed = True
@@ -184,7 +184,7 @@ class Backends:
                 readers.close()
             if backend is not None:
                 if not backend.lost:
-                    farewell(backend)
+                    before_close(backend)
                 backend.close()
             if server is not None:
                 server.join(JOIN_TIMEOUT_SECONDS)
@@ -219,7 +219,7 @@ class Backends:
         while True:
             try:
                 if lock is not None and lock.acquire():
-                    with room_to_start(self.config.folder):
+                    with space_to_start(self.config.folder):
                         return self._host(lock)
                 return self._attach()
             except (OSError, HostLost) as error:

@@ -175,7 +175,7 @@ class Calls:
         try:
             if not request.sent:
                 self._serving.require_leader(NOT_SENT, timeout)
-            self._need_room(request)
+            self._require_disk_space(request)
             send()
             settlement = attempt.wait(left)
         finally:
@@ -205,7 +205,7 @@ class Calls:
         all_there = view.members.by_address.keys() <= {*view.connected, self.config.address}
         return left + ABORT_GRACE_SECONDS if all_there else left
 
-    def _need_room(self, request: Request) -> None:
+    def _require_disk_space(self, request: Request) -> None:
         """Raise Unavailable for a new write if the disk is so full that an abort of the write could not be recorded.
 
         Lock requests and writes that delete something are still accepted.
@@ -281,7 +281,7 @@ class Calls:
         self._serving.permit_reads(timeout)
 
     def require_content(self, *, timeout: float) -> None:
-        self._serving.require_content(self._serving.countdown(timeout), patient=False)
+        self._serving.require_content(self._serving.countdown(timeout), await_leader=False)
 
     def availability(self) -> Availability:
         return self._call_on_loop(self._serving.availability) or "down"
@@ -474,7 +474,7 @@ class Calls:
     def _need(self, protocol: int, what: str, *, timeout: float) -> None:
         """Wait until the cluster uses this protocol version. Raises NotSupportedError."""
         left = self._serving.countdown(timeout)
-        self._serving.require_content(left, patient=True)  # an empty file has the oldest protocol
+        self._serving.require_content(left, await_leader=True)  # an empty file has the oldest protocol
         lacking = self._await_protocol(protocol, left)
         if lacking is not None:
             why = ", ".join(describe_blockers(lacking)) or "the leader has not announced it yet"

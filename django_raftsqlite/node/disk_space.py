@@ -273,7 +273,7 @@ class DiskSpace:
             # The floor follows the space that the node could use, so a small site on a crowded disk needs little.
             floor = min(max((free + database + wal + log_bytes) // SHARE, MIN_FLOOR_BYTES), MAX_FLOOR_BYTES)
             budget = Budget(free + wal - max(pages - database, 0) - floor, reusable, floor)
-            self._file.wal_room = max(budget.margin // 4, MIN_LIMIT_BYTES)
+            self._file.wal_budget = max(budget.margin // 4, MIN_LIMIT_BYTES)
             self._log_limit = max((free + log_bytes) // SHARE, MIN_LIMIT_BYTES)
             report = {
                 "index": self._applier.applied.index,

@@ -12,7 +12,7 @@ from ..common.clock import monotonic
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-WAITING = 1000
+MAX_QUEUED = 1000
 """The most events that may be queued for the observers. Further events are dropped with a warning."""
 
 
@@ -73,7 +73,7 @@ class Events:
         """Queue an event for the observers. Never waits or raises."""
         if not self._observers or self._closed:
             return
-        if self._queue.qsize() >= WAITING:
+        if self._queue.qsize() >= MAX_QUEUED:
             logger.warning("the observers of %s are too slow: they are not told of %r", self._name, event)
             return
         self._queue.put(event)

@@ -223,7 +223,7 @@ class HostedNode(Calls):
         self._disk_space = DiskSpace(
             address, machine.file, driver=driver, leader_client=leader_client, applier=applier, upkeep=self._upkeep
         )
-        leader_client.leader.lacks_room = self._disk_space.refusal
+        leader_client.leader.disk_space_refusal = self._disk_space.refusal
         self._divergence = Divergence(address, applier.digests, host=self, raft=driver, file_health=self._file_health)
         self._verification = Verification(address, self, driver, machine, name=name)
         self._startup_comparison = StartupComparison(
@@ -324,11 +324,11 @@ class HostedNode(Calls):
     def on_sync(self, seconds: float) -> None:
         self._measures.figures.fsync.observe(seconds)
 
-    def room(self) -> bool:
-        return self._applier.room()
+    def accepts_entries(self) -> bool:
+        return self._applier.accepts_entries()
 
     def may_propose(self) -> bool:
-        return self._applier.room() and not self._driver.yielding
+        return self._applier.accepts_entries() and not self._driver.yielding
 
     def compare(self, here: Hello, there: Hello) -> Iterable[Difference]:
         return self._agreement.compare(here, there)
@@ -447,7 +447,7 @@ class HostedNode(Calls):
     def _has_waiters(self) -> bool:
         """Return whether a request, abort or transaction is in progress, so that ticks must be frequent."""
         lease_queue = self._lease_queue
-        waits = self._leader_client.waits or self._member_changes.waits or self._aborts.standing is not None
+        waits = self._leader_client.waits or self._member_changes.waits or self._aborts.blocked_entry is not None
         return waits or lease_queue.holder is not None or lease_queue.wanted
 
     def _tick(self) -> None:

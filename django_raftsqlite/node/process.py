@@ -216,17 +216,18 @@ class ProcessNode:
         deadline = monotonic() + timeout
         self._backends.call_idempotent(lambda backend, left: backend.claim_backup(name, timeout=left), deadline)
 
-    def restore(self, path: Path, *, timeout: float, told: Callable[[int], object] = lambda _: None) -> bytes:
+    def restore(self, path: Path, *, timeout: float, on_progress: Callable[[int], object] = lambda _: None) -> bytes:
         """Replace the whole cluster's content with a file that :func:`~..sqlite.replay.restoring.prepare` made.
 
         Return the new lineage once the restore is applied on this node. Each part of the file may take ``timeout``
-        seconds, and ``told`` is called with the number of bytes sent. Nothing changes until all parts are sent.
+        seconds, and ``on_progress`` is called with the number of bytes sent. Nothing changes until all parts are
+        sent.
 
         Raises Unavailable or LeaseTimeout (certainly not restored), OperationalError (the file is not fit to be
         restored), CommitOutcomeUnknown, and OSError.
         """
         lineage = os.urandom(16)
-        sent = send_file(path, lineage, told)
+        sent = send_file(path, lineage, on_progress)
         try:
             self.request_sender.settle(lambda _id, _low_water: sent, solo=True, deadline=monotonic() + timeout)
         except StatementError as error:

@@ -10,12 +10,12 @@ from math import inf
 
 from ..common.clock import monotonic
 from .api import NodeConfig
-from .apply.reserve import has_room_to_continue
+from .apply.reserve import has_space_to_continue
 
 logger = logging.getLogger("django_raftsqlite.node")
 
 FIRST_PAUSE_SECONDS = 0.5
-LONGEST_PAUSE_SECONDS = 30.0
+MAX_PAUSE_SECONDS = 30.0
 """The longest wait before a node is reopened after its Raft log failed on a full disk.
 
 The wait doubles each time the log soon fails again, because the free space may be too small for a large entry.
@@ -45,11 +45,11 @@ class Reopener:
         threading.Thread(target=self._run, name=f"raftsqlite-reopen {self._config.name.name}", daemon=True).start()
 
     def _run(self) -> None:
-        failed_soon = monotonic() - self._reopened < LONGEST_PAUSE_SECONDS
-        self._pause = min(2 * self._pause, LONGEST_PAUSE_SECONDS) if failed_soon else FIRST_PAUSE_SECONDS
+        failed_soon = monotonic() - self._reopened < MAX_PAUSE_SECONDS
+        self._pause = min(2 * self._pause, MAX_PAUSE_SECONDS) if failed_soon else FIRST_PAUSE_SECONDS
         due = monotonic() + self._pause
         while not self._closed():
-            if monotonic() >= due and has_room_to_continue(self._config.folder):
+            if monotonic() >= due and has_space_to_continue(self._config.folder):
                 logger.warning("node %s is reopened, to try its Raft log again", self._config.address)
                 self._reopened = monotonic()
                 self._reopen()

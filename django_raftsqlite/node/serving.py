@@ -179,21 +179,22 @@ class Serving:
         """Wait until the node's file may be read. Raises Unavailable."""
         left = self.countdown(timeout)
         self._await_complete_file(left)
-        self.require_content(left, patient=True)
+        self.require_content(left, await_leader=True)
         if not self._start_gate.wait(left, unless=self._cannot_apply):
             raise self._unavailable(
                 "this node cannot serve reads yet: it has just started, and is catching up with the leader (it is at "
                 f"log index {self._applier.applied.index}; `manage.py raft status` shows the progress)"
             )
 
-    def require_content(self, left: Callable[[], float], *, patient: bool) -> None:
+    def require_content(self, left: Callable[[], float], *, await_leader: bool) -> None:
         """Wait until the node has caught up with its cluster at least once. Raises Unavailable.
 
-        A ``patient`` caller also waits while no leader is known, because the other founders may be starting.
+        A caller with ``await_leader`` also waits while no leader is known, because the other founders may be
+        starting.
         """
         gate = self._start_gate
         if self._note.new and not gate.wait(
-            left, unless=lambda: self._cannot_apply() or (gate.gave_up and not patient)
+            left, unless=lambda: self._cannot_apply() or (gate.gave_up and not await_leader)
         ):
             raise self._unavailable(NEW)
 

@@ -47,7 +47,7 @@ class Listener(Protocol):
     def on_sync(self, seconds: float) -> None:
         """Record the duration of one fsync of the log."""
 
-    def room(self) -> bool:
+    def accepts_entries(self) -> bool:
         """Return whether the listener accepts more committed entries. Delivery pauses while the result is False."""
         return True
 

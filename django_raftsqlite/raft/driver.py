@@ -322,7 +322,7 @@ class RaftDriver:
     @property
     def installable_from(self) -> int:
         """The lowest index at which this member accepts a snapshot."""
-        return self.handed_over + 1 if self._replica is None else self._replica.installation.least
+        return self.handed_over + 1 if self._replica is None else self._replica.installation.min_index
 
     def begin_install(self, index: int, term: int, members: bytes) -> bool:
         """Prepare to install a snapshot that ends at ``index`` and ``term``; return whether to proceed.
@@ -539,7 +539,7 @@ class RaftDriver:
             on_commit=self._delivery.entry,
             applied=applied,
             applied_term=self._applied_term,
-            room=self._listener.room,
+            accepts_entries=self._listener.accepts_entries,
             linger=self.config.linger,
             receiving=self.receiving,
         )
@@ -645,8 +645,8 @@ class RaftDriver:
 
     # Events (transport.Receiver)
 
-    def on_connected(self, peer: str, member_id: bytes, same_group: bool) -> None:
-        self._with_replica(lambda replica: replica.connected(peer, member_id, same_group=same_group))
+    def on_connected(self, peer: str, member_id: bytes, same_cluster: bool) -> None:
+        self._with_replica(lambda replica: replica.connected(peer, member_id, same_cluster=same_cluster))
         self._want_settle()
 
     def on_disconnected(self, peer: str) -> None:
@@ -818,7 +818,7 @@ class RaftDriver:
             return
         assert self._replica is not None
         failed = self._failed
-        current = self._replica.standing.place if failed is None else (failed.role, failed.term)
+        current = self._replica.condition.place if failed is None else (failed.role, failed.term)
         if current == self._announced_view:
             return
         self._announced_view = current

@@ -14,7 +14,7 @@ from ..common.addresses import parse_address
 ID_BYTES = 16
 MAX_MEMBERS = 64
 """The largest number of members in one cluster."""
-LONGEST_ADDRESS = 512
+MAX_ADDRESS_LENGTH = 512
 
 
 def check_address(address: str) -> None:
@@ -25,8 +25,8 @@ def check_address(address: str) -> None:
     fault = parse_address(address)
     if isinstance(fault, str):
         raise ChangeRefused(f"{address!r} is not the address of a node: {fault}"[:200])
-    if len(address) > LONGEST_ADDRESS or not address.isprintable():
-        raise ChangeRefused(f"an address has {LONGEST_ADDRESS} printable characters at most")
+    if len(address) > MAX_ADDRESS_LENGTH or not address.isprintable():
+        raise ChangeRefused(f"an address has {MAX_ADDRESS_LENGTH} printable characters at most")
 
 
 class Role(StrEnum):
@@ -195,7 +195,7 @@ class Members:
         except (TypeError, ValueError, msgpack.UnpackException) as error:
             raise ValueError(f"the members of entry {index} cannot be read: {error}") from error
         for member in members:
-            if not isinstance(member.address, str) or not 0 < len(member.address) <= LONGEST_ADDRESS:
+            if not isinstance(member.address, str) or not 0 < len(member.address) <= MAX_ADDRESS_LENGTH:
                 raise ValueError(f"the members of entry {index} have no valid addresses")
             if not isinstance(member.id, bytes) or len(member.id) not in (0, ID_BYTES):
                 raise ValueError(f"the members of entry {index} have no valid ids")

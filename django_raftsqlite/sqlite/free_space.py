@@ -22,7 +22,7 @@ from . import forking
 
 logger = logging.getLogger("django_raftsqlite.sqlite")
 
-LEAST = 64 * 1024 * 1024
+MIN_TEMPORARY_BYTES = 64 * 1024 * 1024
 """The minimum number of bytes that temporary files should have available. A larger database needs its own size."""
 
 NO_FOLDER = "SQLite has no writable directory for its temporary files: set SQLITE_TMPDIR to one"
@@ -70,7 +70,7 @@ def best_place(database: Path) -> Place:
 
 def needed(database: Path) -> int:
     """Return the number of bytes that temporary files may need."""
-    return max(database.stat().st_size, LEAST)
+    return max(database.stat().st_size, MIN_TEMPORARY_BYTES)
 
 
 def temporary_space_warning(database: Path) -> str | None:

@@ -32,7 +32,7 @@ DEFINING = frozenset({"CREATE", "DROP", "ALTER", "ANALYZE"})
 CONTROL = frozenset({"BEGIN", "COMMIT", "END", "ROLLBACK", "ATTACH", "DETACH"})
 """The verbs that begin or end a SQLite transaction, or attach or detach a file."""
 
-LONGEST_KEPT = 16_384
+MAX_CACHED_LENGTH = 16_384
 """The length in characters of the longest cached SQL text. A longer text costs too much memory for the time saved."""
 
 
@@ -109,7 +109,7 @@ def renamed(sql: str, names: Mapping[str, str]) -> str:
 
 def traits(sql: str) -> Traits:
     """Return the traits of one statement, from a cache unless the text is very long."""
-    return _kept_traits(sql) if len(sql) <= LONGEST_KEPT else _traits(sql)
+    return _kept_traits(sql) if len(sql) <= MAX_CACHED_LENGTH else _traits(sql)
 
 
 def _traits(sql: str) -> Traits:

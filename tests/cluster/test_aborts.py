@@ -26,7 +26,7 @@ from django_raftsqlite.sqlite.errors import NodeFault
 from django_raftsqlite.sqlite.replay import transactions
 from django_raftsqlite.sqlite.replay.parts import PartTable
 from django_raftsqlite.sqlite.replay.transactions import TransactionRunner
-from tests.support.nodes import DEADLINE, Group, eventually, group, read, statement, write
+from tests.support.nodes import DEADLINE, Cluster, cluster, eventually, read, statement, write
 
 pytestmark = pytest.mark.slow
 
@@ -60,8 +60,8 @@ def poison(monkeypatch):
 
 
 @contextmanager
-def with_table(folder: Path, count: int, poison: Poison | None = None, **options) -> Iterator[Group]:
-    with group(folder, count, **options) as nodes:
+def with_table(folder: Path, count: int, poison: Poison | None = None, **options) -> Iterator[Cluster]:
+    with cluster(folder, count, **options) as nodes:
         if poison is not None:
             poison.configs = nodes.configs
         write(nodes.nodes[0], "CREATE TABLE t (x)")
@@ -69,7 +69,7 @@ def with_table(folder: Path, count: int, poison: Poison | None = None, **options
         yield nodes
 
 
-def all_write(nodes: Group, before=()):
+def all_write(nodes: Cluster, before=()):
     """Every member takes a write, and all have the same rows."""
     for number, node in enumerate(nodes.nodes):
         eventually(lambda node=node: node.status()["stuck"] is None, "it continues")
@@ -80,7 +80,7 @@ def all_write(nodes: Group, before=()):
     assert len({node.status()["digest"] for node in nodes.nodes}) == 1
 
 
-def left_stuck(nodes: Group, author: int, running) -> None:
+def left_stuck(nodes: Cluster, author: int, running) -> None:
     with pytest.raises(CommitOutcomeUnknown):
         write(nodes.nodes[author], POISON, timeout=0.5)
     eventually(lambda: all(nodes.nodes[number].status()["stuck"] for number in running), "they are stuck")
@@ -265,7 +265,7 @@ def test_a_member_that_returns_having_applied_what_an_operator_aborted_is_suspec
 
 
 @contextmanager
-def served_on_by_a_lost_member(folder: Path, poison: Poison) -> Iterator[tuple[Group, list[int]]]:
+def served_on_by_a_lost_member(folder: Path, poison: Poison) -> Iterator[tuple[Cluster, list[int]]]:
     """Yield a cluster and its two stuck members. The third applied POISON and two transactions, and is down."""
     with with_table(folder, 3, poison) as nodes:
         able = nodes.leader()
@@ -326,7 +326,7 @@ def test_a_new_disk_does_not_speak_for_the_lost_one(tmp_path, poison):
             path.unlink()
         nodes.configs[able] = replace(config, peers=(), join=(nodes.peers[able - 1],))
         nodes.restart(able)
-        eventually(lambda: all(host._aborts.standing for host in map(nodes.host, range(3))), "all are stuck")
+        eventually(lambda: all(host._aborts.blocked_entry for host in map(nodes.host, range(3))), "all are stuck")
         eventually(lambda: all(m["stuck"] for m in nodes.nodes[able - 1].status()["members"]), "all have said so")
         assert nodes.peers[able] in undecided(nodes.nodes[able - 1])["text"]
         assert not nodes.host(able - 1)._driver.motions

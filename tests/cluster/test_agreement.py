@@ -13,7 +13,7 @@ import pytest
 from django_raftsqlite import dbapi
 from django_raftsqlite.exceptions import NotSupportedError
 from django_raftsqlite.node import host
-from tests.support.nodes import Group, eventually, read, write
+from tests.support.nodes import Cluster, eventually, read, write
 
 DEADLINE = 60.0
 
@@ -23,27 +23,27 @@ class Machines:
 
     def __init__(self, folder: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
         self.other: dict[str, str] = {}
-        self.group = Group(folder, 3, durable=False)
+        self.cluster = Cluster(folder, 3, durable=False)
         self._caplog = caplog
         told = host.handshake_facts
         monkeypatch.setattr(host, "handshake_facts", lambda registrars: {**told(registrars), **self.other})
 
     def start(self) -> None:
-        self.group.start()
-        self.group.leader()
-        write(self.group.nodes[0], "CREATE TABLE t(a)")
-        self.group.settle()
+        self.cluster.start()
+        self.cluster.leader()
+        write(self.cluster.nodes[0], "CREATE TABLE t(a)")
+        self.cluster.settle()
 
     def move(self, number: int, **other: str) -> None:
         """Start a node again, on another machine."""
-        self.group.nodes[number].close()
+        self.cluster.nodes[number].close()
         self.other = {name.replace("_", " "): value for name, value in other.items()}
-        self.group.restart(number)
+        self.cluster.restart(number)
 
     def reaches(self, number: int) -> set[int]:
         """With which nodes, itself included, a node has a session."""
-        members = self.group.nodes[number].status()["members"]
-        return {self.group.peers.index(member["address"]) for member in members if member["reachable"]}
+        members = self.cluster.nodes[number].status()["members"]
+        return {self.cluster.peers.index(member["address"]) for member in members if member["reachable"]}
 
     def meet(self, *expected: set[int]) -> None:
         """Wait until each node reaches those that are expected of it."""
@@ -69,26 +69,26 @@ def machines(tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pyte
         made.start()
         yield made
     finally:
-        made.group.close()
+        made.cluster.close()
         logger.removeHandler(caplog.handler)
 
 
 def test_a_member_with_another_build_of_sqlite_is_kept_out_and_disturbs_nobody(machines: Machines) -> None:
     """Both sides say what to install; with that the member is in again, and gets what it missed."""
-    group = machines.group
+    cluster = machines.cluster
     machines.move(2, sqlite_limits="LENGTH=5")
     text = "install the same wheel of apsw on both: SQLite's limits differ, 'LENGTH="
     machines.said("No session with", f'it refused this node: "{text}')
     machines.said("Refused a connection from", text)
     machines.meet({0, 1}, {0, 1}, {2})
-    term = group.nodes[0].status()["term"]
+    term = cluster.nodes[0].status()["term"]
     for number in range(20):
-        write(group.nodes[number % 2], "INSERT INTO t VALUES (?)", number)
-    assert group.nodes[0].status()["term"] == term
-    assert read(group.nodes[2], "SELECT count(*) FROM t") == [(0,)]
+        write(cluster.nodes[number % 2], "INSERT INTO t VALUES (?)", number)
+    assert cluster.nodes[0].status()["term"] == term
+    assert read(cluster.nodes[2], "SELECT count(*) FROM t") == [(0,)]
     machines.move(2)
     machines.meet({0, 1, 2}, {0, 1, 2}, {0, 1, 2})
-    group.settle()
+    cluster.settle()
 
 
 def test_a_new_base_image_goes_through_the_nodes_while_all_of_them_serve(machines: Machines) -> None:
@@ -96,11 +96,11 @@ def test_a_new_base_image_goes_through_the_nodes_while_all_of_them_serve(machine
     for number in range(3):
         machines.move(number, mathematics="sin:0 exp:0", local_time="0", tz="Mars")
         machines.meet({0, 1, 2}, {0, 1, 2}, {0, 1, 2})
-        for node in machines.group.nodes:
+        for node in machines.cluster.nodes:
             write(node, "INSERT INTO t VALUES (1)")
-    machines.said(machines.group.peers[0], "before a write uses exp(), sin(), with different last digits")
-    machines.said(machines.group.peers[0], "before a write uses 'localtime', which is 'Mars' on")
-    machines.group.settle()
+    machines.said(machines.cluster.peers[0], "before a write uses exp(), sin(), with different last digits")
+    machines.said(machines.cluster.peers[0], "before a write uses 'localtime', which is 'Mars' on")
+    machines.cluster.settle()
 
 
 def test_a_member_that_is_refused_again_and_again_is_one_line_in_the_log(
@@ -126,7 +126,7 @@ def test_a_write_that_another_member_would_compute_otherwise_is_refused_at_its_a
     machines: Machines, mode: str
 ) -> None:
     """It would make rows that differ. All else goes on, on all members, and so does that once they are alike."""
-    group = machines.group
+    cluster = machines.cluster
     refused = [
         ("UPDATE t SET a = sin(a)", ()),
         ("UPDATE t SET a = datetime(a, ?)", ("localtime",)),
@@ -135,7 +135,7 @@ def test_a_write_that_another_member_would_compute_otherwise_is_refused_at_its_a
     machines.move(2, mathematics="sin:0", local_time="0")
     machines.meet({0, 1, 2}, {0, 1, 2}, {0, 1, 2})
     for number in (0, 2):
-        with closing(dbapi.connect(group.configs[number], node=group.nodes[number])) as connection:
+        with closing(dbapi.connect(cluster.configs[number], node=cluster.nodes[number])) as connection:
             if mode == "transaction":
                 connection.execute("BEGIN")
             connection.execute("INSERT INTO t VALUES (exp(?))", (number,))
@@ -150,9 +150,9 @@ def test_a_write_that_another_member_would_compute_otherwise_is_refused_at_its_a
                 connection.execute("COMMIT")
     machines.move(2)
     machines.meet({0, 1, 2}, {0, 1, 2}, {0, 1, 2})
-    with closing(dbapi.connect(group.configs[0], node=group.nodes[0])) as connection:
+    with closing(dbapi.connect(cluster.configs[0], node=cluster.nodes[0])) as connection:
         connection.execute("UPDATE t SET a = sin(a)")
-    group.settle()
+    cluster.settle()
 
 
 SINES = "kind: the cluster uses sin(), with different last digits"
@@ -175,25 +175,25 @@ def test_where_the_group_asks_for_it_the_new_base_image_takes_over_with_the_majo
     machines: Machines, asks: str, text: str
 ) -> None:
     """As another SQLite does: who has it waits until there are more of its kind."""
-    group = machines.group
-    write(group.nodes[0], "CREATE TABLE u(a)")
-    write(group.nodes[0], asks)
-    group.settle()
+    cluster = machines.cluster
+    write(cluster.nodes[0], "CREATE TABLE u(a)")
+    write(cluster.nodes[0], asks)
+    cluster.settle()
     for number in (1, 2):
         machines.move(number)  # what a write has used is known after a restart, too
     image = {"mathematics": "sin:0 exp:0", "local_time": "0", "tz": "Mars"}
     machines.move(0, **image)
     machines.said("Refused a connection from", text)
     machines.meet({0}, {1, 2}, {1, 2})
-    write(group.nodes[1], "INSERT INTO u(a) VALUES (1)")
+    write(cluster.nodes[1], "INSERT INTO u(a) VALUES (1)")
     machines.move(1, **image)
     machines.meet({0, 1}, {0, 1}, {2})
-    write(group.nodes[0], "INSERT INTO u(a) VALUES (2)", timeout=DEADLINE)
+    write(cluster.nodes[0], "INSERT INTO u(a) VALUES (2)", timeout=DEADLINE)
     machines.move(2, **image)
     machines.meet({0, 1, 2}, {0, 1, 2}, {0, 1, 2})
-    write(group.nodes[2], "INSERT INTO u(a) VALUES (3)", timeout=DEADLINE)
-    group.settle()
-    assert read(group.nodes[1], "SELECT a FROM u ORDER BY a") == [(1,), (2,), (3,)]
+    write(cluster.nodes[2], "INSERT INTO u(a) VALUES (3)", timeout=DEADLINE)
+    cluster.settle()
+    assert read(cluster.nodes[1], "SELECT a FROM u ORDER BY a") == [(1,), (2,), (3,)]
 
 
 VISIT = "CREATE TABLE visit(n, at DEFAULT (datetime('now', 'localtime')))"
@@ -204,13 +204,13 @@ def test_the_first_use_of_local_time_waits_for_members_that_are_still_connecting
 ) -> None:
     """A process may write as soon as it has started, before its node has met anybody."""
     machines = Machines(tmp_path, caplog, monkeypatch)
-    group = machines.group
-    with closing(group), ThreadPoolExecutor(1) as pool:
+    cluster = machines.cluster
+    with closing(cluster), ThreadPoolExecutor(1) as pool:
         machines.start()
-        for node in group.nodes:
+        for node in cluster.nodes:
             node.close()
         machines.move(0, local_time="0")
-        with closing(dbapi.connect(group.configs[0], node=group.nodes[0], timeout=DEADLINE)) as connection:
+        with closing(dbapi.connect(cluster.configs[0], node=cluster.nodes[0], timeout=DEADLINE)) as connection:
             connection.execute("SELECT 1")
             created = pool.submit(connection.execute, VISIT)
             for number in (1, 2):
@@ -222,11 +222,11 @@ def test_a_write_is_refused_if_its_table_asks_for_what_a_connected_member_comput
     machines: Machines,
 ) -> None:
     """Such a table can come with a restore, which no author checks."""
-    group = machines.group
+    cluster = machines.cluster
     machines.move(2, local_time="0")
     machines.meet({0, 1, 2}, {0, 1, 2}, {0, 1, 2})
-    write(group.nodes[0], VISIT)
-    with closing(dbapi.connect(group.configs[0], node=group.nodes[0])) as connection:
+    write(cluster.nodes[0], VISIT)
+    with closing(dbapi.connect(cluster.configs[0], node=cluster.nodes[0])) as connection:
         for begin in ("", "BEGIN"):
             connection.execute(begin)
             with pytest.raises(NotSupportedError, match="the schema uses it for this write"):

@@ -26,14 +26,14 @@ from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
 from django_raftsqlite.sqlite.determinism.patterns import limited
 from tests.support.absurd import ROWS, SCHEMA, Absurdities, Spoken
 from tests.support.dumps import dump
-from tests.support.nodes import Group, group, write
+from tests.support.nodes import Cluster, cluster, write
 
 SOAK = "RAFTSQLITE_SOAK_SECONDS" in os.environ
 STATEMENTS = int(os.environ.get("RAFTSQLITE_STATEMENTS") or (2500 if SOAK else 200))
 SEED = int(os.environ.get("RAFTSQLITE_SEED") or (secrets.randbits(32) if SOAK else 1))
 """`make test-slow` asks the same statements each time; `make soak` asks others."""
 
-PATIENCE = 0.25
+WAIT_SECONDS = 0.25
 """Seconds after which plain SQLite has no answer."""
 SHORT = 0.5
 """The ``timeout`` of a statement without an answer; that of others is long, since machines are busy."""
@@ -116,7 +116,7 @@ class Plain:
                 name, bounded(registry.registered(name, count)), count, deterministic=True
             )
         self.connection.create_scalar_function(
-            "regexp", limited(registry.registered("regexp", 2), PATIENCE), 2, deterministic=True
+            "regexp", limited(registry.registered("regexp", 2), WAIT_SECONDS), 2, deterministic=True
         )
         self.connection.config(apsw.SQLITE_DBCONFIG_DEFENSIVE, 1)
         self.connection.config(apsw.SQLITE_DBCONFIG_ENABLE_FKEY, 1)
@@ -125,7 +125,7 @@ class Plain:
 
     def execute(self, sql: str, parameters: Any = ()) -> tuple[Any, int]:
         writes = sql.split(maxsplit=1)[0] in {"INSERT", "UPDATE", "DELETE"}
-        self._end = time.monotonic() + PATIENCE
+        self._end = time.monotonic() + WAIT_SECONDS
         try:
             with self._undone_by_exceptions() if writes and not self.in_transaction else nullcontext():
                 rows = self.connection.execute(sql, parameters).fetchall()
@@ -228,7 +228,7 @@ def content(plain: Plain) -> dict[str, Any]:
 class Site:
     """Three members, and what is asked of them after each statement."""
 
-    def __init__(self, members: Group) -> None:
+    def __init__(self, members: Cluster) -> None:
         self.members = members
         with self.connect(0) as connection:
             for sql in (*SCHEMA, "CREATE TABLE other(x)"):
@@ -372,7 +372,7 @@ def attempt(site: Site, script: list[Spoken], author: int, *, atomic: bool) -> t
 @pytest.mark.timeout(1800)
 def test_no_statement_stops_the_group(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """After each one all members write, and are equal; what plain SQLite accepts has the same effect."""
-    monkeypatch.setattr(functions, "TIMEOUT_SECONDS", PATIENCE)
+    monkeypatch.setattr(functions, "TIMEOUT_SECONDS", WAIT_SECONDS)
     counted, became, problems = Counted(monkeypatch), Counter[str](), []
     known = apsw.Connection(":memory:")
     django_functions(FunctionRegistry(known))
@@ -382,7 +382,7 @@ def test_no_statement_stops_the_group(tmp_path: Path, monkeypatch: pytest.Monkey
     scripts = Absurdities(SEED, callable_)
     print(f"\nRAFTSQLITE_SEED={SEED} RAFTSQLITE_STATEMENTS={STATEMENTS}")
     settings = {"registrars": REGISTRARS, "apply_timeout": 1.0, "election_timeout": 1.0, "durable": False}
-    with group(tmp_path, 3, **settings) as members:
+    with cluster(tmp_path, 3, **settings) as members:
         site = Site(members)
         for number in range(STATEMENTS):
             script, atomic = scripts.script(), number % 3 == 2

@@ -10,14 +10,14 @@ from django_raftsqlite import dbapi
 from django_raftsqlite.exceptions import LeaseTimeout
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
-from tests.support.nodes import eventually, group, read, write
+from tests.support.nodes import cluster, eventually, read, write
 
 CREATE = "INSERT INTO t (name) VALUES (?) RETURNING id"
 
 
 @pytest.fixture
 def trio(tmp_path):
-    with group(tmp_path, 3, durable=False, lease_timeout=0.3, election_timeout=2.0, timeout=20.0) as nodes:
+    with cluster(tmp_path, 3, durable=False, lease_timeout=0.3, election_timeout=2.0, timeout=20.0) as nodes:
         write(nodes.nodes[nodes.leader()], "CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, name)")
         nodes.quiet()
         yield nodes

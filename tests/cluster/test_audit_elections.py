@@ -324,7 +324,7 @@ def test_r15_a_tick_hands_over_a_bounded_number_of_entries(
 def test_what_is_committed_waits_in_the_log_while_there_is_no_room(clock: Clock, tmp_path: Path) -> None:
     """A slow state machine costs no memory; storing and acknowledging go on."""
     room = [True]
-    with Shell(tmp_path, room=lambda: room[0]) as shell:
+    with Shell(tmp_path, accepts_entries=lambda: room[0]) as shell:
         shell.tick()
         room[0] = False
         shell.receive("b", append_entries(1, (1, 0), [(b"\x00x", 2, 1)], commit=2))

@@ -12,7 +12,7 @@ from django_raftsqlite.node.apply import applier
 from django_raftsqlite.sqlite.determinism.connections import TimeLimit
 from django_raftsqlite.sqlite.file import wal
 from django_raftsqlite.sqlite.replay import machine
-from tests.support.nodes import eventually, group, read
+from tests.support.nodes import cluster, eventually, read
 
 CREATE = 'INSERT INTO "t" ("a") VALUES (?) RETURNING "id"'
 
@@ -20,7 +20,7 @@ CREATE = 'INSERT INTO "t" ("a") VALUES (?) RETURNING "id"'
 @pytest.fixture
 def nodes(tmp_path, monkeypatch):
     monkeypatch.setattr(applier, "BRIEF_PAUSE_ENTRIES", 0)
-    with group(tmp_path, 1) as one:
+    with cluster(tmp_path, 1) as one:
         one.quiet()
         yield one
 

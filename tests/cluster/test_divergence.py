@@ -18,7 +18,7 @@ from django_raftsqlite.management.text import outcome_of
 from django_raftsqlite.node.integrity.suspect import Difference
 from django_raftsqlite.node.log.snapshot_source import SnapshotSource
 from django_raftsqlite.node.threads import Latch
-from tests.support.nodes import Group, eventually, group, read, write
+from tests.support.nodes import Cluster, cluster, eventually, read, write
 
 pytestmark = pytest.mark.slow
 
@@ -48,13 +48,13 @@ def durable(request: pytest.FixtureRequest) -> bool:
 
 
 @pytest.fixture
-def trio(tmp_path: Path, observed: Observed, mode: str, durable: bool) -> Iterator[Group]:
-    with group(tmp_path, 3, durable=durable, on_divergence=mode, observers=(observed,)) as made:
+def trio(tmp_path: Path, observed: Observed, mode: str, durable: bool) -> Iterator[Cluster]:
+    with cluster(tmp_path, 3, durable=durable, on_divergence=mode, observers=(observed,)) as made:
         fill(made)
         yield made
 
 
-def fill(made: Group) -> None:
+def fill(made: Cluster) -> None:
     made.leader()
     write(made.nodes[0], "CREATE TABLE t(id INTEGER PRIMARY KEY, a, b)")
     for number in range(20):
@@ -71,7 +71,7 @@ def foreign(path: Path, sql: str) -> None:
     subprocess.run([sys.executable, "-c", code, str(path), sql], check=True, timeout=30)
 
 
-def suspects(made: Group) -> dict[int, str]:
+def suspects(made: Cluster) -> dict[int, str]:
     return {
         number: node.status()["suspect"]
         for number, node in enumerate(made.nodes)
@@ -79,7 +79,7 @@ def suspects(made: Group) -> dict[int, str]:
     }
 
 
-def check_healed(made: Group, number: int, mode: str, observed: Observed) -> None:
+def check_healed(made: Cluster, number: int, mode: str, observed: Observed) -> None:
     """The node serves again, or stays suspect and refuses, while the others go on."""
     node, address = made.nodes[number], made.peers[number]
     difference = eventually(lambda: [each for each in observed if each.suspect], "the observers are told")[0]
@@ -99,7 +99,7 @@ def check_healed(made: Group, number: int, mode: str, observed: Observed) -> Non
     check_refuses(made, number)
 
 
-def check_refuses(made: Group, number: int) -> None:
+def check_refuses(made: Cluster, number: int) -> None:
     node = made.nodes[number]
     for use in (
         lambda: read(node, "SELECT 1"),
@@ -122,7 +122,7 @@ def check_refuses(made: Group, number: int) -> None:
 
 
 def test_a_write_by_another_program_makes_the_node_suspect_without_another_write(
-    trio: Group, observed: Observed, mode: str
+    trio: Cluster, observed: Observed, mode: str
 ) -> None:
     victim = trio.follower()
     foreign(trio.configs[victim].name, "UPDATE t SET a = 'foreign' WHERE id = 3")
@@ -132,7 +132,9 @@ def test_a_write_by_another_program_makes_the_node_suspect_without_another_write
     assert (3, "foreign", "x" * 100) not in read(trio.nodes[(victim + 1) % 3], "SELECT * FROM t")
 
 
-def test_the_leader_whose_file_another_program_wrote_to_gives_way(trio: Group, observed: Observed, mode: str) -> None:
+def test_the_leader_whose_file_another_program_wrote_to_gives_way(
+    trio: Cluster, observed: Observed, mode: str
+) -> None:
     victim = trio.leader()
     foreign(trio.configs[victim].name, "DELETE FROM t")
     check_healed(trio, victim, mode, observed)
@@ -169,7 +171,7 @@ def garbage(path: Path) -> None:
 @pytest.mark.parametrize("mode", ["resync"], indirect=True)
 @pytest.mark.parametrize("harm", [remove, move_back_and_forth, remove_wal, vacuum, garbage])
 def test_what_another_program_does_to_the_files_is_found_and_healed(
-    trio: Group, observed: Observed, mode: str, harm: Callable[[Path], None]
+    trio: Cluster, observed: Observed, mode: str, harm: Callable[[Path], None]
 ) -> None:
     victim = trio.follower()
     harm(trio.configs[victim].name)
@@ -178,7 +180,7 @@ def test_what_another_program_does_to_the_files_is_found_and_healed(
 
 @pytest.mark.parametrize("mode", ["resync"], indirect=True)
 def test_an_older_copy_over_the_running_nodes_file_is_found_and_healed(
-    trio: Group, observed: Observed, mode: str
+    trio: Cluster, observed: Observed, mode: str
 ) -> None:
     victim = trio.follower()
     path = trio.configs[victim].name
@@ -196,7 +198,7 @@ def test_an_older_copy_over_the_running_nodes_file_is_found_and_healed(
 
 @pytest.mark.parametrize("harm", ["write", "older", "garbage", "gone", "empty"])
 def test_what_was_done_to_the_file_of_a_stopped_node_is_found_at_its_start(
-    trio: Group, observed: Observed, mode: str, harm: str
+    trio: Cluster, observed: Observed, mode: str, harm: str
 ) -> None:
     victim = trio.follower()
     path = trio.configs[victim].name
@@ -228,7 +230,7 @@ def test_what_was_done_to_the_file_of_a_stopped_node_is_found_at_its_start(
 
 def test_a_suspect_node_is_suspect_after_its_restart_and_kill(tmp_path: Path, observed: Observed) -> None:
     """Whatever found it need not find it again."""
-    with group(tmp_path, 3, on_divergence="stop", observers=(observed,), durable=False) as trio:
+    with cluster(tmp_path, 3, on_divergence="stop", observers=(observed,), durable=False) as trio:
         fill(trio)
         victim = trio.follower()
         foreign(trio.configs[victim].name, "UPDATE t SET a = 'foreign' WHERE id = 3")
@@ -244,7 +246,7 @@ def test_a_suspect_node_is_suspect_after_its_restart_and_kill(tmp_path: Path, ob
 # Digests
 
 
-def diverge(made: Group, number: int) -> None:
+def diverge(made: Cluster, number: int) -> None:
     """Change the node's content as a fault of its replay would: nothing but the digest can tell."""
     applier = made.host(number)._applier
     machine: Any = applier._machine
@@ -253,7 +255,7 @@ def diverge(made: Group, number: int) -> None:
 
 
 def test_a_member_whose_digest_differs_from_the_majority_is_suspect(
-    trio: Group, observed: Observed, mode: str
+    trio: Cluster, observed: Observed, mode: str
 ) -> None:
     victim = trio.follower()
     diverge(trio, victim)
@@ -266,7 +268,7 @@ def test_a_member_whose_digest_differs_from_the_majority_is_suspect(
 
 
 def test_a_leader_whose_digest_differs_from_the_majority_is_suspect_and_gives_way(
-    trio: Group, observed: Observed, mode: str
+    trio: Cluster, observed: Observed, mode: str
 ) -> None:
     victim = trio.leader()
     diverge(trio, victim)
@@ -278,7 +280,7 @@ def test_a_leader_whose_digest_differs_from_the_majority_is_suspect_and_gives_wa
 
 def test_of_two_members_nobody_can_tell_and_both_say_so(tmp_path: Path, observed: Observed) -> None:
     """People can: they delete the file of the one that is wrong."""
-    with group(tmp_path, 2, observers=(observed,), durable=False) as duo:
+    with cluster(tmp_path, 2, observers=(observed,), durable=False) as duo:
         fill(duo)
         wrong = duo.follower()
         diverge(duo, wrong)
@@ -304,7 +306,7 @@ def test_of_two_members_nobody_can_tell_and_both_say_so(tmp_path: Path, observed
         )
 
 
-def test_what_is_in_flight_on_a_node_that_becomes_suspect_ends_at_once(trio: Group, mode: str) -> None:
+def test_what_is_in_flight_on_a_node_that_becomes_suspect_ends_at_once(trio: Cluster, mode: str) -> None:
     if mode == "resync":
         return
     victim = trio.follower()
@@ -326,7 +328,7 @@ def test_what_is_in_flight_on_a_node_that_becomes_suspect_ends_at_once(trio: Gro
 # Verification
 
 
-def verified(made: Group, number: int, deadline: float = 30.0) -> dict[str, Any]:
+def verified(made: Cluster, number: int, deadline: float = 30.0) -> dict[str, Any]:
     """Have the content verified from that node; what each member that answered found, by its number."""
     verification = made.nodes[number].backend().verify(timeout=10)
     seen: dict[str, Any] = {}
@@ -351,7 +353,7 @@ def flip(path: Path, text: bytes) -> None:
 
 
 @pytest.mark.parametrize("mode", ["resync"], indirect=True)
-def test_verification_finds_all_members_equal_while_they_write(trio: Group, observed: Observed) -> None:
+def test_verification_finds_all_members_equal_while_they_write(trio: Cluster, observed: Observed) -> None:
     stop = threading.Event()
 
     def writing() -> None:
@@ -373,7 +375,7 @@ def test_verification_finds_all_members_equal_while_they_write(trio: Group, obse
     assert not observed
 
 
-def stopped_and_damaged(made: Group) -> int:
+def stopped_and_damaged(made: Cluster) -> int:
     """A byte is damaged in a node's table, of which nothing tells when it starts."""
     write(made.nodes[made.leader()], "INSERT INTO t(a) VALUES ('a row that will be damaged')")
     made.settle()
@@ -396,7 +398,7 @@ def stopped_and_damaged(made: Group) -> int:
 
 @pytest.mark.parametrize("from_it", [False, True])
 def test_a_damaged_byte_in_the_table_of_a_stopped_node_is_found_by_verification(
-    trio: Group, observed: Observed, mode: str, from_it: bool
+    trio: Cluster, observed: Observed, mode: str, from_it: bool
 ) -> None:
     victim = stopped_and_damaged(trio)
     found = verified(trio, victim if from_it else (victim + 1) % 3)
@@ -416,7 +418,7 @@ def test_a_damaged_byte_in_the_table_of_a_stopped_node_is_found_by_verification(
     ["UPDATE t SET a = 'new' WHERE id = 21", "DELETE FROM t WHERE id = 21", "UPDATE t SET id = 99 WHERE id = 21"],
 )
 def test_a_damaged_byte_in_the_table_of_a_stopped_node_is_found_by_the_next_write_that_touches_it(
-    trio: Group, observed: Observed, mode: str, sql: str
+    trio: Cluster, observed: Observed, mode: str, sql: str
 ) -> None:
     """A digest runs over the old values of what is changed and deleted, too."""
     victim = stopped_and_damaged(trio)
@@ -429,7 +431,7 @@ def test_a_damaged_byte_in_the_table_of_a_stopped_node_is_found_by_the_next_writ
 
 
 @pytest.mark.parametrize("mode", ["resync"], indirect=True)
-def test_a_member_that_is_away_does_not_answer(trio: Group) -> None:
+def test_a_member_that_is_away_does_not_answer(trio: Cluster) -> None:
     away = trio.follower()
     trio.nodes[away].close()
     leader = trio.leader()
@@ -445,7 +447,7 @@ def test_a_suspect_node_that_was_restarted_takes_no_copy_that_is_older_than_what
     tmp_path: Path, observed: Observed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its processes have seen that, may have written it, and count on seeing it again."""
-    with group(tmp_path, 3, observers=(observed,), durable=False) as trio:
+    with cluster(tmp_path, 3, observers=(observed,), durable=False) as trio:
         fill(trio)
         number = trio.follower()
         monkeypatch.setattr(SnapshotSource, "tick", lambda *_: None)  # nobody has a copy yet

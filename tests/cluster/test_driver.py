@@ -21,19 +21,19 @@ from django_raftsqlite.raft.member.admission import cluster_id
 from django_raftsqlite.raft.member.replica import Replica
 from django_raftsqlite.raft.net.transport import Transport
 from django_raftsqlite.raft.storage.log import LogFault, RaftLog
-from tests.support.drivers import Group, Member, free_addresses, other_settings, wait_until
+from tests.support.drivers import Cluster, Member, free_addresses, other_settings, wait_until
 from tests.support.endpoints import lines, listen_to_the_log
 
 
 def test_a_proposal_is_committed_on_all_members_in_one_order(tmp_path: Path) -> None:
     """Every member gets every entry once, in the same order, on its driver's thread."""
-    with Group(tmp_path) as group:
-        group.start()
-        leader = group.leader()
+    with Cluster(tmp_path) as cluster:
+        cluster.start()
+        leader = cluster.leader()
         places = [leader.propose(b"entry %d" % n) for n in range(100)]
         assert all(places)
-        group.everywhere(b"entry 99")
-        for member in group.members:
+        cluster.everywhere(b"entry 99")
+        for member in cluster.members:
             assert member.payloads == [b"entry %d" % n for n in range(100)]
             indexes = [index for index, _ in member.applied]
             assert indexes == list(range(1, len(indexes) + 1))
@@ -43,10 +43,10 @@ def test_a_proposal_is_committed_on_all_members_in_one_order(tmp_path: Path) -> 
 
 def test_only_the_leader_takes_proposals_and_reads(tmp_path: Path) -> None:
     """A follower answers None to both: who asked it has to ask the leader."""
-    with Group(tmp_path) as group:
-        group.start()
-        leader = group.leader()
-        for member in group.members:
+    with Cluster(tmp_path) as cluster:
+        cluster.start()
+        leader = cluster.leader()
+        for member in cluster.members:
             if member is not leader:
                 assert member.propose(b"no") is None
                 assert member.read_index() is None
@@ -59,21 +59,21 @@ def test_only_the_leader_takes_proposals_and_reads(tmp_path: Path) -> None:
 
 def test_a_new_leader_is_elected_when_the_leader_is_gone_and_it_catches_up_later(tmp_path: Path) -> None:
     """What was committed stays, the two others go on, and who comes back gets what it missed."""
-    with Group(tmp_path) as group:
-        group.start()
-        old = group.commit(b"before")
-        group.everywhere(b"before")
+    with Cluster(tmp_path) as cluster:
+        cluster.start()
+        old = cluster.commit(b"before")
+        cluster.everywhere(b"before")
         old.stop(hand_over=False)
-        new = group.leader(other_than=old.address)
+        new = cluster.leader(other_than=old.address)
         assert new is not old
-        group.commit(b"meanwhile")
-        group.everywhere(b"meanwhile")
+        cluster.commit(b"meanwhile")
+        cluster.everywhere(b"meanwhile")
         assert b"meanwhile" not in old.payloads
         old.start()
-        group.everywhere(b"meanwhile")
-        group.commit(b"after")
-        group.everywhere(b"after")
-        for member in group.members:
+        cluster.everywhere(b"meanwhile")
+        cluster.commit(b"after")
+        cluster.everywhere(b"after")
+        for member in cluster.members:
             assert member.payloads == [b"before", b"meanwhile", b"after"]
 
 
@@ -89,10 +89,10 @@ def test_a_tick_comes_sooner_when_an_election_may(tmp_path: Path) -> None:
         driver.settle()
         return before, driver._due - driver.loop.time()
 
-    with Group(tmp_path, election_timeout=1.0) as group:
-        group.start()
-        leader = group.leader()
-        follower = next(member for member in group.members if member is not leader)
+    with Cluster(tmp_path, election_timeout=1.0) as cluster:
+        cluster.start()
+        leader = cluster.leader()
+        follower = next(member for member in cluster.members if member is not leader)
         before, after = follower.on_loop(rests)
         assert after < 0.05 < before
 
@@ -109,9 +109,9 @@ def test_a_fault_that_is_found_while_a_member_stops_leaves_nothing_open(
         closed.append(transport)
         await close(transport)
 
-    with Group(tmp_path, 2) as group:
-        group.start()
-        member = group.members[0]
+    with Cluster(tmp_path, 2) as cluster:
+        cluster.start()
+        member = cluster.members[0]
         assert member.driver is not None
         driver = member.driver
         monkeypatch.setattr(Transport, "close", close_late)
@@ -122,10 +122,10 @@ def test_a_fault_that_is_found_while_a_member_stops_leaves_nothing_open(
 
 def test_without_a_quorum_nothing_is_committed_or_read(tmp_path: Path) -> None:
     """A lone member of three neither commits nor answers a read, and does both when another one is back."""
-    with Group(tmp_path, election_timeout=1.0) as group:  # it leads for a while yet when the others are gone
-        group.start()
-        leader = group.leader()
-        others = [member for member in group.members if member is not leader]
+    with Cluster(tmp_path, election_timeout=1.0) as cluster:  # it leads for a while yet when the others are gone
+        cluster.start()
+        leader = cluster.leader()
+        others = [member for member in cluster.members if member is not leader]
         for member in others:
             member.stop(hand_over=False)
         place = leader.propose(b"alone")
@@ -133,25 +133,25 @@ def test_without_a_quorum_nothing_is_committed_or_read(tmp_path: Path) -> None:
         assert b"alone" not in leader.payloads
         assert leader.read_index() is None
         others[0].start()
-        group.commit(b"together")
-        group.everywhere(b"together")
+        cluster.commit(b"together")
+        cluster.everywhere(b"together")
         assert place is not None
         assert leader.payloads == others[0].payloads
 
 
 def test_everything_committed_is_there_after_all_were_stopped(tmp_path: Path) -> None:
     """The logs are the truth: members that start from nothing else apply all of it again."""
-    with Group(tmp_path) as group:
-        group.start()
+    with Cluster(tmp_path) as cluster:
+        cluster.start()
         for n in range(20):
-            group.commit(b"entry %d" % n)
-        for member in group.members:
+            cluster.commit(b"entry %d" % n)
+        for member in cluster.members:
             member.stop(hand_over=False)
             member.applied.clear()
-        group.start()
-        group.commit(b"last")
-        group.everywhere(b"last")
-        for member in group.members:
+        cluster.start()
+        cluster.commit(b"last")
+        cluster.everywhere(b"last")
+        for member in cluster.members:
             assert member.payloads == [*(b"entry %d" % n for n in range(20)), b"last"]
 
 
@@ -166,28 +166,28 @@ def test_a_stopping_leader_hands_over(tmp_path: Path, monkeypatch: pytest.Monkey
         else:
             receive(replica, peer, message)
 
-    with Group(tmp_path, election_timeout=2.0) as group:
-        group.start()
-        old = group.commit(b"before")
-        group.everywhere(b"before")
+    with Cluster(tmp_path, election_timeout=2.0) as cluster:
+        cluster.start()
+        old = cluster.commit(b"before")
+        cluster.everywhere(b"before")
         term = old.view.term
         monkeypatch.setattr(Replica, "receive", receive_votes_late)
         old.stop(hand_over=True)
         # With election timeouts of 2 to 4 s no election could have begun by itself this soon.
-        new = next(m for m in group.alive if m.view.role == "leader")
+        new = next(m for m in cluster.alive if m.view.role == "leader")
         assert new.view.term == term + 1
-        group.commit(b"after")
-        group.everywhere(b"after")
+        cluster.commit(b"after")
+        cluster.everywhere(b"after")
 
 
 def test_stopping_is_idempotent_and_bounded_without_a_successor(tmp_path: Path) -> None:
     """A leader whose peers are gone just stops; so does one that was stopped, or never started."""
-    with Group(tmp_path) as group:
-        group.start()
-        leader = group.leader()
+    with Cluster(tmp_path) as cluster:
+        cluster.start()
+        leader = cluster.leader()
         driver = leader.driver
         assert driver is not None
-        for member in group.members:
+        for member in cluster.members:
             if member is not leader:
                 member.stop(hand_over=False)
         driver.stop(timeout=60.0)
@@ -204,10 +204,10 @@ def test_a_log_that_fails_stops_its_member_only(
 ) -> None:
     """A full disk under the leader: it says why, acknowledges nothing more, and the other two go on without it."""
     listen_to_the_log(caplog)
-    with Group(tmp_path) as group:
-        group.start()
-        broken = group.commit(b"before")
-        group.everywhere(b"before")
+    with Cluster(tmp_path) as cluster:
+        cluster.start()
+        broken = cluster.commit(b"before")
+        cluster.everywhere(b"before")
         victim = broken.config.log
         sync = RaftLog.sync
 
@@ -227,12 +227,12 @@ def test_a_log_that_fails_stops_its_member_only(
         assert broken.views[-1] == view
         assert broken.propose(b"never") is None
         assert broken.read_index() is None
-        assert not broken.on_loop(lambda driver: driver.send(group.members[0].address, {"type": "node.x"}))
+        assert not broken.on_loop(lambda driver: driver.send(cluster.members[0].address, {"type": "node.x"}))
         applied = list(broken.applied)
-        others = [member for member in group.members if member is not broken]
+        others = [member for member in cluster.members if member is not broken]
         wait_until(lambda: all(broken.address not in m.view.connected for m in others), "its sessions are closed")
         # Also the lone entry that reached the others before the fault may be committed by the next leader.
-        assert group.leader_of(others).propose(b"after")
+        assert cluster.leader_of(others).propose(b"after")
         for member in others:
             wait_until(lambda m=member: b"after" in m.payloads, "the others go on")
         assert broken.applied == applied, "nothing is applied after the fault"
@@ -244,14 +244,14 @@ def test_a_log_that_fails_stops_its_member_only(
         monkeypatch.undo()
         broken.stop()
         broken.start()
-        group.everywhere(b"after")
+        cluster.everywhere(b"after")
 
 
 def test_a_fault_that_comes_while_a_member_stops_changes_nothing(tmp_path: Path) -> None:
     """Its loop may be closed already."""
-    with Group(tmp_path, 1) as group:
-        group.start()
-        driver = group.leader().driver
+    with Cluster(tmp_path, 1) as cluster:
+        cluster.start()
+        driver = cluster.leader().driver
         assert driver is not None
         driver.stop(timeout=5)
         view = driver.view
@@ -270,11 +270,11 @@ def test_a_fault_of_the_state_machine_stops_its_member_before_the_next_entry(tmp
                 raise RuntimeError("cannot")
             super().on_commit(index, term, payload)
 
-    with Group(tmp_path) as group:
-        group.members = [Failing(member.config) for member in group.members]
-        group.start()
-        leader = group.leader()
-        failing = next(member for member in group.members if member is not leader)
+    with Cluster(tmp_path) as cluster:
+        cluster.members = [Failing(member.config) for member in cluster.members]
+        cluster.start()
+        leader = cluster.leader()
+        failing = next(member for member in cluster.members if member is not leader)
         assert isinstance(failing, Failing)
         failing.poisoned = True
         # In one go, so that they are committed together.
@@ -282,7 +282,7 @@ def test_a_fault_of_the_state_machine_stops_its_member_before_the_next_entry(tmp
         wait_until(lambda: failing.view.role == "failed", "the member has failed")
         assert failing.payloads == [b"good"]
         assert "cannot" in str(failing.view.reason)
-        others = [member for member in group.members if member is not failing]
+        others = [member for member in cluster.members if member is not failing]
         for member in others:
             wait_until(lambda m=member: b"later" in m.payloads, "the others go on")
 
@@ -292,8 +292,8 @@ def test_audit_a9_calls_from_other_threads_run_on_the_loop_in_their_order(tmp_pa
 
     The bare library queues a command in the caller's thread and then may fail on its full notification pipe.
     """
-    with Group(tmp_path, count=1) as group:
-        member = group.start().leader()
+    with Cluster(tmp_path, count=1) as cluster:
+        member = cluster.start().leader()
         driver = member.driver
         assert driver is not None
 
@@ -315,11 +315,11 @@ def test_audit_a9_calls_from_other_threads_run_on_the_loop_in_their_order(tmp_pa
 
 def test_what_is_left_for_an_entry_that_nobody_acknowledges_is_run_all_the_same(tmp_path: Path) -> None:
     """The loop is not woken for it, but it does not sleep for long."""
-    with Group(tmp_path) as group:
-        leader = group.start().leader()
+    with Cluster(tmp_path) as cluster:
+        leader = cluster.start().leader()
         driver = leader.driver
         assert driver is not None
-        for member in group.members:
+        for member in cluster.members:
             if member is not leader:
                 member.stop(hand_over=False)
         assert leader.propose(b"alone")
@@ -332,11 +332,11 @@ def test_the_followers_are_told_of_a_commit_before_other_threads_of_the_leader_a
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Those threads take the interpreter lock, and the followers, who apply as well, would wait for that."""
-    with Group(tmp_path, linger=0.0) as group:  # no entry is part of a burst
-        leader = group.start().leader()
+    with Cluster(tmp_path, linger=0.0) as cluster:  # no entry is part of a burst
+        leader = cluster.start().leader()
         driver = leader.driver
         assert driver is not None
-        group.commit(b"before")
+        cluster.commit(b"before")
         order: list[str] = []
         announce = Replica.announce
 
@@ -381,12 +381,12 @@ def test_callbacks_may_propose_read_and_send(tmp_path: Path) -> None:
             self.nested = False
 
     for count in (1, 3):
-        with Group(tmp_path / str(count), count=count) as group:
-            for number, member in enumerate(group.members):
-                group.members[number] = chain = Chain(member.config)
+        with Cluster(tmp_path / str(count), count=count) as cluster:
+            for number, member in enumerate(cluster.members):
+                cluster.members[number] = chain = Chain(member.config)
                 chain.reads = []
-            group.start()
-            leader = group.leader()
+            cluster.start()
+            leader = cluster.leader()
             # Only the leader's proposals count; followers ask, too, and are told None.
             leader.propose(b"chain 1")
             wait_until(lambda leader=leader: b"chain 50" in leader.payloads, "the chain is complete")
@@ -398,10 +398,10 @@ def test_callbacks_may_propose_read_and_send(tmp_path: Path) -> None:
 
 def test_application_messages_travel_between_members(tmp_path: Path) -> None:
     """Types that begin with "node." pass beside Raft; any other type is the replica's own and refused."""
-    with Group(tmp_path) as group:
-        group.start()
-        group.leader()
-        one, two, three = group.members
+    with Cluster(tmp_path) as cluster:
+        cluster.start()
+        cluster.leader()
+        one, two, three = cluster.members
         wait_until(lambda: one.view.connected == set(one.config.others), "all are connected")
         message = {"type": "node.greeting", "data": b"\x00\xff", "list": [1, "a", None]}
         assert one.on_loop(lambda driver: driver.send(two.address, message))
@@ -416,17 +416,17 @@ def test_application_messages_travel_between_members(tmp_path: Path) -> None:
 
 def test_views_tell_each_change_once(tmp_path: Path) -> None:
     """No view in a row equals the one before it in what is announced, and commits alone are no change."""
-    with Group(tmp_path, election_timeout=2.0) as group:  # a machine that stands still makes no change either
-        group.start()
-        leader = group.leader()
+    with Cluster(tmp_path, election_timeout=2.0) as cluster:  # a machine that stands still makes no change either
+        cluster.start()
+        leader = cluster.leader()
         wait_until(lambda: all(known.id for known in leader.view.members), "all are connected, and known")
-        for member in group.members:
+        for member in cluster.members:
             wait_until(lambda member=member: member.view.members == leader.view.members, "and they know of it")
         told = len(leader.views)
         for n in range(20):
-            group.commit(b"%d" % n)
+            cluster.commit(b"%d" % n)
         assert len(leader.views) == told
-        for member in group.members:
+        for member in cluster.members:
             keys = [(v.role, v.term, v.leader, v.connected, v.established, v.members) for v in member.views]
             assert all(one != other for one, other in itertools.pairwise(keys))
             wait_until(lambda member=member: member.views[-1].leader == leader.address, "all know the leader")
@@ -434,19 +434,21 @@ def test_views_tell_each_change_once(tmp_path: Path) -> None:
 
 def test_room_holds_back_commits(tmp_path: Path) -> None:
     """A state machine that is behind is not handed more, and nothing is lost when it has room again."""
-    with Group(tmp_path) as group:
-        slow, *_ = group.members
+    with Cluster(tmp_path) as cluster:
+        slow, *_ = cluster.members
         room = threading.Event()
-        slow.room = room.is_set
+        slow.accepts_entries = room.is_set
         slow.start()
-        for member in group.members[1:]:
+        for member in cluster.members[1:]:
             member.start()
-        wait_until(lambda: any(m.view.role == "leader" for m in group.members), "a leader")
+        wait_until(lambda: any(m.view.role == "leader" for m in cluster.members), "a leader")
         payloads = [b"%d" % n for n in range(5)]
         for payload in payloads:
-            leader = wait_until(lambda: next((m for m in group.members if m.view.role == "leader"), None), "a leader")
+            leader = wait_until(
+                lambda: next((m for m in cluster.members if m.view.role == "leader"), None), "a leader"
+            )
             assert leader.propose(payload)
-        fast = group.members[1:] if leader is slow else [m for m in group.members if m is not slow]
+        fast = cluster.members[1:] if leader is slow else [m for m in cluster.members if m is not slow]
         for member in fast:
             wait_until(lambda m=member: m.payloads == payloads, "the others have applied all")
         assert slow.applied == []
@@ -458,12 +460,12 @@ def test_a_group_of_one_leads_at_once_and_opens_no_port(tmp_path: Path) -> None:
     """The embedded default: no socket, not even of its own address, which somebody else may have."""
     addresses = free_addresses(1)
     member = Member(RaftConfig(addresses[0], addresses, tmp_path / "n.raft" / "log", secret=None))
-    group = Group(tmp_path / "unused", count=0)
-    group.members = [member]
-    with group, Group(tmp_path / "two", count=1) as second:
+    cluster = Cluster(tmp_path / "unused", count=0)
+    cluster.members = [member]
+    with cluster, Cluster(tmp_path / "two", count=1) as second:
         before = _listening()
         member.start()
-        assert group.commit(b"x") is member
+        assert cluster.commit(b"x") is member
         assert _listening() == before
         assert member.read_index() is not None
         # The same address twice: nobody listens on it.
@@ -498,9 +500,9 @@ def test_files_have_the_configured_mode_whatever_the_umask(tmp_path: Path, mode:
     for umask in (0o000, 0o077):
         old = os.umask(umask)
         try:
-            with Group(tmp_path / oct(umask), count=1, mode=mode) as group:
-                member = group.start().leader()
-                group.commit(b"x")
+            with Cluster(tmp_path / oct(umask), count=1, mode=mode) as cluster:
+                member = cluster.start().leader()
+                cluster.commit(b"x")
                 folder = member.config.log.parent
                 assert stat.S_IMODE(folder.stat().st_mode) == folder_mode
                 assert {stat.S_IMODE(file.stat().st_mode) for file in folder.iterdir()} == {mode}
@@ -510,40 +512,40 @@ def test_files_have_the_configured_mode_whatever_the_umask(tmp_path: Path, mode:
 
 def test_the_log_knows_the_members_and_not_the_settings(tmp_path: Path) -> None:
     """A changed peers setting would let two majorities that share no member commit."""
-    with Group(tmp_path) as group:
-        group.start()
-        group.commit(b"x")
-        group.everywhere(b"x")
-        member = group.members[0]
+    with Cluster(tmp_path) as cluster:
+        cluster.start()
+        cluster.commit(b"x")
+        cluster.everywhere(b"x")
+        member = cluster.members[0]
         member.stop()
         fewer = other_settings(member, peers=member.config.peers[:2])
-        group.members[0] = fewer
+        cluster.members[0] = fewer
         fewer.start()
-        group.commit(b"y")
-        group.everywhere(b"y")
-        assert {known.address for known in fewer.view.members} == {each.address for each in group.members}
+        cluster.commit(b"y")
+        cluster.everywhere(b"y")
+        assert {known.address for known in fewer.view.members} == {each.address for each in cluster.members}
         fewer.stop()
         elsewhere = other_settings(member, address="127.0.0.1:1", peers=("127.0.0.1:1", *member.config.peers[1:]))
         with pytest.raises(ValueError, match=f"belongs to the member {member.address}"):
             elsewhere.start()
         same = other_settings(member, peers=tuple(reversed(member.config.peers)))
-        group.members[0] = same
+        cluster.members[0] = same
         same.start()
-        group.everywhere(b"x")
+        cluster.everywhere(b"x")
         same.stop()
     assert cluster_id(("a:1", "b:2")) == cluster_id(("b:2", "a:1")) != cluster_id(("a:1", "b:3"))
 
 
 def test_a_start_that_fails_leaves_nothing_behind(tmp_path: Path) -> None:
     """A taken port, a log that is open elsewhere: a clear error, and the next start works."""
-    with Group(tmp_path) as group:
-        first = group.members[0]
+    with Cluster(tmp_path) as cluster:
+        first = cluster.members[0]
         first.start()
         taken = other_settings(first, log=tmp_path / "other.raft" / "log")
         threads = set(threading.enumerate())
         with pytest.raises(OSError, match=r"cannot listen on .*: Address already in use"):
             taken.start()
-        locked = other_settings(group.members[1], log=first.config.log)
+        locked = other_settings(cluster.members[1], log=first.config.log)
         with pytest.raises(LogFault, match="another process has the Raft log"):
             locked.start()
 
@@ -561,17 +563,17 @@ def test_a_start_that_fails_leaves_nothing_behind(tmp_path: Path) -> None:
 def test_members_that_run_on_another_sqlite_do_not_meet(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """The driver's facts are compared in the handshake."""
     listen_to_the_log(caplog)
-    with Group(tmp_path) as group:
-        for number, member in enumerate(group.members):
+    with Cluster(tmp_path) as cluster:
+        for number, member in enumerate(cluster.members):
             member.facts = {"sqlite": "3.50", "python": str(number)}
-        group.start().leader()
-        group.members[0].stop()
-        group.members[0].facts["sqlite"] = "3.40"
-        group.members[0].start()
-        leader = group.leader_of(group.members[1:])
+        cluster.start().leader()
+        cluster.members[0].stop()
+        cluster.members[0].facts["sqlite"] = "3.40"
+        cluster.members[0].start()
+        leader = cluster.leader_of(cluster.members[1:])
         wait_until(lambda: any("sqlite differs" in line for line in lines(caplog)), "it is told why")
-        assert leader is not group.members[0]
-        assert group.members[0].view.connected == frozenset()
+        assert leader is not cluster.members[0]
+        assert cluster.members[0].view.connected == frozenset()
         assert any("python differs" in line for line in lines(caplog))
 
 
@@ -580,13 +582,13 @@ def test_whoever_does_not_speak_what_the_group_uses_is_sent_away_and_not_let_in_
 ) -> None:
     """Also when its session is older than the decision; each end says why."""
     listen_to_the_log(caplog)
-    with Group(tmp_path, protocols=(1, 2)) as group:
-        old = group.members[2] = other_settings(group.members[2], protocols=(1, 1))
-        new = group.members[:2]
-        group.start()
-        for member in group.members:
+    with Cluster(tmp_path, protocols=(1, 2)) as cluster:
+        old = cluster.members[2] = other_settings(cluster.members[2], protocols=(1, 1))
+        new = cluster.members[:2]
+        cluster.start()
+        for member in cluster.members:
             wait_until(lambda member=member: len(member.view.connected) == 2, "all meet")
-        group.leader()
+        cluster.leader()
         for member in new:
             member.on_loop(lambda driver: driver.require_protocol(2))
         wait_until(lambda: old.view.connected == frozenset(), "it is sent away")
@@ -597,7 +599,7 @@ def test_whoever_does_not_speak_what_the_group_uses_is_sent_away_and_not_let_in_
                 lambda beginning=beginning: any(beginning in line and refused in line for line in lines(caplog)),
                 "both ends say why it is not let in again",
             )
-        leader = group.leader_of(new)
+        leader = cluster.leader_of(new)
         wait_until(
             lambda: leader.view.round_trips.keys() == {new[0].address, new[1].address} - {leader.address}, "rtt"
         )
@@ -615,10 +617,10 @@ def test_audit_r15_a_loop_that_stood_still_does_not_depose_its_leader(
     The bare library looks at its election deadline before it reads what the leader sent.
     """
     order: list[str] = []
-    with Group(tmp_path) as group:
-        group.start()
-        leader = group.leader()
-        follower = next(m for m in group.members if m is not leader)
+    with Cluster(tmp_path) as cluster:
+        cluster.start()
+        leader = cluster.leader()
+        follower = next(m for m in cluster.members if m is not leader)
         term = leader.view.term
         driver = follower.driver
         assert driver is not None
@@ -661,14 +663,14 @@ def test_the_switch_interval_is_lowered_once(tmp_path: Path, monkeypatch: pytest
     monkeypatch.setattr(thread_module, "_switch_interval_lowered", False)
     try:
         sys.setswitchinterval(0.005)
-        with Group(tmp_path / "one", count=1, secret=None) as group:
-            group.start()
+        with Cluster(tmp_path / "one", count=1, secret=None) as cluster:
+            cluster.start()
             assert sys.getswitchinterval() == pytest.approx(0.005)
-        with Group(tmp_path / "three") as group:
-            group.members[0].start()
+        with Cluster(tmp_path / "three") as cluster:
+            cluster.members[0].start()
             assert sys.getswitchinterval() == pytest.approx(thread_module.SWITCH_INTERVAL_SECONDS)
             sys.setswitchinterval(0.004)
-            group.members[1].start()
+            cluster.members[1].start()
             assert sys.getswitchinterval() == pytest.approx(0.004)
     finally:
         sys.setswitchinterval(before)

@@ -23,7 +23,7 @@ from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.start import adoption
 from tests.support.forks import fork
-from tests.support.nodes import eventually, group, read, write
+from tests.support.nodes import cluster, eventually, read, write
 from tests.support.ports import free_ports
 
 Open = Callable[[], ProcessNode]
@@ -211,7 +211,7 @@ def test_a_file_that_was_deleted_is_missed_where_the_log_does_not_have_everythin
 
 
 def test_members_whose_files_were_all_deleted_make_them_again(tmp_path: Path) -> None:
-    with group(tmp_path, 3) as trio:
+    with cluster(tmp_path, 3) as trio:
         write(trio.nodes[0], "CREATE TABLE t AS SELECT 1 AS x")
         trio.settle()
         trio.close()

@@ -11,20 +11,20 @@ import pytest
 from django_raftsqlite import dbapi
 from django_raftsqlite.node.api import Ended
 from django_raftsqlite.node.process import ProcessNode
-from tests.support.nodes import Group, eventually, group, read, write
+from tests.support.nodes import Cluster, cluster, eventually, read, write
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) INSERT INTO t SELECT i FROM n WHERE i < 0"
 
 
 @pytest.fixture(scope="module")
-def trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Group]:
-    with group(tmp_path_factory.mktemp("trio"), 3, durable=False, timeout=30.0, lease_timeout=30.0) as made:
+def trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with cluster(tmp_path_factory.mktemp("trio"), 3, durable=False, timeout=30.0, lease_timeout=30.0) as made:
         write(made.nodes[0], "CREATE TABLE t (x)")
         yield made
 
 
 @pytest.fixture
-def connect(trio: Group) -> Iterator[Callable[..., dbapi.Connection]]:
+def connect(trio: Cluster) -> Iterator[Callable[..., dbapi.Connection]]:
     """Connections to a node by its number, of the process that hosts it or of one that is attached."""
     opened: list[Any] = []
 
@@ -77,17 +77,17 @@ def listed(node: ProcessNode, /, **wanted: object) -> dict[str, Any]:
     return transaction
 
 
-def nothing_is_listed(trio: Group) -> None:
+def nothing_is_listed(trio: Cluster) -> None:
     """What was told of earlier transactions is forgotten."""
     eventually(lambda: not any(node.status()["transactions"] for node in trio.nodes), "none is listed")
 
 
-def rows(trio: Group) -> int:
+def rows(trio: Cluster) -> int:
     trio.settle()
     return len(read(trio.nodes[0], "SELECT x FROM t"))
 
 
-def test_every_node_lists_the_transactions_of_all(trio: Group, connect: Callable[..., dbapi.Connection]) -> None:
+def test_every_node_lists_the_transactions_of_all(trio: Cluster, connect: Callable[..., dbapi.Connection]) -> None:
     first, second = connect(0), connect(1, attached=True)
     first.execute("BEGIN")
     first.execute("INSERT INTO t VALUES (?)", ("a secret",))
@@ -110,7 +110,7 @@ def test_every_node_lists_the_transactions_of_all(trio: Group, connect: Callable
 @pytest.mark.parametrize("attached", [False, True])
 @pytest.mark.parametrize("state", ["idle", "running", "waiting"])
 def test_an_ended_transaction_says_who_did_it_and_commits_nothing(
-    trio: Group, connect: Callable[..., dbapi.Connection], state: str, attached: bool
+    trio: Cluster, connect: Callable[..., dbapi.Connection], state: str, attached: bool
 ) -> None:
     before = rows(trio)
     nothing_is_listed(trio)
@@ -140,7 +140,7 @@ def test_an_ended_transaction_says_who_did_it_and_commits_nothing(
 
 
 def test_an_ended_transaction_that_had_lost_its_place_is_not_run_again(
-    trio: Group, connect: Callable[..., dbapi.Connection]
+    trio: Cluster, connect: Callable[..., dbapi.Connection]
 ) -> None:
     before = rows(trio)
     nothing_is_listed(trio)
@@ -159,7 +159,7 @@ def test_an_ended_transaction_that_had_lost_its_place_is_not_run_again(
 
 
 def test_what_is_over_or_unknown_cannot_be_ended_and_says_so(
-    trio: Group, connect: Callable[..., dbapi.Connection]
+    trio: Cluster, connect: Callable[..., dbapi.Connection]
 ) -> None:
     connection, backend = connect(0), trio.nodes[1].backend()
     for end, says in (("COMMIT", "is committed"), ("ROLLBACK", "has already been rolled back")):
@@ -174,7 +174,7 @@ def test_what_is_over_or_unknown_cannot_be_ended_and_says_so(
         backend.end_transaction("12345678", "somebody", timeout=5)
 
 
-def test_a_member_of_an_older_release_is_not_asked_and_named(trio: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_member_of_an_older_release_is_not_asked_and_named(trio: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """It would not know the message."""
     old, new = trio.host(2), trio.host(0)
     progress = old.progress

@@ -12,14 +12,14 @@ from django.db.backends.sqlite3._functions import register
 from django_raftsqlite import dbapi
 from django_raftsqlite.exceptions import OperationalError, TransactionConflict
 from django_raftsqlite.sqlite.determinism import functions
-from tests.support.nodes import Group, eventually, group, read, write
+from tests.support.nodes import Cluster, cluster, eventually, read, write
 
 FOR_EVER = "(WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n)"
 
 
 @pytest.fixture
-def trio(tmp_path: Path) -> Iterator[Group]:
-    with group(
+def trio(tmp_path: Path) -> Iterator[Cluster]:
+    with cluster(
         tmp_path, 3, registrars=(register,), timeout=1.0, apply_timeout=1.0, election_timeout=1.0, durable=False
     ) as made:
         made.leader()
@@ -29,11 +29,11 @@ def trio(tmp_path: Path) -> Iterator[Group]:
         yield made
 
 
-def connect(trio: Group, number: int) -> dbapi.Connection:
+def connect(trio: Cluster, number: int) -> dbapi.Connection:
     return dbapi.connect(trio.configs[number], node=trio.nodes[number])
 
 
-def test_an_endless_write_in_autocommit_is_nobody_elses(trio: Group) -> None:
+def test_an_endless_write_in_autocommit_is_nobody_elses(trio: Cluster) -> None:
     """Also where nobody waits: it is interrupted before it gets into the log, and the message names the setting."""
     with connect(trio, trio.follower()) as connection:
         connection.execute("UPDATE t SET x = 1")  # the group knows this process now
@@ -47,7 +47,7 @@ def test_an_endless_write_in_autocommit_is_nobody_elses(trio: Group) -> None:
         eventually(lambda node=node: read(node, "SELECT x FROM t") == [(2,)], "every node has the next write")
 
 
-def test_an_endless_statement_in_a_transaction_ends_when_others_want_to_write(trio: Group) -> None:
+def test_an_endless_statement_in_a_transaction_ends_when_others_want_to_write(trio: Cluster) -> None:
     """Its transaction is lost as a whole: nothing that follows in the same block is committed by itself."""
     author, other = trio.follower(), trio.leader()
     raised: list[Exception] = []
@@ -75,7 +75,9 @@ def test_an_endless_statement_in_a_transaction_ends_when_others_want_to_write(tr
     assert read(trio.nodes[other], "SELECT x FROM t") == [(1,), (9,)]
 
 
-def test_a_pattern_without_an_end_keeps_no_node_from_its_group(trio: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_pattern_without_an_end_keeps_no_node_from_its_group(
+    trio: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """In a read, and in a write: a search by Python's `re` would hold the interpreter lock, and with it the node."""
     monkeypatch.setattr(functions, "TIMEOUT_SECONDS", 0.5)
     with connect(trio, trio.leader()) as connection:
@@ -97,7 +99,7 @@ def test_a_call_that_nothing_interrupts_is_only_its_own_nodes_matter(tmp_path: P
     def own(registry: functions.FunctionRegistry) -> None:
         registry.create_function("hold", 0, hold)
 
-    with group(tmp_path, 3, registrars=(own,), election_timeout=1.0, durable=False) as trio:
+    with cluster(tmp_path, 3, registrars=(own,), election_timeout=1.0, durable=False) as trio:
         write(trio.nodes[0], "CREATE TABLE t (x)")
         trio.quiet()
         author, other = trio.leader(), trio.follower()
@@ -126,7 +128,7 @@ def test_a_call_that_nothing_interrupts_is_only_its_own_nodes_matter(tmp_path: P
         assert read(trio.nodes[author], "SELECT x FROM t") == [(2,)]
 
 
-def write_in_time(trio: Group, number: int) -> bool:
+def write_in_time(trio: Cluster, number: int) -> bool:
     try:
         write(trio.nodes[number], "INSERT INTO t VALUES (9)", timeout=0.5)
     except OperationalError:

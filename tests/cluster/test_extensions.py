@@ -13,7 +13,7 @@ from django_raftsqlite.node.start.agreement import differences
 from django_raftsqlite.node.start.facts import handshake_facts
 from django_raftsqlite.raft.net.handshake import Hello
 from tests.support.extensions import build
-from tests.support.nodes import eventually, group, read
+from tests.support.nodes import cluster, eventually, read
 
 ICU = {"version": "72", "writes": True, "setup": "SELECT load_collation('backwards')"}
 FOR_READS = {"version": "1", "entrypoint": "adding"}
@@ -58,7 +58,7 @@ def test_a_node_without_extensions_has_the_facts_of_earlier_releases():
 
 def test_members_replay_with_an_extension_and_refuse_another_version(extension, tmp_path, caplog):
     caplog.set_level(logging.WARNING, "django_raftsqlite")
-    with group(tmp_path, 3, durable=False, registrars=loading(extension, ICU), timeout=30.0) as trio:
+    with cluster(tmp_path, 3, durable=False, registrars=loading(extension, ICU), timeout=30.0) as trio:
         with closing(dbapi.connect(trio.configs[0], node=trio.nodes[0])) as db:
             db.execute("CREATE TABLE tag(name COLLATE backwards UNIQUE)")
             db.execute("INSERT INTO tag VALUES (lower('ÄPFEL')), (lower('ÖL'))")

@@ -15,15 +15,15 @@ from django_raftsqlite.node.apply import applier
 from django_raftsqlite.node.start import recovery
 from django_raftsqlite.node.start.recovery import plan_recovery
 from django_raftsqlite.sqlite.replay import machine
-from tests.support.nodes import Group, eventually, group, read, write
+from tests.support.nodes import Cluster, cluster, eventually, read, write
 
 ENDLESS = "INSERT INTO t WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n"
 
 
 @contextlib.contextmanager
-def at_its_end(folder: Path, count: int) -> Iterator[Group]:
+def at_its_end(folder: Path, count: int) -> Iterator[Cluster]:
     """Members that were stopped while they applied a statement without an end; one write came behind it."""
-    with group(folder, count, timeout=3600.0, apply_timeout=1.0) as nodes:  # within its time budget
+    with cluster(folder, count, timeout=3600.0, apply_timeout=1.0) as nodes:  # within its time budget
         write(nodes.nodes[0], "CREATE TABLE t (x)")
         write(nodes.nodes[0], "INSERT INTO t VALUES ('before')")
         nodes.quiet()
@@ -105,7 +105,7 @@ def test_where_the_file_cannot_be_changed_nothing_is_decided(tmp_path: Path, mon
 
 
 def test_a_node_that_stands_at_nothing_has_nothing_to_decide(tmp_path: Path) -> None:
-    with group(tmp_path, 1) as one:
+    with cluster(tmp_path, 1) as one:
         write(one.nodes[0], "CREATE TABLE t (x)")
         one.nodes[0].close()
         with pytest.raises(OperationalError, match="is not stopped at a request"):

@@ -16,7 +16,7 @@ from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.raft.net.history import log_end, marks
 from tests.support.audit import Shell, member_id
 from tests.support.endpoints import Authority
-from tests.support.nodes import DEADLINE, Group, eventually, group, read, write
+from tests.support.nodes import DEADLINE, Cluster, cluster, eventually, read, write
 
 both_rounds = pytest.mark.parametrize(
     ("question", "answer"), [("pre_vote", "pre_vote_reply"), ("request_vote", "response_vote")]
@@ -57,7 +57,7 @@ def test_an_empty_founder_votes_only_for_the_longest_log(tmp_path, clock, shell,
 @contextmanager
 def grown_group_without_its_first_disk(folder, count, *, highest=False, **credentials):
     """Node 0 began alone, others joined, and then it lost its disk. It is stopped; its settings are unchanged."""
-    with closing(Group(folder, count)) as made:
+    with closing(Cluster(folder, count)) as made:
         made.peers = first, *others = tuple(sorted(made.peers, reverse=highest))
         for number, address in enumerate(made.peers):
             way_in = {"peers": (), "join": (first,)} if number else {"peers": (first,)}
@@ -144,7 +144,7 @@ def test_a_sole_founder_begins_when_the_delay_is_over_and_nobody_calls(tmp_path,
 def test_a_database_that_is_taken_over_does_not_wait(tmp_path):
     with closing(sqlite3.connect(tmp_path / "n0.sqlite3")) as plain:
         plain.execute("CREATE TABLE t (n)")
-    with group(tmp_path, 1, founding_delay=3600.0) as one:
+    with cluster(tmp_path, 1, founding_delay=3600.0) as one:
         write(one.nodes[0], "INSERT INTO t VALUES (1)")
         assert read(one.nodes[0], "SELECT n FROM t") == [(1,)]
 

@@ -45,7 +45,7 @@ def test_a_node_refuses_writes_while_its_log_has_no_room_and_then_continues(
     node: ProcessNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disk = SimpleNamespace(has_room=False)
-    monkeypatch.setattr(reopening, "has_room_to_continue", lambda _folder: disk.has_room)
+    monkeypatch.setattr(reopening, "has_space_to_continue", lambda _folder: disk.has_room)
     monkeypatch.setattr(reopening, "FIRST_PAUSE_SECONDS", 0.01)
     for number in range(2):
         disk.has_room, first = False, node.backend()

@@ -13,7 +13,7 @@ import pytest
 
 from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.node.process import ProcessNode
-from tests.support.nodes import group, read, write
+from tests.support.nodes import cluster, read, write
 
 
 def patch(monkeypatch: pytest.MonkeyPatch, library: str) -> None:
@@ -32,7 +32,7 @@ def patch(monkeypatch: pytest.MonkeyPatch, library: str) -> None:
 def test_greenlets_never_host_a_node_but_use_that_of_another_process(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, library: str
 ) -> None:
-    with group(tmp_path, 1) as nodes:
+    with cluster(tmp_path, 1) as nodes:
         write(nodes.nodes[0], "CREATE TABLE t(x)")
         patch(monkeypatch, library)
         with closing(ProcessNode(replace(nodes.configs[0], timeout=1.0))) as guest:

@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 
 from django_raftsqlite.exceptions import Unavailable
-from tests.support.nodes import Group, eventually, read, write
+from tests.support.nodes import Cluster, eventually, read, write
 
 ROWS = "SELECT text FROM t ORDER BY rowid"
 
 
 @pytest.fixture
-def trio(tmp_path: Path) -> Iterator[Group]:
-    made = Group(tmp_path, 3, timeout=3.0)
+def trio(tmp_path: Path) -> Iterator[Cluster]:
+    made = Cluster(tmp_path, 3, timeout=3.0)
     try:
         made.start()
         made.leader()
@@ -28,9 +28,9 @@ def trio(tmp_path: Path) -> Iterator[Group]:
         made.close()
 
 
-def move(group: Group, number: int, to: Path, *, back: bool = False) -> None:
+def move(cluster: Cluster, number: int, to: Path, *, back: bool = False) -> None:
     """Move the files of a stopped node into another folder, or those that are there back."""
-    name = group.configs[number].name
+    name = cluster.configs[number].name
     here, there = name.parent, to
     if back:
         here, there = to, name.parent
@@ -39,7 +39,7 @@ def move(group: Group, number: int, to: Path, *, back: bool = False) -> None:
         shutil.move(path, there / path.name)
 
 
-def test_a_disk_that_is_put_back_takes_nothing_from_who_has_the_rest(trio: Group, tmp_path: Path) -> None:
+def test_a_disk_that_is_put_back_takes_nothing_from_who_has_the_rest(trio: Cluster, tmp_path: Path) -> None:
     """Members 0 and 1 acknowledge rows while 2 is away; then 1 gets last night's image, and goes on with 2.
 
     Both histories count to the same term, so that Raft's own comparison does not tell them apart.
@@ -84,7 +84,7 @@ def test_a_disk_that_is_put_back_takes_nothing_from_who_has_the_rest(trio: Group
     assert read(trio.nodes[0], ROWS) == read(trio.nodes[1], ROWS)
 
 
-def test_a_folder_of_another_group_at_the_same_addresses_stays_outside(trio: Group, tmp_path: Path) -> None:
+def test_a_folder_of_another_group_at_the_same_addresses_stays_outside(trio: Cluster, tmp_path: Path) -> None:
     """A staging site has its machines' addresses from the same range, and somebody copies the wrong folder."""
     trio.close()
     for number in range(3):

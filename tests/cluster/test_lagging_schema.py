@@ -7,12 +7,12 @@ from unittest import mock
 import pytest
 
 from django_raftsqlite import dbapi
-from tests.support.nodes import group, read, write
+from tests.support.nodes import cluster, read, write
 
 
 @pytest.fixture(scope="module")
 def trio(tmp_path_factory):
-    with group(tmp_path_factory.mktemp("trio"), 3, durable=False) as made:
+    with cluster(tmp_path_factory.mktemp("trio"), 3, durable=False) as made:
         made.quiet()
         yield made
 
@@ -57,7 +57,7 @@ def test_a_table_that_no_node_has_is_still_missing(follower):
 
 
 def test_without_a_leader_the_error_still_names_the_table(tmp_path):
-    with group(tmp_path, 2, durable=False) as pair:
+    with cluster(tmp_path, 2, durable=False) as pair:
         pair.quiet()
         node = pair.nodes[0]
         pair.nodes[1].close()

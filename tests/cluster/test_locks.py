@@ -22,27 +22,27 @@ from django_raftsqlite.node.fences import environment
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.sqlite.entry import Fence
 from django_raftsqlite.sqlite.replay import locks as applied
-from tests.support.nodes import Group, eventually, group, read, write
+from tests.support.nodes import Cluster, cluster, eventually, read, write
 
 SOAK = "RAFTSQLITE_SOAK_SECONDS" in os.environ
 LEASE, LONG = (3.0, 20.0) if SOAK else (0.3, 0.9)
 
 
 @pytest.fixture(scope="module")
-def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Group]:
+def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with pytest.MonkeyPatch.context() as patches:
         if not SOAK:
             patches.setattr(applied, "MAX_STEP_MS", 50)
             patches.setattr(locks, "REQUEST_INTERVAL_SECONDS", 0.1)
             patches.setattr(locks, "RETRY_SECONDS", 0.01)
         folder = tmp_path_factory.mktemp("locks")
-        with group(folder, 3, durable=False, lease_timeout=600.0, election_timeout=3.0) as nodes:
+        with cluster(folder, 3, durable=False, lease_timeout=600.0, election_timeout=3.0) as nodes:
             nodes.quiet()
             yield nodes
 
 
 @pytest.fixture
-def three(started: Group) -> Iterator[Group]:
+def three(started: Cluster) -> Iterator[Cluster]:
     """With an empty table, and all of them afterwards."""
     write(started.nodes[0], "CREATE TABLE t(a)")
     yield started
@@ -75,11 +75,11 @@ def in_thread(work: Callable[[], Any]) -> Callable[[], Any]:
     return result
 
 
-def connect(nodes: Group, number: int) -> dbapi.Connection:
+def connect(nodes: Cluster, number: int) -> dbapi.Connection:
     return dbapi.connect(nodes.configs[number], node=nodes.nodes[number], isolation_level=None)
 
 
-def test_a_lock_outlives_a_long_transaction_which_keeps_its_place(three: Group) -> None:
+def test_a_lock_outlives_a_long_transaction_which_keeps_its_place(three: Cluster) -> None:
     """Whoever holds the write lease keeps renewals out of the log, and others from taking the lock."""
     leader, follower = three.leader(), three.follower()
     held = take(three.nodes[follower], "a", lease=LEASE, wait=0)
@@ -99,7 +99,7 @@ def test_a_lock_outlives_a_long_transaction_which_keeps_its_place(three: Group) 
     other.release()
 
 
-def test_a_lock_outlives_a_table_rebuild_that_all_nodes_apply_for_long(three: Group) -> None:
+def test_a_lock_outlives_a_table_rebuild_that_all_nodes_apply_for_long(three: Cluster) -> None:
     """Another node waits for it all the time. The rebuild is made more expensive until it takes long enough."""
     one, other = three.nodes[:2]
     write(one, "INSERT INTO t VALUES (1)")
@@ -124,7 +124,7 @@ def test_a_lock_outlives_a_table_rebuild_that_all_nodes_apply_for_long(three: Gr
     waits().release()
 
 
-def test_who_stood_still_for_longer_than_his_lease_cannot_commit(three: Group) -> None:
+def test_who_stood_still_for_longer_than_his_lease_cannot_commit(three: Cluster) -> None:
     """Nobody renews his lock meanwhile, and the log lives on."""
     one, other = three.nodes[:2]
     stopped = take(one, "a", lease=LEASE, wait=0)
@@ -147,7 +147,7 @@ def stop(held: Held) -> None:
     held._thread.join()
 
 
-def test_a_lock_outlives_the_leader(three: Group) -> None:
+def test_a_lock_outlives_the_leader(three: Cluster) -> None:
     leader, follower = three.leader(), three.follower()
     held = take(three.nodes[follower], "a", lease=LEASE * 10, wait=0)
     three.nodes[leader].close()
@@ -167,7 +167,7 @@ def error_of(call: Callable[[], object]) -> Exception | None:
     return None
 
 
-def test_locks_wait_for_no_write_lease_that_is_kept_for_nothing(three: Group) -> None:
+def test_locks_wait_for_no_write_lease_that_is_kept_for_nothing(three: Cluster) -> None:
     """The request would time out long before ``lease_timeout``."""
     leader, follower = three.leader(), three.follower()
     write(three.nodes[follower], "INSERT INTO t VALUES (0)")  # the group knows that process from now on
@@ -179,7 +179,7 @@ def test_locks_wait_for_no_write_lease_that_is_kept_for_nothing(three: Group) ->
 
 
 def test_there_are_no_locks_before_all_members_know_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with group(tmp_path, 1, durable=False, protocols=(1, 2)) as older:
+    with cluster(tmp_path, 1, durable=False, protocols=(1, 2)) as older:
         (node,) = older.nodes
         with pytest.raises(NotSupportedError, match="a lock needs protocol 3; the cluster uses"):
             take(node, "a", lease=LEASE, wait=0)
@@ -190,7 +190,7 @@ def test_there_are_no_locks_before_all_members_know_them(tmp_path: Path, monkeyp
 
 
 def test_a_command_under_a_lock_writes_nothing_when_another_one_has_it(
-    three: Group, monkeypatch: pytest.MonkeyPatch
+    three: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As `raft only` names the lock to the command and all that this starts. Other databases are not concerned."""
     one, other = three.nodes[:2]

@@ -14,7 +14,7 @@ import django_raftsqlite
 from django_raftsqlite import dbapi
 from django_raftsqlite.common import logs
 from django_raftsqlite.node.process import ProcessNode
-from tests.support.nodes import eventually, group, read, write
+from tests.support.nodes import cluster, eventually, read, write
 
 SECRET = "nobody may read this in a log"
 ROOT = Path(django_raftsqlite.__file__).parent
@@ -109,7 +109,7 @@ class Keeper(logging.Handler):
 def test_a_handler_that_writes_to_the_database_gets_the_lines_of_the_nodes_own_threads(tmp_path: Path) -> None:
     """Those replicate and apply what it writes, and would wait for themselves."""
     logger = logging.getLogger("django_raftsqlite.node")
-    with group(tmp_path, 1, durable=False, timeout=2.0) as one:
+    with cluster(tmp_path, 1, durable=False, timeout=2.0) as one:
         node, host = one.nodes[0], one.host(0)
         write(node, "CREATE TABLE lines (thread TEXT, line TEXT)")
         keeper = Keeper(node)
@@ -127,7 +127,7 @@ def test_what_is_written_is_in_no_log_whatever_becomes_of_it(
 ) -> None:
     """Done, refused, in conflict, lost with its leader, on a suspect node."""
     caplog.set_level(logging.INFO, "django_raftsqlite")
-    with group(tmp_path, 3, durable=False, on_divergence="stop") as trio:
+    with cluster(tmp_path, 3, durable=False, on_divergence="stop") as trio:
         leader = trio.nodes[trio.leader()]
         write(leader, "CREATE TABLE t (id INTEGER PRIMARY KEY, a TEXT UNIQUE)")
         write(leader, "INSERT INTO t VALUES (1, ?)", SECRET)

@@ -165,7 +165,7 @@ def test_without_the_rule_that_all_founders_must_be_there_two_groups_come_to_be(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """So the tests above can fail."""
-    monkeypatch.setattr(Founding, "under_way", False)
+    monkeypatch.setattr(Founding, "in_progress", False)
     with pytest.raises(AssertionError), seekers((A, B, C, D), tmp_path) as simulation:
         for address, named in ((A, (A, B, C)), (B, (A, B, C)), (C, (A, C, D)), (D, (A, C, D))):
             tell(simulation, address, named)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from django_raftsqlite.exceptions import Unavailable
-from tests.support.nodes import eventually, group, read, write
+from tests.support.nodes import cluster, eventually, read, write
 from tests.support.syncing import failing_sync
 
 FILL = "INSERT INTO t(a) VALUES (zeroblob(17000000))"
@@ -20,7 +20,7 @@ def test_a_node_whose_disk_lost_a_write_cuts_nothing_and_goes_on_when_it_has_wri
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, count: int
 ) -> None:
     """Until then it says which file and why; the others go on, and alone it refuses writes."""
-    with group(tmp_path, count, durable=True, log_entries=10) as nodes:
+    with cluster(tmp_path, count, durable=True, log_entries=10) as nodes:
         write(nodes.nodes[0], "CREATE TABLE t(id INTEGER PRIMARY KEY, a)")
         nodes.quiet()
         number = nodes.follower() if count > 1 else 0

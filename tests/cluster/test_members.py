@@ -458,7 +458,7 @@ def test_a_founder_that_was_looked_up_asks_to_join_when_it_meets_a_group_that_ha
 ) -> None:
     """A group that expects it sends no notice. A session from before it recorded its founders does not count."""
     with Shell(tmp_path, connected=False, seeks=seeks) as shell:
-        shell.replica.connected("b", member_id("b"), same_group=False)
+        shell.replica.connected("b", member_id("b"), same_cluster=False)
         shell.replica.membership.sessions_stale = stale
         shell.tick()
         shell.replica.flush()
@@ -490,7 +490,7 @@ def test_a_member_in_a_strangers_session_is_not_told_that_it_is_none(tmp_path: P
         lead(shell, clock)
         for peer, disk in (("b", "b"), ("c", "x")):
             shell.replica.disconnected(peer)
-            shell.replica.connected(peer, member_id(disk), same_group=False)
+            shell.replica.connected(peer, member_id(disk), same_cluster=False)
         shell.tick()
         assert [peer for peer, message in shell.sent if message["type"] == "not_member"] == ["c"]
 

@@ -23,7 +23,7 @@ from django_raftsqlite.exceptions import WriteAborted
 from django_raftsqlite.node.api import ArchiveConfig
 from django_raftsqlite.node.log import archive
 from django_raftsqlite.node.registry import close_node
-from tests.support.nodes import Group, eventually, group, read, write
+from tests.support.nodes import Cluster, cluster, eventually, read, write
 from tests.support.seeds import choose_seed
 
 from . import test_aborts
@@ -38,16 +38,16 @@ def place(tmp_path: Path) -> Folder:
 
 
 @pytest.fixture
-def trio(tmp_path: Path, place: Folder) -> Iterator[Group]:
+def trio(tmp_path: Path, place: Folder) -> Iterator[Cluster]:
     config = ArchiveConfig(lambda: place, 0.1, 10**6)
-    with group(tmp_path, 3, durable=False, log_entries=60, archive=config) as made:
+    with cluster(tmp_path, 3, durable=False, log_entries=60, archive=config) as made:
         made.leader()
         write(made.nodes[0], "CREATE TABLE t (id INTEGER PRIMARY KEY, x)")
         begun(made)
         yield made
 
 
-def begun(trio: Group) -> dict[str, Any]:
+def begun(trio: Cluster) -> dict[str, Any]:
     """Wait until the log has its archive on all nodes; what the leader says of it."""
 
     def there() -> dict[str, Any] | None:
@@ -58,7 +58,7 @@ def begun(trio: Group) -> dict[str, Any]:
     return found
 
 
-def archived(trio: Group) -> int:
+def archived(trio: Cluster) -> int:
     """Wait until all that is committed now is archived; its index."""
     index: int = trio.settle()["applied_index"]
 
@@ -70,7 +70,7 @@ def archived(trio: Group) -> int:
     return index
 
 
-def back_up(trio: Group, number: int, place: Folder) -> Any:
+def back_up(trio: Cluster, number: int, place: Folder) -> Any:
     """Take a backup on a node, through the process's own share of it."""
     config = trio.configs[number]
     try:
@@ -88,7 +88,7 @@ def manifests(place: Folder) -> list[Manifest]:
     return [each.manifest for each in find_backups(place) if each.manifest is not None]
 
 
-def state_at(trio: Group, place: Folder, target: Target, path: Path) -> Reached:
+def state_at(trio: Cluster, place: Folder, target: Target, path: Path) -> Reached:
     path.unlink(missing_ok=True)
     for left in path.parent.glob(f"{path.name}-*"):
         left.unlink()
@@ -105,7 +105,7 @@ def content(path: Path) -> list[tuple[Any, ...]]:
         connection.close()
 
 
-def test_twenty_moments_of_a_history_under_leader_changes(trio: Group, place: Folder, tmp_path: Path) -> None:
+def test_twenty_moments_of_a_history_under_leader_changes(trio: Cluster, place: Folder, tmp_path: Path) -> None:
     """By index and by time: exactly what was there then, with the digest that the group had.
 
     Ten of its deletions, each undone and done again on the running group: restored to the index before it, the row is
@@ -189,7 +189,7 @@ def clock_of(payload: bytes) -> int:
     return decode_entry(payload).clock if payload else 0
 
 
-def test_a_deleted_row_is_back_on_all_nodes_with_equal_digests(trio: Group, place: Folder) -> None:
+def test_a_deleted_row_is_back_on_all_nodes_with_equal_digests(trio: Cluster, place: Folder) -> None:
     """Restored to the index before it was deleted it is there, to that index it is not; moments before a restore
     can be had after it, too."""
     write(trio.nodes[0], "INSERT INTO t (id, x) VALUES (1, 'known')")
@@ -222,7 +222,7 @@ def test_a_deleted_row_is_back_on_all_nodes_with_equal_digests(trio: Group, plac
     close_node(trio.configs[0].name)
 
 
-def test_segments_from_before_the_oldest_backup_can_go(trio: Group, place: Folder, tmp_path: Path) -> None:
+def test_segments_from_before_the_oldest_backup_can_go(trio: Cluster, place: Folder, tmp_path: Path) -> None:
     """And nothing that a backup leads on from."""
     assert prune_archive([], place, Owner("default")) == 0
     for number in range(3):
@@ -240,7 +240,7 @@ def test_segments_from_before_the_oldest_backup_can_go(trio: Group, place: Folde
     assert state_at(trio, place, Target(index), tmp_path / "then").index == index
 
 
-def test_the_end_of_the_archive_is_told(trio: Group, place: Folder, tmp_path: Path) -> None:
+def test_the_end_of_the_archive_is_told(trio: Cluster, place: Folder, tmp_path: Path) -> None:
     """A moment behind it cannot be complete, an index behind it cannot be had."""
     back_up(trio, 0, place)
     write(trio.nodes[0], "INSERT INTO t (x) VALUES (1)")
@@ -251,7 +251,7 @@ def test_the_end_of_the_archive_is_told(trio: Group, place: Folder, tmp_path: Pa
         state_at(trio, place, Target(index + 1000), tmp_path / "then")
 
 
-def test_what_the_archive_lacks_is_told(trio: Group, place: Folder, tmp_path: Path) -> None:
+def test_what_the_archive_lacks_is_told(trio: Cluster, place: Folder, tmp_path: Path) -> None:
     """A segment that is gone or damaged; a backup that is not of this log; a moment before all backups."""
     with pytest.raises(NoMoment, match="no backup of this database has been taken since"):
         state_at(trio, place, Target(5), tmp_path / "then")
@@ -278,7 +278,7 @@ def test_what_the_archive_lacks_is_told(trio: Group, place: Folder, tmp_path: Pa
     assert state_at(trio, place, Target(index), tmp_path / "then").index == index
 
 
-def test_a_backup_that_the_entries_do_not_lead_to_is_found(trio: Group, place: Folder, tmp_path: Path) -> None:
+def test_a_backup_that_the_entries_do_not_lead_to_is_found(trio: Cluster, place: Folder, tmp_path: Path) -> None:
     """Either it or the archive is of another history."""
     back_up(trio, 0, place)
     write(trio.nodes[0], "INSERT INTO t (x) VALUES (1)")
@@ -310,7 +310,7 @@ def test_a_storage_that_is_down_stops_nobody_and_the_log_waits_for_it(tmp_path: 
         return place
 
     archive = ArchiveConfig(open_, 0.1, 10**9)
-    with group(tmp_path, 1, durable=False, log_entries=20, archive=archive) as nodes:
+    with cluster(tmp_path, 1, durable=False, log_entries=20, archive=archive) as nodes:
         node = nodes.nodes[0]
         write(node, "CREATE TABLE t (id INTEGER PRIMARY KEY, x)")
         for number in range(200):
@@ -328,7 +328,7 @@ def test_a_storage_that_is_down_stops_nobody_and_the_log_waits_for_it(tmp_path: 
         assert node.status()["archive"]["problem"] is None
 
 
-def test_a_restore_without_a_moment_fails_before_anything_changes(trio: Group, place: Folder) -> None:
+def test_a_restore_without_a_moment_fails_before_anything_changes(trio: Cluster, place: Folder) -> None:
     """And says why."""
     with pytest.raises(RestoreFailed, match="no backup"), from_moment(trio.configs[0], kept(place), Target(3)):
         pass
@@ -347,7 +347,7 @@ def test_a_leader_that_has_just_taken_a_copy_archives_what_others_have(tmp_path:
             super().write(*arguments)
 
     archive = ArchiveConfig(lambda: Storage(tmp_path / "kept"), 0.1, 10**9)
-    with group(tmp_path, 3, durable=False, log_entries=20, archive=archive) as nodes:
+    with cluster(tmp_path, 3, durable=False, log_entries=20, archive=archive) as nodes:
         write(nodes.nodes[0], "CREATE TABLE t (id INTEGER PRIMARY KEY, x)")
         begun(nodes)
         copier, lost = nodes.follower(), nodes.leader()

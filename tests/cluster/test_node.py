@@ -42,15 +42,15 @@ from django_raftsqlite.node.requests import OriginClosed
 from django_raftsqlite.sqlite.entry import Result, Statement, Status, result_digest
 from django_raftsqlite.sqlite.errors import StatementError
 from tests.support.forks import in_child
-from tests.support.nodes import Group, eventually, group, read, statement, write
+from tests.support.nodes import Cluster, cluster, eventually, read, statement, write
 
 NOBODY = 65534
 
 
 @pytest.fixture
-def trio(tmp_path: Path) -> Iterator[Group]:
+def trio(tmp_path: Path) -> Iterator[Cluster]:
     # A transaction between two statements is not idle where the machine stands still.
-    with group(tmp_path, 3, lease_timeout=None) as made:
+    with cluster(tmp_path, 3, lease_timeout=None) as made:
         made.leader()
         write(made.nodes[0], "CREATE TABLE t (id INTEGER PRIMARY KEY, x)")
         made.settle()
@@ -73,7 +73,7 @@ def run_where_it_is(session: WriteSession, sql: str, *parameters: Any) -> tuple[
             session.resume()
 
 
-def test_a_write_on_any_node_is_applied_on_all(trio: Group) -> None:
+def test_a_write_on_any_node_is_applied_on_all(trio: Cluster) -> None:
     for number, node in enumerate(trio.nodes):
         result = write(node, "INSERT INTO t (x) VALUES (?) RETURNING id, x", number)
         assert result.rows == [(number + 1, number)] and result.lastrowid == number + 1
@@ -83,7 +83,7 @@ def test_a_write_on_any_node_is_applied_on_all(trio: Group) -> None:
         assert read(node, "SELECT x FROM t ORDER BY id") == [(0,), (1,), (2,)]
 
 
-def test_a_statements_own_error_comes_back_from_every_node(trio: Group) -> None:
+def test_a_statements_own_error_comes_back_from_every_node(trio: Cluster) -> None:
     write(trio.nodes[0], "INSERT INTO t VALUES (1, 'a')")
     for node in trio.nodes:
         with pytest.raises(StatementError, match=r"UNIQUE constraint failed: t\.id"):
@@ -91,7 +91,7 @@ def test_a_statements_own_error_comes_back_from_every_node(trio: Group) -> None:
     trio.settle()
 
 
-def test_a_transaction_sees_its_own_writes_and_the_others_see_them_after_commit(trio: Group) -> None:
+def test_a_transaction_sees_its_own_writes_and_the_others_see_them_after_commit(trio: Cluster) -> None:
     node = trio.nodes[trio.follower()]
     session = node.begin({}, reason="test", timeout=5)
     sent, _ = run(session, "INSERT INTO t VALUES (7, 'mine')")
@@ -102,7 +102,7 @@ def test_a_transaction_sees_its_own_writes_and_the_others_see_them_after_commit(
     trio.settle()
 
 
-def test_a_rolled_back_transaction_leaves_nothing_and_frees_the_lease(trio: Group) -> None:
+def test_a_rolled_back_transaction_leaves_nothing_and_frees_the_lease(trio: Cluster) -> None:
     session = trio.nodes[0].begin({}, reason="test", timeout=5)
     run(session, "INSERT INTO t VALUES (7, 'mine')")
     session.rollback()
@@ -112,7 +112,7 @@ def test_a_rolled_back_transaction_leaves_nothing_and_frees_the_lease(trio: Grou
     assert read(trio.nodes[0], "SELECT id FROM t") == [(8,)]
 
 
-def test_transactions_of_all_nodes_run_one_after_the_other(trio: Group) -> None:
+def test_transactions_of_all_nodes_run_one_after_the_other(trio: Cluster) -> None:
     """A read-modify-write loop on every node loses no update."""
     write(trio.nodes[0], "INSERT INTO t VALUES (1, 0)")
     failures: list[BaseException] = []
@@ -149,7 +149,7 @@ def test_writes_wait_while_a_transaction_holds_the_lease_and_the_error_names_the
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("django_raftsqlite.node.calls.ANSWER_GRACE_SECONDS", 10.0)  # the leader's word comes, if late
-    with group(tmp_path, 3, lease_timeout=None) as trio:
+    with cluster(tmp_path, 3, lease_timeout=None) as trio:
         write(trio.nodes[0], "CREATE TABLE t (x)")
         session = trio.nodes[1].begin({}, reason="UPDATE the_holders_statement", timeout=5)
         with pytest.raises(LeaseTimeout, match=r"database is locked.*the_holders_statement"):
@@ -165,7 +165,7 @@ def test_writes_wait_while_a_transaction_holds_the_lease_and_the_error_names_the
 
 
 def test_an_idle_holder_loses_the_lease_while_others_wait_and_its_application_is_told(tmp_path: Path) -> None:
-    with group(tmp_path, 3, lease_timeout=0.2) as trio:
+    with cluster(tmp_path, 3, lease_timeout=0.2) as trio:
         write(trio.nodes[0], "CREATE TABLE t (x)")
         session = trio.nodes[1].begin({}, reason="idle", timeout=5)
         sent, _ = run(session, "INSERT INTO t VALUES ('lost')")
@@ -185,7 +185,7 @@ def past_the_lease(node: ProcessNode, sql: str) -> None:
     node.origin.forget(request)
 
 
-def test_a_long_statement_on_scratch_does_not_hold_up_apply(trio: Group) -> None:
+def test_a_long_statement_on_scratch_does_not_hold_up_apply(trio: Cluster) -> None:
     """It is interrupted, and its transaction is to be run again."""
     leader = trio.leader()
     victim, other = trio.nodes[(leader + 1) % 3], trio.nodes[(leader + 2) % 3]
@@ -213,7 +213,7 @@ def test_a_long_statement_on_scratch_does_not_hold_up_apply(trio: Group) -> None
     session.rollback()
 
 
-def test_a_transaction_whose_base_is_gone_is_refused_by_apply(trio: Group) -> None:
+def test_a_transaction_whose_base_is_gone_is_refused_by_apply(trio: Cluster) -> None:
     """Whatever the lease says: here somebody writes while the transaction holds it."""
     node = trio.nodes[trio.follower()]
     writer = trio.nodes[trio.leader()]
@@ -231,7 +231,7 @@ def test_a_transaction_whose_base_is_gone_is_refused_by_apply(trio: Group) -> No
     assert read(trio.nodes[0], "SELECT id FROM t ORDER BY id") == [(0,), (2,)]
 
 
-def test_the_next_transaction_of_a_node_lies_on_top_of_those_that_are_being_committed(trio: Group) -> None:
+def test_the_next_transaction_of_a_node_lies_on_top_of_those_that_are_being_committed(trio: Cluster) -> None:
     """It sees what they wrote, before that is applied, and is committed after them."""
     number = trio.follower()
     node, driver = trio.nodes[number], trio.host(number)._driver
@@ -263,7 +263,7 @@ def test_the_next_transaction_of_a_node_lies_on_top_of_those_that_are_being_comm
 
 
 @pytest.mark.parametrize("undone", [False, True])
-def test_what_saw_a_write_that_is_being_committed_does_not_end_before_it(trio: Group, undone: bool) -> None:
+def test_what_saw_a_write_that_is_being_committed_does_not_end_before_it(trio: Cluster, undone: bool) -> None:
     """Also when it has nothing to commit itself: what it saw could still be lost."""
     number = trio.follower()
     node, driver = trio.nodes[number], trio.host(number)._driver
@@ -302,7 +302,7 @@ def test_what_saw_a_write_that_is_being_committed_does_not_end_before_it(trio: G
     assert not second.committed
 
 
-def test_what_read_under_a_lease_that_is_gone_does_not_end_as_if_it_had_held_it(trio: Group) -> None:
+def test_what_read_under_a_lease_that_is_gone_does_not_end_as_if_it_had_held_it(trio: Cluster) -> None:
     """A node that hears nothing cannot know whose the lease is now; COMMIT asks, also when it has nothing to send."""
     number = trio.follower()
     node, driver = trio.nodes[number], trio.host(number)._driver
@@ -338,7 +338,7 @@ def test_what_read_under_a_lease_that_is_gone_does_not_end_as_if_it_had_held_it(
     assert [type(error) for error in ended] == [TransactionConflict]
 
 
-def test_what_lies_on_top_of_a_transaction_that_failed_is_gone_with_it(trio: Group) -> None:
+def test_what_lies_on_top_of_a_transaction_that_failed_is_gone_with_it(trio: Cluster) -> None:
     """The second was to see the first's write; run again, it does not."""
     number = trio.follower()
     node, host = trio.nodes[number], trio.host(number)
@@ -388,7 +388,7 @@ def increment_locked(node: ProcessNode, readers: Readers, table: str, timeout: f
     locked.commit()
 
 
-def test_the_commits_of_a_run_leave_before_its_lease(trio: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_commits_of_a_run_leave_before_its_lease(trio: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """However many of a node's transactions wait, and wherever its run ends: what the next one reads has them."""
     monkeypatch.setattr(
         "django_raftsqlite.node.cluster.sequencer.RUN_SECONDS", 0.002
@@ -424,7 +424,7 @@ def test_what_a_transaction_has_locked_stays_locked_while_leadership_moves(
     monkeypatch.setattr(
         "django_raftsqlite.node.cluster.leader.RECLAIM_SECONDS", 20.0
     )  # at most: until all have told what they hold
-    with group(tmp_path, 3, lease_timeout=None) as trio:
+    with cluster(tmp_path, 3, lease_timeout=None) as trio:
         write(trio.nodes[0], "CREATE TABLE t (id INTEGER PRIMARY KEY, x)")
         write(trio.nodes[0], "INSERT INTO t VALUES (1, 0)")
         trio.quiet()  # in protocol 1, with which a group begins, a claim does not say that it is held
@@ -467,7 +467,7 @@ def test_what_a_transaction_has_locked_stays_locked_while_leadership_moves(
         assert read(trio.nodes[0], "SELECT x FROM t") == [(len(done),)]
 
 
-def test_acknowledged_writes_survive_a_change_of_leader_exactly_once(trio: Group) -> None:
+def test_acknowledged_writes_survive_a_change_of_leader_exactly_once(trio: Cluster) -> None:
     acknowledged: list[int] = []
     unknown: list[int] = []
     stop = threading.Event()
@@ -507,7 +507,7 @@ def test_acknowledged_writes_survive_a_change_of_leader_exactly_once(trio: Group
         assert set(acknowledged) <= set(found) <= set(acknowledged) | set(unknown)
 
 
-def test_without_a_quorum_writes_and_leader_reads_say_so_and_local_reads_go_on(trio: Group) -> None:
+def test_without_a_quorum_writes_and_leader_reads_say_so_and_local_reads_go_on(trio: Cluster) -> None:
     write(trio.nodes[0], "INSERT INTO t VALUES (1, 'a')")
     trio.settle()
     survivor = trio.nodes[0]
@@ -524,7 +524,7 @@ def test_without_a_quorum_writes_and_leader_reads_say_so_and_local_reads_go_on(t
     assert read(survivor, "SELECT x FROM t") == [("a",)]
 
 
-def test_a_leader_read_on_a_follower_sees_what_was_acknowledged_anywhere(trio: Group) -> None:
+def test_a_leader_read_on_a_follower_sees_what_was_acknowledged_anywhere(trio: Cluster) -> None:
     follower, other = trio.follower(), trio.leader()
     for number in range(30):
         write(trio.nodes[other], "INSERT INTO t (x) VALUES (?)", number)
@@ -553,7 +553,7 @@ def test_a_node_at_rest_looks_around_soon_once_somebody_waits(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(host, "SETTLE_SECONDS", 0.0)
-    with group(tmp_path, 1) as one:
+    with cluster(tmp_path, 1) as one:
         node = one.host(0)
         eventually(lambda: node._idle, "it rests")
         found: Future[tuple[bool, float]] = Future()
@@ -582,7 +582,7 @@ def hosted(tmp_path: Path) -> Iterator[ProcessNode]:
 
 def test_a_wall_clock_that_jumps_makes_nobody_old(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Log time, by which idle origins are closed, moves by no more than the time that passed."""
-    with group(tmp_path, 1) as alone:
+    with cluster(tmp_path, 1) as alone:
         write(alone.nodes[0], "CREATE TABLE t (x)")
         machine = alone.host(0)._applier._machine
         before, now = machine.time, time.time_ns
@@ -608,7 +608,7 @@ def test_log_time_goes_on_where_nothing_is_written_also_for_who_comes_later(host
 
 def test_a_request_of_an_origin_that_is_closed_goes_out_anew_only_if_it_was_sent_once(tmp_path: Path) -> None:
     """Sent before, it may have been executed, and the memory of it gone with its origin: nobody may call it new."""
-    with group(tmp_path, 1) as alone:
+    with cluster(tmp_path, 1) as alone:
         node = alone.nodes[0]
         write(node, "CREATE TABLE t (x)")
         encode = node.request_sender.encoder((statement("INSERT INTO t VALUES (1)"),), None, {}, solo=False)
@@ -781,7 +781,7 @@ def test_files_that_come_later_have_the_mode_whatever_the_umask(tmp_path: Path) 
 
     before = os.umask(0o077)
     try:
-        with group(tmp_path, 2, mode=0o660) as pair:
+        with cluster(tmp_path, 2, mode=0o660) as pair:
             folder = pair.configs[0].folder
             pair.nodes[0].close()
             pair.restart(0)
@@ -837,7 +837,7 @@ def test_what_another_user_may_do_is_what_the_mode_says(mode: int) -> None:
 
 
 def test_a_port_that_is_taken_is_an_error_that_names_the_node(tmp_path: Path) -> None:
-    with group(tmp_path, 3) as trio:
+    with cluster(tmp_path, 3) as trio:
         config = NodeConfig(name=tmp_path / "other.sqlite3", address=trio.peers[0], peers=trio.peers, secret="s" * 16)
         node = ProcessNode(config)
         with pytest.raises(OperationalError, match=trio.peers[0]):
@@ -862,7 +862,7 @@ def test_a_group_of_one_may_be_given_another_address_and_a_larger_one_not(tmp_pa
     eventually(renamed, "the group of one goes on under the new address")
     other.submit(statement("CREATE TABLE t (n)"), {}, solo=False, timeout=10)
     other.close()
-    with group(tmp_path, 3) as trio:
+    with cluster(tmp_path, 3) as trio:
         trio.leader()
         eventually(lambda: None not in [m["heard"] for m in trio.nodes[0].status()["members"]], "all are known")
         trio.settle()
@@ -875,7 +875,7 @@ def test_a_group_of_one_may_be_given_another_address_and_a_larger_one_not(tmp_pa
 
 def test_a_file_that_was_changed_while_its_node_was_stopped_is_not_believed(tmp_path: Path) -> None:
     """data_version only tells of changes while the file is open."""
-    with group(tmp_path, 3) as trio:
+    with cluster(tmp_path, 3) as trio:
         write(trio.nodes[0], "CREATE TABLE t (x)")
         trio.settle()
         victim = trio.follower()
@@ -895,7 +895,7 @@ def test_a_file_that_was_changed_while_its_node_was_stopped_is_not_believed(tmp_
 
 def test_a_database_that_is_not_the_groups_is_not_taken_into_a_new_group(tmp_path: Path) -> None:
     """One node would begin with rows that the others never get."""
-    made = Group(tmp_path, 3)
+    made = Cluster(tmp_path, 3)
     stranger = apsw.Connection(str(made.configs[0].name))
     stranger.execute("CREATE TABLE theirs (x)").close()
     stranger.close()
@@ -936,7 +936,7 @@ def test_a_group_of_one_may_be_changed_while_it_is_stopped(tmp_path: Path, caplo
 
 def test_closing_leaves_no_thread(tmp_path: Path) -> None:
     before = set(threading.enumerate())
-    with group(tmp_path, 3) as trio:
+    with cluster(tmp_path, 3) as trio:
         trio.leader()
         assert set(threading.enumerate()) - before
     eventually(lambda: not set(threading.enumerate()) - before, "all threads have ended")

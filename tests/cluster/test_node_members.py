@@ -22,15 +22,17 @@ from django_raftsqlite.node.api import NodeConfig, TLSFiles
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.start import members_file as roster
 from django_raftsqlite.node.start.recovery import plan_recovery, readdress
-from tests.support.nodes import Group, eventually, group, read, statement
+from tests.support.nodes import Cluster, cluster, eventually, read, statement
 from tests.support.ports import free_ports
 
 both_credentials = pytest.mark.parametrize("trio", ["certificates", "secret"], indirect=True)
 
 
 @contextmanager
-def cluster(folder: Path, count: int, credentials: str = "certificates", **settings: Any) -> Iterator[Group]:
-    made = Group(folder, count, **settings)
+def secured_cluster(
+    folder: Path, count: int, credentials: str = "certificates", **settings: Any
+) -> Iterator[Cluster]:
+    made = Cluster(folder, count, **settings)
     if credentials == "certificates":
         init_authority(folder, "tests", 1)
         issue_certificate(folder, ["127.0.0.1"], 1, folder)
@@ -42,11 +44,11 @@ def cluster(folder: Path, count: int, credentials: str = "certificates", **setti
         yield made
 
 
-def change(trio: Group, verb: str, address: str, *, learner: bool = False) -> str:
+def change(trio: Cluster, verb: str, address: str, *, learner: bool = False) -> str:
     return trio.open_nodes()[0].backend().change_members(verb, address, learner=learner, timeout=20)
 
 
-def wipe(trio: Group, number: int, **settings: Any) -> None:
+def wipe(trio: Cluster, number: int, **settings: Any) -> None:
     """Stop a node, delete its files, and change its settings."""
     config = trio.configs[number]
     trio.nodes[number].close()
@@ -56,7 +58,7 @@ def wipe(trio: Group, number: int, **settings: Any) -> None:
     trio.configs[number] = replace(config, **settings)
 
 
-def newcomer(trio: Group, **settings: Any) -> int:
+def newcomer(trio: Cluster, **settings: Any) -> int:
     """Start a node that asks the last member to be admitted; its number. Without a secret, it is announced first."""
     (port,) = free_ports(1)
     address = f"127.0.0.1:{port}"
@@ -71,15 +73,15 @@ def newcomer(trio: Group, **settings: Any) -> int:
     return len(trio.nodes) - 1
 
 
-def write(trio: Group, number: int, value: int) -> None:
+def write(trio: Cluster, number: int, value: int) -> None:
     trio.nodes[number].submit(statement("INSERT INTO t VALUES (?)", value), {}, solo=False, timeout=10)
 
 
-def roles(trio: Group, number: int = 0) -> dict[str, str]:
+def roles(trio: Cluster, number: int = 0) -> dict[str, str]:
     return {member["address"]: member["role"] for member in trio.nodes[number].status()["members"]}
 
 
-def count(trio: Group, number: int) -> int:
+def count(trio: Cluster, number: int) -> int:
     trio.nodes[number].read_barrier(timeout=10)
     readers = trio.nodes[number].readers
     reader = readers.acquire()
@@ -91,13 +93,13 @@ def count(trio: Group, number: int) -> int:
 
 @pytest.fixture
 def trio(tmp_path: Path, request: pytest.FixtureRequest) -> Any:
-    with cluster(tmp_path, 3, getattr(request, "param", "certificates")) as trio:
+    with secured_cluster(tmp_path, 3, getattr(request, "param", "certificates")) as trio:
         trio.leader()
         trio.nodes[0].submit(statement("CREATE TABLE t (n)"), {}, solo=False, timeout=10)
         yield trio
 
 
-def is_voter(trio: Group, number: int) -> bool:
+def is_voter(trio: Cluster, number: int) -> bool:
     return roles(trio).get(trio.peers[number]) in {"leader", "follower"}
 
 
@@ -116,7 +118,7 @@ def refuses_reads(node: ProcessNode) -> None:
 
 
 @both_credentials
-def test_a_node_joins_becomes_a_voter_and_is_removed(trio: Group) -> None:
+def test_a_node_joins_becomes_a_voter_and_is_removed(trio: Cluster) -> None:
     for value in range(20):
         write(trio, 0, value)
     joined = newcomer(trio)
@@ -143,7 +145,7 @@ def test_a_node_joins_becomes_a_voter_and_is_removed(trio: Group) -> None:
 
 
 @both_credentials
-def test_a_node_that_was_removed_while_it_was_away_learns_of_it_when_it_comes_back(trio: Group) -> None:
+def test_a_node_that_was_removed_while_it_was_away_learns_of_it_when_it_comes_back(trio: Cluster) -> None:
     """It has the lowest address, so it is not the one that dials."""
     trio.quiet()
     away = trio.peers.index(min(trio.peers))
@@ -156,7 +158,7 @@ def test_a_node_that_was_removed_while_it_was_away_learns_of_it_when_it_comes_ba
     assert trio.peers[away] not in roles(trio, (away + 1) % 3)
 
 
-def test_a_certificate_alone_admits_nobody_and_raft_add_does(trio: Group) -> None:
+def test_a_certificate_alone_admits_nobody_and_raft_add_does(trio: Cluster) -> None:
     trio.quiet()
     stop(trio, 2)
     change(trio, "remove", trio.peers[2])
@@ -168,7 +170,7 @@ def test_a_certificate_alone_admits_nobody_and_raft_add_does(trio: Group) -> Non
     eventually(lambda: is_voter(trio, 2), "it votes")
 
 
-def test_a_member_that_was_away_follows_a_leader_that_joined_meanwhile(trio: Group) -> None:
+def test_a_member_that_was_away_follows_a_leader_that_joined_meanwhile(trio: Cluster) -> None:
     """Its log does not know the leader, whose certificate alone gets no session."""
     trio.quiet()
     stop(trio, 2)
@@ -183,7 +185,7 @@ def test_a_member_that_was_away_follows_a_leader_that_joined_meanwhile(trio: Gro
 
 def test_a_newcomer_is_not_promoted_while_a_command_hosts_it(tmp_path: Path) -> None:
     """The command ends, and one of two voters could not write."""
-    with cluster(tmp_path, 1) as one:
+    with secured_cluster(tmp_path, 1) as one:
         one.nodes[0].submit(statement("CREATE TABLE t (n)"), {}, solo=False, timeout=10)
         joined = newcomer(one, reluctant=True)
         waits = f"of {one.peers[joined]} waits, because a management command hosts that node"
@@ -200,7 +202,7 @@ def test_a_newcomer_is_not_promoted_while_a_command_hosts_it(tmp_path: Path) -> 
 
 
 @both_credentials
-def test_an_empty_node_is_admitted_with_the_present_voters_as_its_peers(trio: Group) -> None:
+def test_an_empty_node_is_admitted_with_the_present_voters_as_its_peers(trio: Cluster) -> None:
     """The check W005 advises these peers, although they are not the founders: on a new machine, and on a new disk."""
     trio.quiet()
     stop(trio, 2)
@@ -219,7 +221,7 @@ def test_an_empty_node_is_admitted_with_the_present_voters_as_its_peers(trio: Gr
 
 
 def test_a_newcomer_gets_a_copy_of_what_the_log_no_longer_has(tmp_path: Path) -> None:
-    with cluster(tmp_path, 1, log_entries=10) as one:
+    with secured_cluster(tmp_path, 1, log_entries=10) as one:
         one.leader()
         one.nodes[0].submit(statement("CREATE TABLE t (n)"), {}, solo=False, timeout=10)
         for value in range(100):
@@ -243,7 +245,7 @@ def test_a_group_that_took_a_database_over_gives_all_of_it_to_who_joins(tmp_path
     alone.submit(statement("INSERT INTO t VALUES (50)"), {}, solo=False, timeout=10)
     alone.close()
     # Later it gets an address that others can reach.
-    with cluster(tmp_path, 1) as one:
+    with secured_cluster(tmp_path, 1) as one:
         write(one, 0, 51)
         joined = newcomer(one)
         eventually(lambda: is_voter(one, joined), "the newcomer votes")
@@ -251,7 +253,7 @@ def test_a_group_that_took_a_database_over_gives_all_of_it_to_who_joins(tmp_path
         one.settle()
 
 
-def test_a_learner_reads_forwards_writes_and_does_not_vote(trio: Group) -> None:
+def test_a_learner_reads_forwards_writes_and_does_not_vote(trio: Cluster) -> None:
     joined = newcomer(trio, learner=True)
     eventually(lambda: roles(trio).get(trio.peers[joined]) == "learner", "it is a learner")
     write(trio, joined, 1)
@@ -261,7 +263,7 @@ def test_a_learner_reads_forwards_writes_and_does_not_vote(trio: Group) -> None:
         trio.nodes[0].backend().change_members("transfer", trio.peers[joined], learner=False, timeout=5)
 
 
-def test_leadership_goes_where_it_is_sent_also_under_writes(trio: Group) -> None:
+def test_leadership_goes_where_it_is_sent_also_under_writes(trio: Cluster) -> None:
     for value in range(4):
         to = trio.follower()
         write(trio, to, value)
@@ -274,7 +276,7 @@ def test_leadership_goes_where_it_is_sent_also_under_writes(trio: Group) -> None
 
 
 @pytest.mark.parametrize("file_is_left", [False, True])
-def test_a_member_whose_folder_is_lost_is_admitted_again_by_itself(trio: Group, file_is_left: bool) -> None:
+def test_a_member_whose_folder_is_lost_is_admitted_again_by_itself(trio: Cluster, file_is_left: bool) -> None:
     """Without its log the database file is of no use, whatever it holds."""
     for value in range(10):
         write(trio, 0, value)
@@ -294,7 +296,7 @@ def test_a_member_whose_folder_is_lost_is_admitted_again_by_itself(trio: Group, 
     trio.settle()
 
 
-def test_what_is_not_possible_is_refused_with_its_reason(trio: Group) -> None:
+def test_what_is_not_possible_is_refused_with_its_reason(trio: Cluster) -> None:
     with pytest.raises(OperationalError, match=r"127\.0\.0\.1:1 is not a member; the members are"):
         trio.nodes[0].backend().change_members("remove", "127.0.0.1:1", learner=False, timeout=5)
     with pytest.raises(OperationalError, match="is a voter already"):
@@ -304,11 +306,11 @@ def test_what_is_not_possible_is_refused_with_its_reason(trio: Group) -> None:
     assert trio.nodes[0].backend().change_members("add", "127.0.0.1:1", learner=True, timeout=5) == said
 
 
-def stop(trio: Group, number: int) -> None:
+def stop(trio: Cluster, number: int) -> None:
     trio.nodes[number].close()
 
 
-def test_a_new_group_may_begin_at_a_new_address(trio: Group) -> None:
+def test_a_new_group_may_begin_at_a_new_address(trio: Cluster) -> None:
     write(trio, 0, 1)
     trio.settle()
     for number in range(3):
@@ -322,7 +324,7 @@ def test_a_new_group_may_begin_at_a_new_address(trio: Group) -> None:
     assert count(trio, 0) == 2
 
 
-def test_a_log_that_is_not_the_databases_begins_no_new_group(trio: Group) -> None:
+def test_a_log_that_is_not_the_databases_begins_no_new_group(trio: Cluster) -> None:
     """A folder was copied from another member, or the file was: what only one of them has would be lost."""
     write(trio, 0, 1)
     trio.settle()
@@ -337,7 +339,7 @@ def test_a_log_that_is_not_the_databases_begins_no_new_group(trio: Group) -> Non
         plan_recovery(trio.configs[1], [trio.peers[1]])
 
 
-def test_one_node_that_is_left_begins_a_new_group_with_what_it_has(trio: Group) -> None:
+def test_one_node_that_is_left_begins_a_new_group_with_what_it_has(trio: Cluster) -> None:
     """Those of the old group are strangers to it; with empty folders they join, and everybody has the same."""
     for value in range(10):
         write(trio, 0, value)
@@ -379,7 +381,7 @@ def test_one_node_that_is_left_begins_a_new_group_with_what_it_has(trio: Group) 
     trio.settle()
 
 
-def test_all_members_may_have_new_addresses_at_once(trio: Group) -> None:
+def test_all_members_may_have_new_addresses_at_once(trio: Cluster) -> None:
     """Also one that was behind: what it gets first names the old ones."""
     trio.quiet()
     away = trio.follower()
@@ -422,7 +424,7 @@ def test_all_members_may_have_new_addresses_at_once(trio: Group) -> None:
 
 def test_a_node_with_copied_settings_and_another_groups_name_stays_outside(tmp_path: Path) -> None:
     """It has the secret and knows the members, so that nothing else keeps it out."""
-    with group(tmp_path, 3, group="shop") as trio:
+    with cluster(tmp_path, 3, group="shop") as trio:
         trio.quiet()
         founders = trio.peers
         for name in ("staging", ""):

@@ -9,12 +9,12 @@ from django_raftsqlite import dbapi
 from django_raftsqlite.common.priority import PRIORITY, ReadThrottle
 from django_raftsqlite.raft.storage.log import RaftLog
 from django_raftsqlite.sqlite.replay.machine import StateMachine
-from tests.support.nodes import eventually, group, write
+from tests.support.nodes import cluster, eventually, write
 
 
 @pytest.fixture
 def nodes(tmp_path):
-    with group(tmp_path, 3) as made:
+    with cluster(tmp_path, 3) as made:
         write(made.nodes[0], "CREATE TABLE t (id INTEGER PRIMARY KEY, x)")
         made.quiet()
         yield made

@@ -14,14 +14,14 @@ from django_raftsqlite.node.calls import Calls
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.sqlite.errors import NodeFault
 from django_raftsqlite.sqlite.tables import read_base
-from tests.support.nodes import Group, eventually, group, read, write
+from tests.support.nodes import Cluster, cluster, eventually, read, write
 
 HOUR = 3600.0
 
 
 @pytest.fixture
-def trio(tmp_path: Path) -> Iterator[Group]:
-    with group(tmp_path, 3) as made:
+def trio(tmp_path: Path) -> Iterator[Cluster]:
+    with cluster(tmp_path, 3) as made:
         made.leader()
         write(made.nodes[0], "CREATE TABLE t (x)")
         made.settle()
@@ -29,7 +29,7 @@ def trio(tmp_path: Path) -> Iterator[Group]:
 
 
 @pytest.fixture
-def guest(trio: Group) -> Iterator[ProcessNode]:
+def guest(trio: Cluster) -> Iterator[ProcessNode]:
     """A second process of a follower's machine, as far as the node is concerned."""
     node = ProcessNode(trio.configs[trio.follower()])
     yield node
@@ -49,7 +49,7 @@ def counted(monkeypatch: pytest.MonkeyPatch, owner: Any, name: str) -> Callable[
     return lambda: len(calls)
 
 
-def questions(monkeypatch: pytest.MonkeyPatch, trio: Group) -> Callable[[], int]:
+def questions(monkeypatch: pytest.MonkeyPatch, trio: Cluster) -> Callable[[], int]:
     """How many ReadIndex questions the followers ask from now on; the leader's core has its handlers in a table."""
     ready = [trio.host(number)._measures for number in range(len(trio.nodes))]
     eventually(lambda: all(measures._ready for measures in ready), "each has asked once, to know when it is ready")
@@ -83,7 +83,7 @@ def in_threads(count: int, action: Callable[[], None]) -> None:
 
 
 def test_many_bounded_readers_share_the_leaders_word(
-    trio: Group, guest: ProcessNode, monkeypatch: pytest.MonkeyPatch
+    trio: Cluster, guest: ProcessNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Those that come while a question is under way share the next one; then nobody asks for half an hour."""
     follower = trio.nodes[trio.follower()]
@@ -110,7 +110,7 @@ def test_many_bounded_readers_share_the_leaders_word(
 
 
 def test_an_attached_process_asks_its_host_only_now_and_then(
-    trio: Group, guest: ProcessNode, monkeypatch: pytest.MonkeyPatch
+    trio: Cluster, guest: ProcessNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     guest.limit_staleness(HOUR, timeout=10)
     assert not guest.hosting
@@ -120,7 +120,9 @@ def test_an_attached_process_asks_its_host_only_now_and_then(
     assert asked() == 0
 
 
-def test_the_question_is_asked_again_before_anybody_has_to_wait(trio: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_question_is_asked_again_before_anybody_has_to_wait(
+    trio: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     asked = questions(monkeypatch, trio)
     host = trio.host(trio.follower())
     host.read_barrier(timeout=10)
@@ -134,7 +136,7 @@ def test_the_question_is_asked_again_before_anybody_has_to_wait(trio: Group, mon
     assert (asked() - before, waits()) == (1, 0)
 
 
-def test_nobody_asks_where_nobody_reads_at_this_level(trio: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nobody_asks_where_nobody_reads_at_this_level(trio: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     asked = questions(monkeypatch, trio)
     for number in range(20):
         for node in trio.nodes:
@@ -145,7 +147,7 @@ def test_nobody_asks_where_nobody_reads_at_this_level(trio: Group, monkeypatch: 
 
 
 def test_a_stuck_node_serves_bounded_reads_while_it_may_and_refuses_the_others_at_once(
-    trio: Group, monkeypatch: pytest.MonkeyPatch
+    trio: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It says why, and nobody waits for what cannot come."""
     number = trio.follower()
@@ -171,7 +173,7 @@ def test_a_stuck_node_serves_bounded_reads_while_it_may_and_refuses_the_others_a
     assert node.reach(base.lineage, base.version, timeout=10), "what it has, it has"
 
 
-def test_a_version_that_was_seen_elsewhere_is_waited_for(trio: Group, guest: ProcessNode) -> None:
+def test_a_version_that_was_seen_elsewhere_is_waited_for(trio: Cluster, guest: ProcessNode) -> None:
     writer = trio.nodes[trio.leader()]
     for number in range(30):
         write(writer, "INSERT INTO t VALUES (?)", number)
@@ -183,7 +185,7 @@ def test_a_version_that_was_seen_elsewhere_is_waited_for(trio: Group, guest: Pro
         assert read(node, "SELECT max(x) FROM t") == [(number,)]
 
 
-def test_what_the_group_never_had_is_told_from_what_this_node_lacks(trio: Group, guest: ProcessNode) -> None:
+def test_what_the_group_never_had_is_told_from_what_this_node_lacks(trio: Cluster, guest: ProcessNode) -> None:
     """The leader has confirmed that all it has committed is here."""
     base = trio.host(trio.leader())._applier.state.base
     for node in (*trio.nodes, guest):
@@ -192,7 +194,7 @@ def test_what_the_group_never_had_is_told_from_what_this_node_lacks(trio: Group,
 
 
 def test_an_apply_that_lags_is_waited_for_even_when_the_leader_says_nothing(
-    trio: Group, monkeypatch: pytest.MonkeyPatch
+    trio: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The node has the entry: it needs no leader to apply it."""
     number = trio.follower()

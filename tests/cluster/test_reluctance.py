@@ -9,7 +9,7 @@ import pytest
 
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.raft.member.handover import CLOSE, HOLD_BACK_TIMEOUTS, RETRY_TIMEOUTS, Reluctance
-from tests.support.nodes import Group, eventually, read, write
+from tests.support.nodes import Cluster, eventually, read, write
 from tests.support.simulation import Simulation
 
 SEEDS = range(8)
@@ -159,28 +159,28 @@ def test_a_leader_stops_for_an_heir_only_briefly_and_only_when_that_one_is_close
 
 def test_a_node_of_a_command_gives_leadership_to_a_node_of_a_server(tmp_path: Path) -> None:
     """Real nodes: two commands keep a group at work; a server comes back, leads, and has all that was written."""
-    group = Group(tmp_path, 3, election_timeout=0.2)
-    for number, config in enumerate(group.configs[:2]):
-        group.nodes[number].close()
-        group.nodes[number] = ProcessNode(replace(config, reluctant=True))
+    cluster = Cluster(tmp_path, 3, election_timeout=0.2)
+    for number, config in enumerate(cluster.configs[:2]):
+        cluster.nodes[number].close()
+        cluster.nodes[number] = ProcessNode(replace(config, reluctant=True))
     try:
-        group.start()
-        group.leader()
-        group.nodes[2].close()
-        leader = group.leader()
-        write(group.nodes[leader], "CREATE TABLE t (x)")
-        write(group.nodes[leader], "INSERT INTO t VALUES (1)")
-        assert group.nodes[leader].status()["host"]["reluctant"]
-        group.restart(2)
-        eventually(lambda: group.nodes[2].status()["role"] == "leader", "the server's node leads")
-        write(group.nodes[0], "INSERT INTO t VALUES (2)")
-        assert read(group.nodes[0], "SELECT x FROM t ORDER BY x") == [(1,), (2,)]
-        group.settle()
-        expected = {group.peers[0]: True, group.peers[1]: True, group.peers[2]: False}
+        cluster.start()
+        cluster.leader()
+        cluster.nodes[2].close()
+        leader = cluster.leader()
+        write(cluster.nodes[leader], "CREATE TABLE t (x)")
+        write(cluster.nodes[leader], "INSERT INTO t VALUES (1)")
+        assert cluster.nodes[leader].status()["host"]["reluctant"]
+        cluster.restart(2)
+        eventually(lambda: cluster.nodes[2].status()["role"] == "leader", "the server's node leads")
+        write(cluster.nodes[0], "INSERT INTO t VALUES (2)")
+        assert read(cluster.nodes[0], "SELECT x FROM t ORDER BY x") == [(1,), (2,)]
+        cluster.settle()
+        expected = {cluster.peers[0]: True, cluster.peers[1]: True, cluster.peers[2]: False}
 
         def shown() -> dict[str, bool | None]:
-            return {member["address"]: member["reluctant"] for member in group.nodes[2].status()["members"]}
+            return {member["address"]: member["reluctant"] for member in cluster.nodes[2].status()["members"]}
 
         eventually(lambda: shown() == expected, "each member says whether it is reluctant")
     finally:
-        group.close()
+        cluster.close()

@@ -15,7 +15,7 @@ from django_raftsqlite import dbapi
 from django_raftsqlite.exceptions import OperationalError, TransactionConflict
 from django_raftsqlite.sqlite.file.copying import Layout
 from django_raftsqlite.sqlite.replay.restoring import prepare
-from tests.support.nodes import Group, eventually, group, read, write
+from tests.support.nodes import Cluster, cluster, eventually, read, write
 
 ROWS = 3_000
 
@@ -32,15 +32,15 @@ def prepared(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def trio(tmp_path: Path) -> Iterator[Group]:
-    with group(tmp_path, 3, durable=False, log_entries=50) as made:
+def trio(tmp_path: Path) -> Iterator[Cluster]:
+    with cluster(tmp_path, 3, durable=False, log_entries=50) as made:
         made.leader()
         write(made.nodes[0], "CREATE TABLE t (id INTEGER PRIMARY KEY, x)")
         made.quiet()
         yield made
 
 
-def restored(trio: Group, lineage: bytes) -> None:
+def restored(trio: Cluster, lineage: bytes) -> None:
     """All open nodes have the content, the same lineage, version and digest; and what is written goes on."""
     status = trio.settle()
     assert status["lineage"] == lineage.hex()
@@ -51,12 +51,12 @@ def restored(trio: Group, lineage: bytes) -> None:
         assert node.status()["suspect"] is node.status()["reason"] is None
 
 
-def test_all_members_have_the_content_of_the_file(trio: Group, prepared: Path) -> None:
+def test_all_members_have_the_content_of_the_file(trio: Cluster, prepared: Path) -> None:
     """Sent through a follower; progress is told."""
     told: list[int] = []
     for _ in range(20):
         write(trio.nodes[0], "INSERT INTO t (x) VALUES ('gone')")
-    lineage = trio.nodes[trio.follower()].restore(prepared, timeout=20, told=told.append)
+    lineage = trio.nodes[trio.follower()].restore(prepared, timeout=20, on_progress=told.append)
     restored(trio, lineage)
     assert told == sorted(told) and len(told) > 5
     for node in trio.nodes:
@@ -64,7 +64,7 @@ def test_all_members_have_the_content_of_the_file(trio: Group, prepared: Path) -
     trio.settle()
 
 
-def test_a_member_that_is_away_gets_it_when_it_is_back(trio: Group, prepared: Path) -> None:
+def test_a_member_that_is_away_gets_it_when_it_is_back(trio: Cluster, prepared: Path) -> None:
     """By the log, or, when that was cut, by a copy."""
     away = trio.follower()
     trio.nodes[away].close()
@@ -77,7 +77,7 @@ def test_a_member_that_is_away_gets_it_when_it_is_back(trio: Group, prepared: Pa
 
 @pytest.mark.parametrize("parts", [0, 3, 6])
 def test_a_leader_that_ends_on_the_way_does_not_keep_it_from_being_whole(
-    trio: Group, prepared: Path, parts: int
+    trio: Cluster, prepared: Path, parts: int
 ) -> None:
     """The author sends what is not known to be applied to the next leader, under the same ids."""
     leader = trio.leader()
@@ -92,7 +92,7 @@ def test_a_leader_that_ends_on_the_way_does_not_keep_it_from_being_whole(
             ended.set()
         sent += 1
 
-    lineage = author.restore(prepared, timeout=30, told=told)
+    lineage = author.restore(prepared, timeout=30, on_progress=told)
     if not ended.is_set():
         trio.nodes[leader].close()
     restored(trio, lineage)
@@ -100,7 +100,7 @@ def test_a_leader_that_ends_on_the_way_does_not_keep_it_from_being_whole(
     restored(trio, lineage)
 
 
-def test_an_author_that_gives_up_on_the_way_has_changed_nothing(trio: Group, prepared: Path) -> None:
+def test_an_author_that_gives_up_on_the_way_has_changed_nothing(trio: Cluster, prepared: Path) -> None:
     """The parts it sent go when its origin is closed."""
     write(trio.nodes[0], "INSERT INTO t (x) VALUES ('here')")
     lineage = trio.settle()["lineage"]
@@ -111,7 +111,7 @@ def test_an_author_that_gives_up_on_the_way_has_changed_nothing(trio: Group, pre
             raise KeyboardInterrupt
 
     with pytest.raises(KeyboardInterrupt):
-        trio.nodes[author].restore(prepared, timeout=20, told=told)
+        trio.nodes[author].restore(prepared, timeout=20, on_progress=told)
     trio.nodes[author].close()
     trio.restart(author)
     write(trio.nodes[author], "INSERT INTO t (x) VALUES ('here')")
@@ -121,7 +121,9 @@ def test_an_author_that_gives_up_on_the_way_has_changed_nothing(trio: Group, pre
         eventually(lambda node=node: node.status()["parted"] == 0, "the parts are gone")
 
 
-def test_a_transaction_that_was_open_is_a_conflict_even_where_all_looks_the_same(trio: Group, prepared: Path) -> None:
+def test_a_transaction_that_was_open_is_a_conflict_even_where_all_looks_the_same(
+    trio: Cluster, prepared: Path
+) -> None:
     """What was decided on the former content must not be written onto another."""
     node = trio.nodes[trio.follower()]
     with contextlib.closing(dbapi.connect(node.config, node=node)) as connection:
@@ -147,7 +149,7 @@ def test_a_transaction_that_was_open_is_a_conflict_even_where_all_looks_the_same
     assert read(node, "SELECT count(*) FROM t") == [(ROWS,)]
 
 
-def test_writers_go_on_and_what_they_were_told_is_true(trio: Group, prepared: Path) -> None:
+def test_writers_go_on_and_what_they_were_told_is_true(trio: Cluster, prepared: Path) -> None:
     """Each write is in the former content, or behind the restore on all nodes; none fails, none is doubled."""
     stop = threading.Event()
     counts: list[int] = []
@@ -179,7 +181,7 @@ def test_writers_go_on_and_what_they_were_told_is_true(trio: Group, prepared: Pa
     print(f"{sum(counts)} writes, {read(trio.nodes[0], 'SELECT count(*) FROM t')[0][0] - ROWS} behind the restore")
 
 
-def test_a_node_that_is_stopped_before_it_applies_it_does_so_when_it_is_back(trio: Group, prepared: Path) -> None:
+def test_a_node_that_is_stopped_before_it_applies_it_does_so_when_it_is_back(trio: Cluster, prepared: Path) -> None:
     """The parts are in its file and the entry in its log."""
     lineage = trio.nodes[0].restore(prepared, timeout=20)
     for number in range(3):
@@ -189,7 +191,7 @@ def test_a_node_that_is_stopped_before_it_applies_it_does_so_when_it_is_back(tri
     restored(trio, lineage)
 
 
-def test_what_does_not_fit_is_refused_by_the_group_and_nothing_changes(trio: Group, tmp_path: Path) -> None:
+def test_what_does_not_fit_is_refused_by_the_group_and_nothing_changes(trio: Cluster, tmp_path: Path) -> None:
     """The author is told why."""
     (tmp_path / "bad").write_bytes(b"no database" * 1000)
     with pytest.raises(OperationalError, match=r"nothing was restored.*not a SQLite database"):
@@ -199,7 +201,7 @@ def test_what_does_not_fit_is_refused_by_the_group_and_nothing_changes(trio: Gro
 
 def test_a_fresh_group_takes_it_as_the_first_thing(tmp_path: Path, prepared: Path) -> None:
     """New machines after everything was lost; tokens of what was seen before keep nobody waiting."""
-    with group(tmp_path, 3, durable=False) as nodes:
+    with cluster(tmp_path, 3, durable=False) as nodes:
         lineage = nodes.nodes[nodes.follower()].restore(prepared, timeout=20)
         restored(nodes, lineage)
         for node in nodes.nodes:
@@ -209,7 +211,7 @@ def test_a_fresh_group_takes_it_as_the_first_thing(tmp_path: Path, prepared: Pat
 
 def test_a_fresh_group_of_one_takes_it(tmp_path: Path, prepared: Path) -> None:
     """With no quorum to ask but itself."""
-    with group(tmp_path, 1, durable=True) as nodes:
+    with cluster(tmp_path, 1, durable=True) as nodes:
         lineage = nodes.nodes[0].restore(prepared, timeout=20)
         restored(nodes, lineage)
         nodes.nodes[0].close()

@@ -13,7 +13,7 @@ from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
 from django_raftsqlite.sqlite.replay.parts import PART_BYTES
-from tests.support.nodes import Group, group, read, write
+from tests.support.nodes import Cluster, cluster, read, write
 
 numbers = count()
 
@@ -24,16 +24,16 @@ def impure(registry: FunctionRegistry) -> None:
 
 
 @pytest.fixture(scope="module")
-def trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Group]:
+def trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     folder: Path = tmp_path_factory.mktemp("trio")
-    with group(folder, 3, registrars=(impure,), lease_timeout=None) as made:
+    with cluster(folder, 3, registrars=(impure,), lease_timeout=None) as made:
         write(made.nodes[made.leader()], "CREATE TABLE t (id INTEGER PRIMARY KEY, x, y)")
         made.quiet()
         yield made
 
 
 @pytest.fixture(params=["the leader", "a follower", "a process that is attached"])
-def connection(trio: Group, request: pytest.FixtureRequest) -> Iterator[dbapi.Connection]:
+def connection(trio: Cluster, request: pytest.FixtureRequest) -> Iterator[dbapi.Connection]:
     number = trio.leader() if request.param == "the leader" else trio.follower()
     node = trio.nodes[number]
     if request.param == "a process that is attached":
@@ -48,7 +48,7 @@ def connection(trio: Group, request: pytest.FixtureRequest) -> Iterator[dbapi.Co
 @pytest.mark.parametrize("size", [10, PART_BYTES + 10], ids=["whole", "in parts"])
 @pytest.mark.parametrize("undo", [False, True])
 def test_another_value_than_the_transaction_saw_is_committed_nowhere(
-    trio: Group, connection: dbapi.Connection, size: int, undo: bool
+    trio: Cluster, connection: dbapi.Connection, size: int, undo: bool
 ) -> None:
     def run(value: str) -> None:
         connection.execute("BEGIN")

@@ -17,7 +17,7 @@ from django_raftsqlite.node.log.snapshot_source import SnapshotSource
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.sqlite.file.copying import NoSpace
 from django_raftsqlite.sqlite.replay import machine, replacing
-from tests.support.nodes import Group, eventually, group, read, write
+from tests.support.nodes import Cluster, cluster, eventually, read, write
 
 pytestmark = pytest.mark.slow
 
@@ -26,7 +26,7 @@ SMALL: dict[str, Any] = {"log_entries": 50, "durable": False}
 
 def test_the_log_of_a_node_stays_short_and_the_node_starts_from_what_is_left(tmp_path: Path) -> None:
     """status tells its size; what was written is there after the restart, and goes on."""
-    with group(tmp_path, 1, log_entries=50, durable=True) as nodes:
+    with cluster(tmp_path, 1, log_entries=50, durable=True) as nodes:
         write(nodes.nodes[0], "CREATE TABLE t(a)")
         for number in range(200):
             write(nodes.nodes[0], "INSERT INTO t VALUES (?)", number)
@@ -44,7 +44,7 @@ def test_the_log_of_a_node_stays_short_and_the_node_starts_from_what_is_left(tmp
 
 
 def test_a_snapshot_by_wish_cuts_the_log_of_one_node_and_costs_no_member_in_reach_a_copy(tmp_path: Path) -> None:
-    with group(tmp_path, 3, durable=False) as nodes:
+    with cluster(tmp_path, 3, durable=False) as nodes:
         write(nodes.nodes[0], "CREATE TABLE t(a)")
         for number in range(30):
             write(nodes.nodes[0], "INSERT INTO t VALUES (?)", number)
@@ -74,7 +74,7 @@ def test_a_snapshot_by_wish_cuts_the_log_of_one_node_and_costs_no_member_in_reac
 
 
 def test_a_node_that_failed_or_is_suspect_takes_no_snapshot(tmp_path: Path) -> None:
-    with group(tmp_path, 3, durable=False, on_divergence="stop") as nodes:
+    with cluster(tmp_path, 3, durable=False, on_divergence="stop") as nodes:
         write(nodes.nodes[0], "CREATE TABLE t(a)")
         host = nodes.host(nodes.follower())
         host.distrust("it differs")
@@ -95,7 +95,7 @@ def test_before_the_log_is_cut_the_wal_is_on_the_disk(tmp_path: Path, monkeypatc
             synced.append(machine_of.applied_index)
         fsync(descriptor)
 
-    with group(tmp_path, 1, log_entries=50) as nodes:
+    with cluster(tmp_path, 1, log_entries=50) as nodes:
         machine_of: machine.StateMachine = nodes.host(0)._applier._machine
         monkeypatch.setattr(os, "fsync", watch)
         write(nodes.nodes[0], "CREATE TABLE t(a)")
@@ -109,7 +109,7 @@ def test_before_the_log_is_cut_the_wal_is_on_the_disk(tmp_path: Path, monkeypatc
 
 def test_a_node_that_was_away_for_long_goes_on_from_a_copy(tmp_path: Path) -> None:
     """All that was written meanwhile is there, and what is written during and after it; outcomes are kept, too."""
-    with group(tmp_path, 3, **SMALL) as nodes:
+    with cluster(tmp_path, 3, **SMALL) as nodes:
         write(nodes.nodes[0], "CREATE TABLE t(id INTEGER PRIMARY KEY, a)")
         away = nodes.follower()
         nodes.settle()
@@ -132,7 +132,7 @@ def test_a_node_that_was_away_for_long_goes_on_from_a_copy(tmp_path: Path) -> No
         nodes.settle()
 
 
-def away_and_behind(nodes: Group, size: int = 10_000, away: int | None = None) -> int:
+def away_and_behind(nodes: Cluster, size: int = 10_000, away: int | None = None) -> int:
     """Close a node until the others no longer hold what it lacks; its number. A follower, unless one is named."""
     write(nodes.nodes[0], "CREATE TABLE t(id INTEGER PRIMARY KEY, a)")
     away = nodes.follower() if away is None else away
@@ -147,7 +147,7 @@ def away_and_behind(nodes: Group, size: int = 10_000, away: int | None = None) -
 
 
 def test_every_member_tells_how_far_a_copy_is_and_when_it_will_be_there(tmp_path: Path) -> None:
-    with group(tmp_path, 3, **SMALL, snapshot_rate=250_000) as nodes:
+    with cluster(tmp_path, 3, **SMALL, snapshot_rate=250_000) as nodes:
         away = away_and_behind(nodes)
         others = nodes.open_nodes()
         nodes.restart(away)
@@ -166,7 +166,7 @@ def test_every_member_tells_how_far_a_copy_is_and_when_it_will_be_there(tmp_path
 def test_a_leader_that_needs_who_lacks_what_was_cut_gives_it_a_copy_first(tmp_path: Path) -> None:
     """Of three, one is dead and one was away: until the latter has the copy, no entry of the new leader's term can be
     committed, so the copy must not wait for that."""
-    with group(tmp_path, 3, **SMALL) as nodes:
+    with cluster(tmp_path, 3, **SMALL) as nodes:
         away = away_and_behind(nodes)
         dead, other = (number for number in range(3) if number != away)
         nodes.settle()
@@ -184,7 +184,7 @@ def test_who_writes_while_a_majority_waits_for_a_copy_is_told_which_member_needs
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On the leader's node and on another one; and it is over when the member has the copy."""
-    with group(tmp_path, 3, **SMALL) as nodes:
+    with cluster(tmp_path, 3, **SMALL) as nodes:
         away = away_and_behind(nodes)
         dead, other = (number for number in range(3) if number != away)
         nodes.settle()
@@ -204,7 +204,7 @@ def test_who_writes_while_a_majority_waits_for_a_copy_is_told_which_member_needs
 
 def test_the_wal_that_a_copy_filled_is_emptied(tmp_path: Path) -> None:
     """All of the database goes through it, and it must not stay that large."""
-    with group(tmp_path, 3, **SMALL, wal_limit=2**20) as nodes:
+    with cluster(tmp_path, 3, **SMALL, wal_limit=2**20) as nodes:
         node = nodes.restart(away_and_behind(nodes, size=50_000))
         nodes.settle()
         assert node.status()["snapshots"]["received_bytes"] > 7_000_000
@@ -215,7 +215,7 @@ def test_a_node_that_starts_and_cannot_take_a_copy_over_says_why_and_serves_no_o
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A full disk is told and tried again, without an end of the process or of the node."""
-    with group(tmp_path, 3, **SMALL) as nodes:
+    with cluster(tmp_path, 3, **SMALL) as nodes:
         away = away_and_behind(nodes)
 
         def refuse(*_: object) -> None:
@@ -236,7 +236,7 @@ def test_a_node_that_starts_and_cannot_take_a_copy_over_says_why_and_serves_no_o
 def test_a_copy_that_is_not_what_was_announced_is_not_taken(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its place in the log is in the copy itself, and where the two differ nobody knows which log goes on from it."""
     offer = SnapshotSource._offer
-    with group(tmp_path, 3, **SMALL) as nodes:
+    with cluster(tmp_path, 3, **SMALL) as nodes:
         away = away_and_behind(nodes)
         monkeypatch.setattr(SnapshotSource, "_offer", lambda self, copy: {**offer(self, copy), "index": 10_000})
         node = nodes.restart(away)
@@ -260,7 +260,7 @@ def test_a_node_goes_on_without_its_upkeep(
         said = [record for record in list(caplog.records) if "no longer being truncated" in record.getMessage()]
         return [record.threadName for record in said if str(tmp_path) in str(record.threadName)]
 
-    with group(tmp_path, 3, **SMALL) as nodes:
+    with cluster(tmp_path, 3, **SMALL) as nodes:
         monkeypatch.setattr(SnapshotSource, "tick", fail)
         eventually(lambda: len(told()) >= 3, "each of them tells it")
         term = nodes.nodes[nodes.leader()].status()["term"]
@@ -276,7 +276,7 @@ def test_a_node_that_cannot_know_what_is_on_its_disk_is_failed_and_not_ended(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It serves what it has, refuses writes, and keeps its lock."""
-    with group(tmp_path, 3, **SMALL) as nodes:
+    with cluster(tmp_path, 3, **SMALL) as nodes:
         away = away_and_behind(nodes)
 
         def install(*_: object) -> None:
@@ -302,7 +302,7 @@ def test_a_node_whose_file_has_pages_of_another_size_gets_the_groups(tmp_path: P
         connection.pragma("page_size", 8192)
         connection.execute("CREATE TABLE gone(x)").fetchall()
         connection.execute("DROP TABLE gone").fetchall()
-    with group(tmp_path, 3, **SMALL) as nodes:
+    with cluster(tmp_path, 3, **SMALL) as nodes:
         assert read(nodes.nodes[2], "PRAGMA page_size") == [(8192,)]
         away_and_behind(nodes, away=2)
         node = nodes.restart(2)
@@ -314,7 +314,7 @@ def test_a_node_whose_file_has_pages_of_another_size_gets_the_groups(tmp_path: P
 
 
 def test_new_files_have_the_page_size_of_the_settings_and_are_copied_with_it(tmp_path: Path) -> None:
-    with group(tmp_path, 3, **SMALL, page_size=65536) as nodes:
+    with cluster(tmp_path, 3, **SMALL, page_size=65536) as nodes:
         away_and_behind(nodes, away=2)
         node = nodes.restart(2)
         eventually(lambda: node.status()["snapshots"]["received_bytes"], "a copy is on its way")
@@ -327,7 +327,7 @@ def test_what_another_program_wrote_to_the_leaders_file_never_gets_into_a_copy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also where it did so a moment before, and nobody has noticed: the copy would carry it to a sound member."""
-    with group(tmp_path, 3, **SMALL) as nodes:
+    with cluster(tmp_path, 3, **SMALL) as nodes:
         away = away_and_behind(nodes)
         leader = nodes.leader()
         monkeypatch.setattr(applier, "CHECK_INTERVAL_SECONDS", 3600.0)

@@ -20,7 +20,7 @@ from django_raftsqlite.sqlite.entry import decode_entry
 from django_raftsqlite.sqlite.errors import NodeFault
 from django_raftsqlite.sqlite.replay.machine import StateMachine
 from tests.support.clocks import set_time
-from tests.support.nodes import DEADLINE, Group, eventually, group, read, write
+from tests.support.nodes import DEADLINE, Cluster, cluster, eventually, read, write
 
 COUNT = "SELECT count(*) FROM t"
 
@@ -28,7 +28,7 @@ COUNT = "SELECT count(*) FROM t"
 class Trouble:
     """Members whose machine applies no entry that inserts into ``t`` as long as they are named here."""
 
-    def __init__(self, nodes: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+    def __init__(self, nodes: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
         self.nodes = nodes
         self.of: set[int] = set()
         apply = StateMachine.apply
@@ -48,8 +48,8 @@ class Trouble:
 
 
 @pytest.fixture
-def nodes(tmp_path: Path) -> Iterator[Group]:
-    with group(tmp_path, 3) as three:
+def nodes(tmp_path: Path) -> Iterator[Cluster]:
+    with cluster(tmp_path, 3) as three:
         write(three.nodes[0], "CREATE TABLE t (x)")
         write(three.nodes[0], "CREATE TABLE other (x)")
         three.quiet()
@@ -57,7 +57,7 @@ def nodes(tmp_path: Path) -> Iterator[Group]:
 
 
 @pytest.fixture
-def trouble(nodes: Group, monkeypatch: pytest.MonkeyPatch) -> Trouble:
+def trouble(nodes: Cluster, monkeypatch: pytest.MonkeyPatch) -> Trouble:
     return Trouble(nodes, monkeypatch)
 
 
@@ -70,7 +70,7 @@ def refused(node: ProcessNode, match: str = "INSERT INTO t VALUES") -> None:
     assert time.monotonic() - began < 60
 
 
-def test_the_others_notice_nothing_of_a_member_that_is_stuck(nodes: Group, trouble: Trouble) -> None:
+def test_the_others_notice_nothing_of_a_member_that_is_stuck(nodes: Cluster, trouble: Trouble) -> None:
     """It keeps its vote, serves its local reads, refuses writes at once, and goes on when the trouble is over."""
     victim = nodes.follower()
     sound = [number for number in range(3) if number != victim]
@@ -138,7 +138,7 @@ def test_a_node_accepts_writes_again_before_it_reports_that_it_has_recovered(nod
     assert reported[0]["stuck"] and reported[0]["applied_index"] == applied
 
 
-def test_with_one_member_away_the_vote_of_a_stuck_one_keeps_the_group_going(nodes: Group, trouble: Trouble) -> None:
+def test_with_one_member_away_the_vote_of_a_stuck_one_keeps_the_group_going(nodes: Cluster, trouble: Trouble) -> None:
     victim = nodes.follower()
     away, sound = [number for number in range(3) if number != victim]
     trouble.of = {victim}
@@ -151,7 +151,7 @@ def test_with_one_member_away_the_vote_of_a_stuck_one_keeps_the_group_going(node
     nodes.settle()
 
 
-def test_a_leader_that_is_stuck_gives_way(nodes: Group, trouble: Trouble) -> None:
+def test_a_leader_that_is_stuck_gives_way(nodes: Cluster, trouble: Trouble) -> None:
     """And its own write, which is in the log, has its outcome when it goes on."""
     victim = nodes.leader()
     trouble.of = {victim}
@@ -176,7 +176,7 @@ def test_a_leader_that_is_stuck_gives_way(nodes: Group, trouble: Trouble) -> Non
     assert read(nodes.nodes[victim], COUNT) == [(1,)]
 
 
-def test_with_all_members_stuck_a_leader_stays_and_all_go_on_by_themselves(nodes: Group, trouble: Trouble) -> None:
+def test_with_all_members_stuck_a_leader_stays_and_all_go_on_by_themselves(nodes: Cluster, trouble: Trouble) -> None:
     trouble.of = {0, 1, 2}
     with pytest.raises(CommitOutcomeUnknown, match="INSERT INTO t VALUES"):
         write(nodes.nodes[0], "INSERT INTO t VALUES (1)", timeout=1)
@@ -196,7 +196,7 @@ def test_with_all_members_stuck_a_leader_stays_and_all_go_on_by_themselves(nodes
     assert [read(node, COUNT) for node in nodes.nodes] == [[(1,)]] * 3
 
 
-def test_a_transaction_at_work_on_a_member_that_gets_stuck_is_told_so(nodes: Group, trouble: Trouble) -> None:
+def test_a_transaction_at_work_on_a_member_that_gets_stuck_is_told_so(nodes: Cluster, trouble: Trouble) -> None:
     victim = nodes.follower()
     session = nodes.nodes[victim].begin({}, reason="a transaction", timeout=10)
     session.rollback()
@@ -208,7 +208,7 @@ def test_a_transaction_at_work_on_a_member_that_gets_stuck_is_told_so(nodes: Gro
     assert caught.value.reason == "stuck"
 
 
-def test_a_member_that_is_stuck_can_be_restarted(nodes: Group, trouble: Trouble) -> None:
+def test_a_member_that_is_stuck_can_be_restarted(nodes: Cluster, trouble: Trouble) -> None:
     """It comes back to the same entry, and still votes."""
     victim = nodes.follower()
     trouble.of = {victim}
@@ -227,7 +227,7 @@ def test_a_node_alone_that_is_stuck_serves_its_reads_after_a_restart_too(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """All that was ever read is there; it is the next write that is not."""
-    with group(tmp_path, 1, timeout=2.0) as one:
+    with cluster(tmp_path, 1, timeout=2.0) as one:
         write(one.nodes[0], "CREATE TABLE t (x)")
         trouble = Trouble(one, monkeypatch)
         trouble.of = {0}
@@ -247,7 +247,7 @@ def test_a_member_that_is_stuck_and_was_away_takes_a_copy_that_holds_the_entry(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What the others have applied need not be applied here."""
-    with group(tmp_path, 3, log_entries=20) as nodes:
+    with cluster(tmp_path, 3, log_entries=20) as nodes:
         write(nodes.nodes[0], "CREATE TABLE t (x)")
         write(nodes.nodes[0], "CREATE TABLE other (x)")
         nodes.quiet()
@@ -270,7 +270,7 @@ def test_a_member_that_is_stuck_and_was_away_takes_a_copy_that_holds_the_entry(
 
 
 def test_a_member_that_is_stuck_for_long_asks_for_a_copy(
-    nodes: Group, trouble: Trouble, monkeypatch: pytest.MonkeyPatch
+    nodes: Cluster, trouble: Trouble, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its machine may never be able to do what the others' can."""
     monkeypatch.setattr(report, "COPY_AFTER_SECONDS", 1.0)
@@ -306,7 +306,9 @@ def test_pauses_grow_and_end_at_once_when_they_are_told_to() -> None:
     assert rule.left() == 0.5
 
 
-def test_a_member_is_stuck_at_the_entry_that_failed_in_the_middle_of_a_group(nodes: Group, trouble: Trouble) -> None:
+def test_a_member_is_stuck_at_the_entry_that_failed_in_the_middle_of_a_group(
+    nodes: Cluster, trouble: Trouble
+) -> None:
     victim, leader = nodes.follower(), nodes.nodes[nodes.leader()]
     applier = nodes.host(victim)._applier
     trouble.of = {victim}

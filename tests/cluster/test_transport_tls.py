@@ -46,15 +46,15 @@ class Certificates:
 
 
 @pytest.fixture(params=[None, SECRET], ids=["certificates alone", "certificates and secret"])
-def group(request: pytest.FixtureRequest, tmp_path: Path) -> Certificates:
+def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Certificates:
     return Certificates(tmp_path, secret=request.param)
 
 
-def test_members_with_certificates_talk(group: Certificates) -> None:
+def test_members_with_certificates_talk(cluster: Certificates) -> None:
     """Mutual TLS, with and without a secret besides; also what is larger than a TLS record arrives."""
 
     async def main() -> None:
-        async with Endpoint(group.configs[0]) as one, Endpoint(group.configs[1]) as two:
+        async with Endpoint(cluster.configs[0]) as one, Endpoint(cluster.configs[1]) as two:
             await joined(one, two)
             await still_talk(one, two)
             large = {"data": b"x" * 3_000_000}
@@ -64,11 +64,11 @@ def test_members_with_certificates_talk(group: Certificates) -> None:
     asyncio.run(main())
 
 
-def test_files_that_an_editor_saved_with_a_mark_are_the_same(group: Certificates, tmp_path: Path) -> None:
+def test_files_that_an_editor_saved_with_a_mark_are_the_same(cluster: Certificates, tmp_path: Path) -> None:
     """With the byte-order mark of UTF-8, or in UTF-16, as Windows saves text."""
     marked = []
     for number, encoding in enumerate(("utf-8-sig", "utf-16")):
-        config = group.configs[number]
+        config = cluster.configs[number]
         files = {}
         for field in ("certificate", "key", "authority"):
             path = config.authority[0] if field == "authority" else getattr(config, field)
@@ -84,7 +84,7 @@ def test_files_that_an_editor_saved_with_a_mark_are_the_same(group: Certificates
     asyncio.run(main())
 
 
-def refused(group: Certificates, impostor: RaftConfig, caplog: pytest.LogCaptureFixture) -> tuple[str, str]:
+def refused(cluster: Certificates, impostor: RaftConfig, caplog: pytest.LogCaptureFixture) -> tuple[str, str]:
     """The acceptor's line and the dialler's, when the third member comes with ``impostor``'s certificate.
 
     The session of the other two goes on, and each side writes exactly one line for its first try.
@@ -92,7 +92,7 @@ def refused(group: Certificates, impostor: RaftConfig, caplog: pytest.LogCapture
     listen_to_the_log(caplog)
 
     async def main() -> tuple[str, str]:
-        async with Endpoint(group.configs[0]) as target, Endpoint(group.configs[1]) as bystander:
+        async with Endpoint(cluster.configs[0]) as target, Endpoint(cluster.configs[1]) as bystander:
             await joined(target, bystander)
             await asyncio.sleep(0)
             caplog.clear()
@@ -118,10 +118,12 @@ def refused(group: Certificates, impostor: RaftConfig, caplog: pytest.LogCapture
     return asyncio.run(main())
 
 
-def test_a_certificate_of_another_authority_is_refused(group: Certificates, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_certificate_of_another_authority_is_refused(
+    cluster: Certificates, caplog: pytest.LogCaptureFixture
+) -> None:
     """The right name, signed by somebody else; the machine's own trust store counts for nothing."""
-    impostor = group.with_certificate(group.configs[2], group.other, "127.0.0.1")
-    acceptor, _ = refused(group, impostor, caplog)
+    impostor = cluster.with_certificate(cluster.configs[2], cluster.other, "127.0.0.1")
+    acceptor, _ = refused(cluster, impostor, caplog)
     assert "TLS" in acceptor and "certificate verify failed" in acceptor
 
 
@@ -135,20 +137,20 @@ def test_a_certificate_of_another_authority_is_refused(group: Certificates, capl
 def test_the_log_tells_a_joining_node_from_a_stranger(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, name: str, level: str, words: str
 ) -> None:
-    group = Certificates(tmp_path, secret=None)
-    unknown = group.with_certificate(group.configs.pop(), group.ours, name)
-    group.configs = [replace(config, peers=config.peers[:2]) for config in group.configs]
-    assert all(words in line for line in refused(group, unknown, caplog))
+    cluster = Certificates(tmp_path, secret=None)
+    unknown = cluster.with_certificate(cluster.configs.pop(), cluster.ours, name)
+    cluster.configs = [replace(config, peers=config.peers[:2]) for config in cluster.configs]
+    assert all(words in line for line in refused(cluster, unknown, caplog))
     assert {record.levelname for record in caplog.records if record.getMessage().startswith("Refused")} == {level}
 
 
-def test_two_authorities_count_while_one_replaces_the_other(group: Certificates) -> None:
+def test_two_authorities_count_while_one_replaces_the_other(cluster: Certificates) -> None:
     """As two files or as one that holds both: members that are signed by either talk to each other."""
-    both = (group.ours.path, group.other.path)
-    bundle = group.ours.folder / "both.pem"
+    both = (cluster.ours.path, cluster.other.path)
+    bundle = cluster.ours.folder / "both.pem"
     bundle.write_bytes(b"".join(path.read_bytes() for path in both))
-    old = replace(group.configs[0], authority=both)
-    new = replace(group.with_certificate(group.configs[1], group.other, "127.0.0.1"), authority=(bundle,))
+    old = replace(cluster.configs[0], authority=both)
+    new = replace(cluster.with_certificate(cluster.configs[1], cluster.other, "127.0.0.1"), authority=(bundle,))
 
     async def main() -> None:
         async with Endpoint(old) as one, Endpoint(new) as two:
@@ -158,23 +160,23 @@ def test_two_authorities_count_while_one_replaces_the_other(group: Certificates)
     asyncio.run(main())
 
 
-def test_a_certificate_with_another_name_is_refused(group: Certificates, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_certificate_with_another_name_is_refused(cluster: Certificates, caplog: pytest.LogCaptureFixture) -> None:
     """A member's certificate does not let it be a member on another host."""
-    impostor = group.with_certificate(group.configs[2], group.ours, "127.0.0.9", "elsewhere.example")
-    acceptor, dialler = refused(group, impostor, caplog)
+    impostor = cluster.with_certificate(cluster.configs[2], cluster.ours, "127.0.0.9", "elsewhere.example")
+    acceptor, dialler = refused(cluster, impostor, caplog)
     assert "its certificate does not name 127.0.0.1" in acceptor
     assert "its certificate does not name 127.0.0.1" in dialler
 
 
 def test_the_dialler_checks_the_name_of_whom_it_dialled(
-    group: Certificates, caplog: pytest.LogCaptureFixture
+    cluster: Certificates, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Who listens at a member's address needs that host's certificate; one for another host is no use."""
     listen_to_the_log(caplog)
-    wrong = group.with_certificate(group.configs[0], group.ours, "elsewhere.example")
+    wrong = cluster.with_certificate(cluster.configs[0], cluster.ours, "elsewhere.example")
 
     async def main() -> None:
-        async with Endpoint(wrong) as impostor, Endpoint(group.configs[1]) as member:
+        async with Endpoint(wrong) as impostor, Endpoint(cluster.configs[1]) as member:
             await until(lambda: any(line.startswith("No session") for line in lines(caplog)), "the dialler's line")
             assert not member.events and not impostor.events
 
@@ -184,15 +186,15 @@ def test_the_dialler_checks_the_name_of_whom_it_dialled(
 
 @pytest.mark.parametrize("how", ["no certificate", "plain text"])
 def test_who_comes_without_a_certificate_is_refused(
-    group: Certificates, caplog: pytest.LogCaptureFixture, how: str
+    cluster: Certificates, caplog: pytest.LogCaptureFixture, how: str
 ) -> None:
     """TLS without a client certificate, or no TLS at all: closed with one line."""
     listen_to_the_log(caplog)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.load_verify_locations(group.ours.path)
+    context.load_verify_locations(cluster.ours.path)
 
     async def main() -> list[str]:
-        async with Endpoint(group.configs[0]) as target, Endpoint(group.configs[1]) as bystander:
+        async with Endpoint(cluster.configs[0]) as target, Endpoint(cluster.configs[1]) as bystander:
             await joined(target, bystander)
             caplog.clear()
             async with await Caller.to(target.address, context if how == "no certificate" else None) as caller:
@@ -206,18 +208,18 @@ def test_who_comes_without_a_certificate_is_refused(
     assert len(written) == 1 and written[0].startswith("Refused a connection") and "TLS" in written[0]
 
 
-def test_files_that_are_no_certificates_are_told_at_the_start(group: Certificates, tmp_path: Path) -> None:
+def test_files_that_are_no_certificates_are_told_at_the_start(cluster: Certificates, tmp_path: Path) -> None:
     """The error names the files."""
     rubbish = tmp_path / "rubbish.pem"
     rubbish.write_text("not a certificate")
     for field in ("certificate", "key", "authority"):
         with pytest.raises(OSError, match=r"TLS files cannot be used.*rubbish"):
-            Endpoint(replace(group.configs[0], **{field: (rubbish,) if field == "authority" else rubbish}))
+            Endpoint(replace(cluster.configs[0], **{field: (rubbish,) if field == "authority" else rubbish}))
     with pytest.raises(OSError, match="TLS files cannot be used"):
-        Endpoint(replace(group.configs[0], key=tmp_path / "absent"))
+        Endpoint(replace(cluster.configs[0], key=tmp_path / "absent"))
 
 
-def test_closing_in_the_midst_of_tls_handshakes_leaves_no_socket(group: Certificates) -> None:
+def test_closing_in_the_midst_of_tls_handshakes_leaves_no_socket(cluster: Certificates) -> None:
     """At whatever step of TLS a member stops, its own dials and those of others are closed.
 
     A socket or task left behind is a ResourceWarning, which fails the test run.
@@ -225,8 +227,8 @@ def test_closing_in_the_midst_of_tls_handshakes_leaves_no_socket(group: Certific
 
     async def main() -> None:
         for turns in range(40):
-            async with Endpoint(group.configs[0]) as one:
-                async with Endpoint(group.configs[1]) as two, await Caller.to(one.address):
+            async with Endpoint(cluster.configs[0]) as one:
+                async with Endpoint(cluster.configs[1]) as two, await Caller.to(one.address):
                     for _ in range(turns):
                         await asyncio.sleep(0)
                 assert not two.transport._all

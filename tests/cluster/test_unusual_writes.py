@@ -11,7 +11,7 @@ import pytest
 from django_raftsqlite import dbapi
 from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.node.protocol import Protocol
-from tests.support.nodes import DEADLINE, group, read, write
+from tests.support.nodes import DEADLINE, cluster, read, write
 
 SCHEMA = f"""
 CREATE TABLE author(id INTEGER PRIMARY KEY AUTOINCREMENT);
@@ -29,7 +29,7 @@ def test_the_first_writes_of_a_new_cluster_are_applied_by_the_newest_rules(
     # The leader is slow to raise the protocol: it does so only when a writer has begun to wait for it.
     monkeypatch.setattr(Protocol, "tick", lambda self, view: asked.is_set() and tick(self, view))
     with (
-        group(tmp_path, 3, durable=False) as three,
+        cluster(tmp_path, 3, durable=False) as three,
         closing(dbapi.connect(three.configs[0], node=three.nodes[0], timeout=DEADLINE)) as connection,
     ):
         monkeypatch.setattr(Protocol, "blockers", lambda self, version: asked.set() or lacking(self, version))
@@ -40,7 +40,7 @@ def test_the_first_writes_of_a_new_cluster_are_applied_by_the_newest_rules(
 
 
 def test_orphans_can_be_mended_and_a_random_rowid_fails_for_its_author(tmp_path: Path) -> None:
-    with group(tmp_path, 3, durable=False) as three:
+    with cluster(tmp_path, 3, durable=False) as three:
         three.quiet()
         with closing(dbapi.connect(three.configs[0], node=three.nodes[0], timeout=DEADLINE)) as connection:
             connection.executescript(SCHEMA)

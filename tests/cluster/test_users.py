@@ -19,7 +19,7 @@ from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.registry import attach_node
 from tests.support.forks import in_child
-from tests.support.nodes import group, read, write
+from tests.support.nodes import cluster, read, write
 from tests.support.ports import free_ports
 
 pytestmark = pytest.mark.skipif(os.getuid() != 0, reason="only root can be several users")
@@ -30,7 +30,7 @@ ANNA, BERT, STAFF = 51001, 51002, 51003
 @pytest.fixture(scope="module")
 def interpreter(tmp_path_factory: pytest.TempPathFactory) -> None:
     """Has imported what a node imports late: an interpreter in root's home is closed to others."""
-    with group(tmp_path_factory.mktemp("root"), 1) as nodes:
+    with cluster(tmp_path_factory.mktemp("root"), 1) as nodes:
         write(nodes.nodes[0], "CREATE TABLE t(x)")
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from django_raftsqlite import dbapi
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.process import ProcessNode
-from tests.support.nodes import eventually, group, write
+from tests.support.nodes import cluster, eventually, write
 
 LIMIT = 1024 * 1024
 FILL = (
@@ -48,7 +48,7 @@ def test_the_wal_of_a_node_shrinks_when_its_old_readers_have_ended(tmp_path: Pat
 
 
 def test_vacuum_gives_the_space_back_on_all_members_without_further_writes(tmp_path: Path) -> None:
-    with group(tmp_path, 3, durable=False) as nodes:
+    with cluster(tmp_path, 3, durable=False) as nodes:
         write(nodes.nodes[0], "CREATE TABLE t(a)")
         write(nodes.nodes[0], "INSERT INTO t VALUES (zeroblob(20000000))")
         write(nodes.nodes[0], "DELETE FROM t")

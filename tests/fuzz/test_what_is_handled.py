@@ -23,7 +23,7 @@ from django_raftsqlite.node.registry import attach_node
 from django_raftsqlite.raft.net.session import Session
 from django_raftsqlite.raft.net.transport import Transport
 from tests.fuzz.fuzzing import SECONDS, damaged
-from tests.support.nodes import eventually, group, read, write
+from tests.support.nodes import cluster, eventually, read, write
 from tests.support.seeds import choose_seed
 
 
@@ -66,7 +66,7 @@ def test_a_group_serves_on_while_its_members_say_what_no_member_says(
         return sum(list(refused.values())) > 20 and refused["node.progress"] > 0
 
     written = []
-    with group(tmp_path, 3) as trio:
+    with cluster(tmp_path, 3) as trio:
         trio.leader()
         write(trio.nodes[0], "CREATE TABLE t (x INTEGER PRIMARY KEY)")
         monkeypatch.setattr(Transport, "deliver", deliver_more)

@@ -11,7 +11,7 @@ from ledger.models import Account, Event
 
 from django_raftsqlite import CommitOutcomeUnknown, HostLost, LeaseTimeout, Unavailable, batches
 
-PATIENCE = 1.0
+TIMEOUT_SECONDS = 1.0
 """The timeout, in seconds, after which a number that could not be sent is dropped."""
 EVERY = 0.01
 TRIED = 7
@@ -57,7 +57,7 @@ class Counting:
         for number in itertools.count(1):
             sql = SELECTING if number % TRIED == 0 else PLAIN
             event = EVENT, [f"{self._name} {number}"]
-            batches.send([(sql, [number, self._name]), event], timeout=PATIENCE)
+            batches.send([(sql, [number, self._name]), event], timeout=TIMEOUT_SECONDS)
             self._last = number
             if self._stopped.wait(EVERY):
                 return

@@ -22,7 +22,7 @@ from django.apps import apps
 from tests.support.forks import Child, in_child
 from tests.support.seeds import choose_seed
 
-PATIENCE = 30.0
+TIMEOUT_SECONDS = 30.0
 
 
 def texts() -> list[str]:
@@ -64,8 +64,8 @@ def threads_with_connections() -> None:
         return thread
 
     def wait() -> None:
-        ready.wait(PATIENCE)
-        assert go_on.wait(PATIENCE)
+        ready.wait(TIMEOUT_SECONDS)
+        assert go_on.wait(TIMEOUT_SECONDS)
 
     def writing() -> None:
         with transaction.atomic():
@@ -87,7 +87,7 @@ def threads_with_connections() -> None:
         assert Event.objects.exists()
 
     threads = [in_thread(work) for work in (writing, reading, idle)]
-    ready.wait(PATIENCE)
+    ready.wait(TIMEOUT_SECONDS)
 
     def check() -> None:
         assert len(texts()) == 1500, "what is not committed was seen"
@@ -246,14 +246,14 @@ def _outlive() -> None:
     parent = os.getppid()
     if sys.argv[2] == "works":
         create("child")
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while os.getppid() == parent and time.monotonic() < deadline:
         time.sleep(0.01)
     if sys.argv[2] == "works":
         create("child, alone")
         with_transaction()
         print("alone", os.getpid(), flush=True)
-    time.sleep(PATIENCE)
+    time.sleep(TIMEOUT_SECONDS)
 
 
 def with_transaction() -> None:

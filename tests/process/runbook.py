@@ -20,7 +20,7 @@ from .starter import Started, Starter
 
 PAGE = ROOT / "docs" / "runbook.md"
 SETTINGS = "tests.process.runbook_settings"
-PATIENCE = 90.0
+TIMEOUT_SECONDS = 90.0
 VOTING = {"leader", "follower", "candidate"}
 SERVICES = ("shop-node", "shop-web")
 """The processes that stand in for the service `shop`: the node, and a child that writes."""
@@ -155,7 +155,7 @@ class Machine:
         started = self.running.pop(service, None)
         if started is not None:
             started.send_signal(signal.SIGTERM)
-            status = started.wait(PATIENCE)
+            status = started.wait(TIMEOUT_SECONDS)
             assert status == 0, f"{self}: {service} ended with {status}\n{self.tail()}"
 
     def kill(self) -> None:
@@ -163,7 +163,7 @@ class Machine:
         for started in self.running.values():
             started.send_signal(signal.SIGKILL)
         while self.running:
-            self.running.popitem()[1].wait(PATIENCE)
+            self.running.popitem()[1].wait(TIMEOUT_SECONDS)
 
     def manage(self, *words: str, expected: int | None = 0) -> str:
         """Run a management command, assert the exit status ``expected`` (None allows any), and return the output."""
@@ -296,10 +296,12 @@ class Crew:
         match program:
             case "shop-manage" if words[:2] == ["raft", "status"] and "until" in line.note:
                 probe = self._probe(line, at)
-                wait_until(f"{at}: {line.note}", lambda: probe() and at.run(*words)[0] == 0, PATIENCE, every=0.2)
+                wait_until(
+                    f"{at}: {line.note}", lambda: probe() and at.run(*words)[0] == 0, TIMEOUT_SECONDS, every=0.2
+                )
             case "shop-manage" if expected == 0 and words[:2] in (["raft", "status"], ["raft", "verify"]):
                 # The leader or another member may be briefly unreachable.
-                wait_until(f"{at}: {shlex.join(words)}", lambda: at.run(*words)[0] == 0, PATIENCE, every=0.2)
+                wait_until(f"{at}: {shlex.join(words)}", lambda: at.run(*words)[0] == 0, TIMEOUT_SECONDS, every=0.2)
             case "shop-manage":
                 answers = ["--yes"] if tuple(words[:2]) in ANSWERED and "--into" not in words else []
                 at.manage(*words, *answers, expected=expected)

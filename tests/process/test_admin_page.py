@@ -31,7 +31,7 @@ __all__ = ["start"]
 CHROMIUM = os.environ.get("RAFTSQLITE_CHROMIUM") or shutil.which("chromium") or shutil.which("google-chrome")
 PICTURES = os.environ.get("RAFTSQLITE_SCREENSHOTS") == "1"
 IMAGES = Path(__file__).resolve().parents[2] / "docs" / "images"
-PATIENCE = scaled(30_000)
+TIMEOUT_MS = scaled(30_000)
 """Milliseconds."""
 HISTORY = 150.0
 """Seconds of writes before a picture is taken."""
@@ -120,7 +120,7 @@ class Visitor:
 
     def __init__(self, browser: Browser, port: int, **window: Any) -> None:
         self.context = browser.new_context(**window)
-        self.context.set_default_timeout(PATIENCE)
+        self.context.set_default_timeout(TIMEOUT_MS)
         self.page: Page = self.context.new_page()
         self.faults: list[str] = []
         self.page.on("pageerror", lambda error: self.faults.append(str(error)))
@@ -128,11 +128,11 @@ class Visitor:
         self.page.fill("#id_username", "admin")
         self.page.fill("#id_password", "admin")
         self.page.click("input[type=submit]")
-        expect(self.page.locator("#raft-live")).to_be_visible(timeout=PATIENCE)
+        expect(self.page.locator("#raft-live")).to_be_visible(timeout=TIMEOUT_MS)
 
     def sees(self, selector: str, text: str | re.Pattern[str]) -> None:
         """Wait until it is there."""
-        expect(self.page.locator(selector)).to_contain_text(text, timeout=PATIENCE)
+        expect(self.page.locator(selector)).to_contain_text(text, timeout=TIMEOUT_MS)
 
 
 @pytest.fixture
@@ -173,7 +173,7 @@ def test_the_page_of_a_live_group_while_its_leader_is_killed(cluster: Cluster, v
     os.kill(pids[leader], signal.SIGKILL)
     visitor.sees(".raft-summary", re.compile(rf"(?!{address})127\.0\.0\.1:\d+ leads, 2 of 3 members are reachable"))
     visitor.sees(".raft-warnings", f"Unreachable: {address}. If one more voter fails, nothing can be written.")
-    expect(page.locator("tr.raft-away")).to_have_count(1, timeout=PATIENCE)
+    expect(page.locator("tr.raft-away")).to_have_count(1, timeout=TIMEOUT_MS)
     visitor.sees("tr.raft-away", address)
     assert page.evaluate("window.loadedOnce && window.heading.isConnected"), (
         "the page was brought up to date, not made anew"
@@ -194,12 +194,12 @@ def check_what_is_there(visitor: Visitor, leader: str) -> None:
     visitor.sees(".raft-summary", f"{leader} leads, 3 of 3 members are reachable.")
     visitor.sees(".raft-facts", re.compile(r"Writes\s*\d+(\.\d)? /s"))
     expect(page.locator(".raft-members tbody tr")).to_have_count(3)
-    expect(page.locator(".raft-members tbody")).to_contain_text(re.compile(r"\d ms"), timeout=PATIENCE)
+    expect(page.locator(".raft-members tbody")).to_contain_text(re.compile(r"\d ms"), timeout=TIMEOUT_MS)
     # Curves are drawn, and go on.
     curve = page.locator("#raft-chart-writes path.raft-curve-0")
-    expect(curve).to_have_attribute("d", re.compile("L"), timeout=PATIENCE)
+    expect(curve).to_have_attribute("d", re.compile("L"), timeout=TIMEOUT_MS)
     before = curve.get_attribute("d")
-    expect(curve).not_to_have_attribute("d", before or "", timeout=PATIENCE)
+    expect(curve).not_to_have_attribute("d", before or "", timeout=TIMEOUT_MS)
     assert page.evaluate("document.documentElement.scrollWidth <= document.documentElement.clientWidth")
 
 

@@ -26,7 +26,7 @@ from .cluster import ROOT, wait_until
 
 pytestmark = pytest.mark.timeout(400)
 
-PATIENCE = 120.0
+TIMEOUT_SECONDS = 120.0
 QUICKSTART = {words[2]: words[1:] for words in commands("quickstart.md") if words[1] == "manage.py"}
 ENVIRONMENT = {
     "PYTHONPATH": str(ROOT),
@@ -43,7 +43,9 @@ urlpatterns += [path("", lambda request: HttpResponse(User.objects.values_list("
 
 
 def run(folder: Path, *words: str) -> None:
-    subprocess.run([sys.executable, *words], cwd=folder, env=os.environ | ENVIRONMENT, timeout=PATIENCE, check=True)
+    subprocess.run(
+        [sys.executable, *words], cwd=folder, env=os.environ | ENVIRONMENT, timeout=TIMEOUT_SECONDS, check=True
+    )
 
 
 @contextmanager
@@ -51,7 +53,7 @@ def running(site: Path, *words: str) -> Iterator[Printing]:
     """Run a server; all its processes end with the block."""
     environment = ENVIRONMENT | {"HOME": str(site)}
     server = Printing(
-        [sys.executable, *words], folder=site, environment=environment, deadline=PATIENCE, own_session=True
+        [sys.executable, *words], folder=site, environment=environment, deadline=TIMEOUT_SECONDS, own_session=True
     )
     try:
         yield server
@@ -65,14 +67,14 @@ def running(site: Path, *words: str) -> Iterator[Printing]:
 def wait_for_the_user(port: int) -> None:
     def shown() -> bool:
         try:
-            with urlopen(f"http://127.0.0.1:{port}/", timeout=PATIENCE) as answer:
+            with urlopen(f"http://127.0.0.1:{port}/", timeout=TIMEOUT_SECONDS) as answer:
                 return bool(answer.read() == b"admin")
         except OSError as error:
             if isinstance(error, HTTPError):
                 error.close()
             return False
 
-    wait_until(f"port {port} shows the user from the database", shown, PATIENCE, every=0.2)
+    wait_until(f"port {port} shows the user from the database", shown, TIMEOUT_SECONDS, every=0.2)
 
 
 @pytest.fixture(scope="module")

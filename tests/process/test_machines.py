@@ -16,7 +16,7 @@ from tests.support.ports import free_range
 from .cluster import ROOT, wait_until
 from .starter import Starter
 
-PATIENCE = 30.0
+TIMEOUT_SECONDS = 30.0
 OFFSET = 10
 FOLLOWS = {"OPTIONS": {"follows": "default", "port_offset": OFFSET}}
 VOTING = {"leader", "follower"}
@@ -48,12 +48,12 @@ class Machine:
         while self.running:
             process = self.running.pop()
             process.send_signal(number)
-            process.wait(PATIENCE)
+            process.wait(TIMEOUT_SECONDS)
 
     def run(self, *words, expected=0):
         output = self.folder / "output"
         output.write_text("")
-        status = self._start(words, output).wait(2 * PATIENCE)
+        status = self._start(words, output).wait(2 * TIMEOUT_SECONDS)
         assert expected in (None, status), output.read_text()
         return output.read_text()
 
@@ -61,7 +61,7 @@ class Machine:
         return self.run("raft", *words, expected=expected)
 
     def serves(self):
-        return json.loads(self.raft("status", "--wait", str(PATIENCE), "--format", "json"))
+        return json.loads(self.raft("status", "--wait", str(TIMEOUT_SECONDS), "--format", "json"))
 
     def has_voters(self, *machines):
         """Wait until exactly these machines are members of each group, and all vote."""
@@ -74,7 +74,7 @@ class Machine:
                 for group, offset in ((status, 0), *((each, OFFSET) for each in status.get("followers", {}).values()))
             )
 
-        wait_until(f"{self.address} knows the voters", holds, PATIENCE, every=0.2)
+        wait_until(f"{self.address} knows the voters", holds, TIMEOUT_SECONDS, every=0.2)
 
     def cached(self, code):
         return self.run("shell", "-v0", "-c", f"from django.core.cache import cache; print(cache.{code})").strip()
@@ -127,7 +127,7 @@ def test_the_cache_is_led_by_the_machine_that_leads_the_site_whatever_its_own_pr
         status = one.serves()
         return status["role"] == status["followers"]["cache"]["role"] == "leader"
 
-    wait_until("the first machine leads both clusters", leads_both, 2 * PATIENCE, every=2.0)
+    wait_until("the first machine leads both clusters", leads_both, 2 * TIMEOUT_SECONDS, every=2.0)
 
 
 @pytest.mark.timeout(300)
@@ -199,7 +199,7 @@ def test_a_follower_that_is_added_later_is_founded_by_the_machines_that_are_ther
         wait_until(
             "the machine is ready before the next one restarts",
             lambda machine=machine: "[None, None]" in machine.run("shell", "-v0", "-c", ready),
-            PATIENCE,
+            TIMEOUT_SECONDS,
             every=0.2,
         )
     one.has_voters(one, three, four)
@@ -210,7 +210,7 @@ def test_a_follower_that_is_added_later_is_founded_by_the_machines_that_are_ther
     (three.folder / "db-cache.sqlite3").unlink()
     three.start()
     three.has_voters(one, three, four)
-    wait_until("it has the cache again", lambda: three.cached("get('kept')") == "1", PATIENCE, every=0.2)
+    wait_until("it has the cache again", lambda: three.cached("get('kept')") == "1", TIMEOUT_SECONDS, every=0.2)
 
 
 @pytest.mark.timeout(300)
@@ -224,8 +224,8 @@ def test_a_group_with_its_own_peers_becomes_a_follower_while_it_runs(site):
     assert machines[0].raft("status").startswith("Something is not working")  # nobody hosts the cache
     for machine in machines:
         machine.start("--database", "cache")
-    machines[0].raft("status", "--database", "cache", "--wait", str(PATIENCE))
-    wait_until("the cache takes writes", lambda: machines[0].cached("add('ready', 1)") == "True", PATIENCE)
+    machines[0].raft("status", "--database", "cache", "--wait", str(TIMEOUT_SECONDS))
+    wait_until("the cache takes writes", lambda: machines[0].cached("add('ready', 1)") == "True", TIMEOUT_SECONDS)
     assert machines[0].cached("add('count', 0, None)") == "True"
 
     for count, machine in enumerate(machines, 1):

@@ -341,14 +341,14 @@ def test_a_group_that_it_left_stuck_goes_on_after_its_upgrade(
     """What had stopped all its nodes, at each start, is an ordinary error of one statement."""
     peers = [f"127.0.0.1:{port}" for port in free_ports(3)]
 
-    def group(release: Path) -> list[Node]:
+    def cluster(release: Path) -> list[Node]:
         started = [start(release, tmp_path / peer, peer, " ".join(peers), SECRET) for peer in peers]
         return [node.ready() for node in started]
 
     for peer in peers:
         (tmp_path / peer).mkdir()
     setup, culprit = STUCK[kind]
-    nodes = group(FIRST)
+    nodes = cluster(FIRST)
     for sql in ("CREATE TABLE t (a)", "INSERT INTO t VALUES ('before')", setup):
         nodes[0].run(sql)
     before = nodes[0].run("SELECT a FROM t")
@@ -359,7 +359,7 @@ def test_a_group_that_it_left_stuck_goes_on_after_its_upgrade(
     for node in nodes:
         node.kill()
 
-    nodes = group(PRESENT)
+    nodes = cluster(PRESENT)
     for number, node in enumerate(nodes):
         node.run("CREATE TABLE IF NOT EXISTS other (a)")
         node.run("INSERT INTO other VALUES (?)", number)

@@ -20,7 +20,7 @@ from tests.support.written import TABLE, WRITE, Written, listed, members
 from .cluster import ROOT, TESTPROJECT, Cluster, ClusterNode, ProcessEnded, RemoteError, node_environment, wait_until
 from .conftest import NewCluster
 
-PATIENCE = 2.0
+TIMEOUT_SECONDS = 2.0
 QUIET, SETTLED = 2.0, 30.0
 """Seconds without any change after which nothing more is expected, and for which that is waited for."""
 
@@ -279,7 +279,7 @@ def test_whatever_operators_do_to_the_files_of_real_processes_no_acknowledged_ro
     ends = time.monotonic() + soak_seconds
     histories = 0
     while not histories or time.monotonic() < ends:
-        cluster = new_cluster(timeout=PATIENCE)
+        cluster = new_cluster(timeout=TIMEOUT_SECONDS)
         people = Operators(cluster, rng)
         people.begin()
         try:

@@ -20,8 +20,8 @@ from tests.support.ports import free_ports
 from .cluster import ROOT, SECRET, TESTPROJECT, wait_until
 from .runbook import (
     PAGE,
-    PATIENCE,
     SETTINGS,
+    TIMEOUT_SECONDS,
     Crew,
     Line,
     Machine,
@@ -64,7 +64,7 @@ def in_turn(machines: Iterable[Machine]) -> Iterator[Machine]:
     """One after the other, the leader last."""
     left = list(machines)
     while left:
-        leader = wait_until("a leader", lambda: (left[0].status() or {}).get("leader"), PATIENCE, every=0.2)
+        leader = wait_until("a leader", lambda: (left[0].status() or {}).get("leader"), TIMEOUT_SECONDS, every=0.2)
         left.sort(key=lambda machine: machine.address == leader)
         yield left.pop(0)
 
@@ -92,7 +92,7 @@ class Writes:
                 wait_until(
                     f"{machine} writes",
                     lambda machine=machine: any(w.began > now and w.ended for w in machine.written()),
-                    PATIENCE,
+                    TIMEOUT_SECONDS,
                 )
 
     def check(self, machine: Machine) -> set[str]:
@@ -129,7 +129,7 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
     for address in founders:
         crew.machine(address, peers=founders, **group).start("shop-node")
     first, second, _ = machines
-    first.manage("raft", "status", "--wait", str(PATIENCE))
+    first.manage("raft", "status", "--wait", str(TIMEOUT_SECONDS))
     first.manage("migrate")
     for machine in machines:
         machine.start("shop-web")
@@ -173,8 +173,10 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
         machine.down()
         machine.starter = crew.upgraded
         machine.up()
-        machine.manage("raft", "status", "--wait", str(PATIENCE))
-    wait_until("the group uses the new protocol", lambda: protocol_of(members[0])["used"] == used + 1, PATIENCE)
+        machine.manage("raft", "status", "--wait", str(TIMEOUT_SECONDS))
+    wait_until(
+        "the group uses the new protocol", lambda: protocol_of(members[0])["used"] == used + 1, TIMEOUT_SECONDS
+    )
     members[0].manage("migrate")
 
     crew.begin("Deploy your own code with a migration")
@@ -194,7 +196,9 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
     crew.do(book.take("Renew a certificate"), members[0])
     later = time.time() + (RENEWED_DAYS - 1) * 86400
     wait_until(
-        "all use it", lambda: all(each.status()["certificate"]["expires"] > later for each in members), PATIENCE
+        "all use it",
+        lambda: all(each.status()["certificate"]["expires"] > later for each in members),
+        TIMEOUT_SECONDS,
     )
     writes.wait_for_more()
 
@@ -211,7 +215,7 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
             machine.options.update(change)
             machine.down()
             machine.up()
-            machine.manage("raft", "status", "--wait", str(PATIENCE))
+            machine.manage("raft", "status", "--wait", str(TIMEOUT_SECONDS))
     writes.wait_for_more()
     writes.check(members[1])
 
@@ -232,7 +236,7 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
     saved = Restored(before - 0.005, after + 0.005)
     writes.wait_for_more()
     index = max(status["commit_index"] for machine in members if (status := machine.status()) is not None)
-    wait_until(f"the log is archived up to {index}", lambda: archived(members, index), PATIENCE, every=0.2)
+    wait_until(f"the log is archived up to {index}", lambda: archived(members, index), TIMEOUT_SECONDS, every=0.2)
     with restoring(writes, saved):
         crew.do(book.take("Restore", 1), members[-2])
     check_restored(writes, members[-1], saved)
@@ -306,7 +310,7 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
     for machine in made:
         machine.start("shop-node")
     for machine in made:
-        machine.manage("raft", "status", "--wait", str(PATIENCE))
+        machine.manage("raft", "status", "--wait", str(TIMEOUT_SECONDS))
     crew.do(lines, made[0])
     made[0].manage("raft", "verify")
     assert set(rows_in(made[1].file)) > set(rows_in(newest)), "the archive has the writes since that backup"
@@ -319,7 +323,7 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
         shutil.copy(newest, machine.file)
         crew.do([put_aside, start], machine)
         machine.start("shop-node")  # without its writer, so that the content can be compared
-    made[0].manage("raft", "status", "--wait", str(PATIENCE))
+    made[0].manage("raft", "status", "--wait", str(TIMEOUT_SECONDS))
     crew.do(load, made[0])
     made[0].manage("raft", "verify")
     assert rows_in(made[2].file) == rows_in(newest)
@@ -430,6 +434,6 @@ def newest_backup(folder: Path) -> Path:
 
 def protocol_of(machine: Machine) -> dict[str, Any]:
     """What its status says of the protocol."""
-    status = wait_until(f"{machine} answers", machine.status, PATIENCE)
+    status = wait_until(f"{machine} answers", machine.status, TIMEOUT_SECONDS)
     told: dict[str, Any] = status["protocol"]
     return told

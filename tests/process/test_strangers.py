@@ -16,12 +16,12 @@ from .chaos import Chaos
 from .cluster import Cluster, ClusterNode, wait_until
 from .conftest import NewCluster
 
-PATIENCE = 20.0
+TIMEOUT_SECONDS = 20.0
 
 
 def connect(node: ClusterNode) -> socket.socket:
     host, port = node.address.split(":")
-    return socket.create_connection((host, int(port)), timeout=PATIENCE)
+    return socket.create_connection((host, int(port)), timeout=TIMEOUT_SECONDS)
 
 
 def frame(message: object) -> bytes:
@@ -32,7 +32,7 @@ def frame(message: object) -> bytes:
 def until_closed(sock: socket.socket) -> bytes:
     """All that comes until the other side closes; TimeoutError when it does not."""
     received = b""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while time.monotonic() < deadline:
         try:
             data = sock.recv(65536)
@@ -168,9 +168,11 @@ def test_a_node_with_a_wrong_secret_stays_outside_and_is_told_why(new_cluster: N
     outsider.start()
     members[0].call("migrate", wait=60)
     members[0].call("create", text="without the outsider")
-    wait_until("the outsider's log names the secret", lambda: "secret" in outsider.log.read_text(), PATIENCE)
+    wait_until("the outsider's log names the secret", lambda: "secret" in outsider.log.read_text(), TIMEOUT_SECONDS)
     wait_until(
-        "a member's log names the secret", lambda: any("secret" in n.log.read_text() for n in members), PATIENCE
+        "a member's log names the secret",
+        lambda: any("secret" in n.log.read_text() for n in members),
+        TIMEOUT_SECONDS,
     )
     status = wait_until("it answers", outsider.status)
     assert (status["version"], status["leader"]) == (0, None)

@@ -23,14 +23,14 @@ from .test_transfers import ACCOUNTS, expected_balances
 
 FEWEST = 3
 """Hosts that end under load, however short the test is to be."""
-PATIENCE = 30.0
+TIMEOUT_SECONDS = 30.0
 """Seconds that statements may take here: the machine is busy, and no request may end for want of time."""
 
 
 @pytest.fixture
 def alone(new_cluster: NewCluster) -> ClusterNode:
     """A group of one, hosted by one process."""
-    cluster = new_cluster(1, timeout=PATIENCE)
+    cluster = new_cluster(1, timeout=TIMEOUT_SECONDS)
     cluster.start()
     return cluster[0]
 
@@ -81,7 +81,7 @@ def test_a_guests_write_succeeds_and_is_there_once_wherever_it_was_when_its_host
 ) -> None:
     """An autocommit write gets its primary key, a COMMIT its success, from whoever hosts next. The host is of a
     group of one, or leads its group, or follows."""
-    cluster = new_cluster(1 if place == "alone" else 3, timeout=PATIENCE, election_timeout=3)
+    cluster = new_cluster(1 if place == "alone" else 3, timeout=TIMEOUT_SECONDS, election_timeout=3)
     cluster.start()
     families = {node: Succession(node) for node in cluster}
     seconds: dict[str, float] = {}
@@ -152,7 +152,7 @@ def test_a_write_whose_answer_is_lost_on_its_way_succeeds_and_is_there_once(
     fate: str, new_cluster: NewCluster, network: Network
 ) -> None:
     """Its author never hears of the entry from the leader that committed it, and asks again under the same id."""
-    cluster = new_cluster(timeout=PATIENCE, election_timeout=3)
+    cluster = new_cluster(timeout=TIMEOUT_SECONDS, election_timeout=3)
     network.install(cluster)
     cluster.start()
     for text in ("create", "commit"):
@@ -187,7 +187,7 @@ def test_a_write_whose_answer_is_lost_on_its_way_succeeds_and_is_there_once(
 
 def test_reads_and_status_go_on_at_once_and_writes_as_soon_as_there_is_a_leader(new_cluster: NewCluster) -> None:
     """The dead host led its group; its node is back in the group under another process."""
-    cluster = new_cluster(timeout=PATIENCE)
+    cluster = new_cluster(timeout=TIMEOUT_SECONDS)
     cluster.start()
     node = cluster.wait_leader()
     family = Succession(node)
@@ -253,7 +253,7 @@ def test_hosts_of_a_group_are_killed_under_their_guests(
     new_cluster: NewCluster, rng: random.Random, soak_seconds: float
 ) -> None:
     """Leaders and followers alike."""
-    cluster = new_cluster(timeout=PATIENCE)
+    cluster = new_cluster(timeout=TIMEOUT_SECONDS)
     cluster.start()
     record = under_load(cluster.nodes, rng, soak_seconds / 2, lambda host: host.kill())
     cluster.converge()
@@ -298,7 +298,7 @@ def under_load(nodes: list[ClusterNode], rng: random.Random, seconds: float, end
         work(family.attach())
     for family in families:
         for worker in family.workers:
-            worker.call("stop_load", wait=PATIENCE + 30)
+            worker.call("stop_load", wait=TIMEOUT_SECONDS + 30)
         family.node.worker = family.host()
     record = Record(folder.iterdir())
     print(f"{ended} hosts ended; {dict(record.reasons)}")
@@ -379,7 +379,7 @@ def test_a_child_that_outlives_its_parent_hides_the_end_of_neither_host_nor_gues
     new_cluster: NewCluster, children: list[int]
 ) -> None:
     """It has no copy of their sockets: the next host gets the port, and its guests are not left waiting."""
-    cluster = new_cluster(timeout=PATIENCE)
+    cluster = new_cluster(timeout=TIMEOUT_SECONDS)
     cluster.start()
     node = cluster.wait_leader()
     family = Succession(node)

@@ -50,7 +50,7 @@ class Aftermath:
         self._upgrade_refused()
         simulation.winding_down = True
         simulation.wait(lambda: not simulation.busy, HEALED, "every client has its answer")
-        simulation.wait(lambda: not simulation.restores.under_way, HEALED, "every restore has its answer")
+        simulation.wait(lambda: not simulation.restores.in_progress, HEALED, "every restore has its answer")
         simulation.wait(self._healed, HEALED, "what another program wrote is found and healed")
         simulation.wait(simulation.settled, HEALED, "all nodes have applied the same")
         if simulation.scenario.services:

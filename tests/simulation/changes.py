@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from .simulation import Simulation
 
 
-PATIENCE = 2.0
+TIMEOUT_SECONDS = 2.0
 """The longest wait, in seconds, for a moment at which a disk can be lost safely."""
 
 
@@ -84,7 +84,7 @@ class Changes:
             self._at_change = machine
             simulation.faults.happen(replace(fault, kind=self._random.choice(["join", "join", "remove"])))
         else:
-            self._wipe_soon(machine, simulation.world.now + PATIENCE, worst=fault.amount > 0.7)
+            self._wipe_soon(machine, simulation.world.now + TIMEOUT_SECONDS, worst=fault.amount > 0.7)
 
     def voted(self, voter: Machine) -> None:
         """Handle a vote in transit: if a disk loss awaits an election, wipe the voter or a random machine."""

@@ -21,7 +21,7 @@ from django_raftsqlite.exceptions import (
     Unavailable,
     WriteAborted,
 )
-from django_raftsqlite.node.integrity.start_gate import LEAST_SECONDS
+from django_raftsqlite.node.integrity.start_gate import MIN_WAIT_SECONDS
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.sqlite.entry import Fence
 from django_raftsqlite.sqlite.replay.locks import LockAction, LockRequest
@@ -353,7 +353,7 @@ class Client:
         """
         machine = self.machine
         soon = self.simulation.world.now - machine.booted < self.simulation.scenario.timeout / CLOCKS_DIFFER
-        soon = soon and self.simulation.world.now - machine.booted < LEAST_SECONDS / CLOCKS_DIFFER
+        soon = soon and self.simulation.world.now - machine.booted < MIN_WAIT_SECONDS / CLOCKS_DIFFER
         if soon and self.process is machine.process and machine.could_always_apply:
             for key, value in self.simulation.history.known_at(machine.booted).items():
                 if counters.get(key, NOTHING) < value:

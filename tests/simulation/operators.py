@@ -42,7 +42,7 @@ MACHINES = 5
 SITES = "ns"
 """The first letters of the addresses at the two sites. The second site begins as a copy of the first."""
 CLEANLY, BY_POWER = "cleanly", "by its power"
-PATIENCE = 3.0
+TIMEOUT_SECONDS = 3.0
 """The timeout, in seconds, for operators' commands and applications' writes."""
 SETTLED = 40.0
 QUIET = 3.0
@@ -119,7 +119,7 @@ class Server(Machine):
             peers=self.peers,
             join=self.join,
             secret="s" * 16,
-            timeout=PATIENCE,
+            timeout=TIMEOUT_SECONDS,
             founding_delay=FOUNDING_DELAY,
             log_entries=self.simulation.scenario.log_entries,
         )
@@ -291,7 +291,7 @@ class Operators(Simulation):
 
     def answered(self) -> None:
         """Wait until every write in progress has an outcome."""
-        self.wait(lambda: not self.writing, 10 * PATIENCE, "every write has its answer")
+        self.wait(lambda: not self.writing, 10 * TIMEOUT_SECONDS, "every write has its answer")
 
     def _place(self, machine: Server) -> Any:
         host = machine.host
@@ -312,7 +312,7 @@ class Operators(Simulation):
         by_statement = self.chance_of_people.random() < 0.5
 
         def write() -> None:
-            connection = Connection(Share(machine, process), timeout=PATIENCE)
+            connection = Connection(Share(machine, process), timeout=TIMEOUT_SECONDS)
             try:
                 for _ in range(count):
                     if not self.writes.write(machine, connection, by_statement=by_statement):
@@ -514,12 +514,12 @@ class Operators(Simulation):
 
         def ask() -> None:
             try:
-                told.append(host.change_members("remove", machine.address, learner=False, timeout=PATIENCE))
+                told.append(host.change_members("remove", machine.address, learner=False, timeout=TIMEOUT_SECONDS))
             except (DatabaseError, HostLost) as error:
                 told.append(str(error))
 
         self.world.spawn(process, ask, "remove")
-        self.world.run(self.world.now + 3 * PATIENCE, lambda: bool(told))
+        self.world.run(self.world.now + 3 * TIMEOUT_SECONDS, lambda: bool(told))
         return f"remove {machine.address}: {told}"
 
     def _recover(self) -> str:
@@ -576,7 +576,7 @@ class Operators(Simulation):
         machine.process = process  # the process that owns the files that the command opens
         try:
             self.world.spawn(process, run, "command")
-            self.wait(lambda: bool(told), PATIENCE, "a command ends")
+            self.wait(lambda: bool(told), TIMEOUT_SECONDS, "a command ends")
         finally:
             machine.process = None
             machine.log = None

@@ -80,7 +80,7 @@ class Restores:
         self.watched = simulation.scenario.restores or simulation.scenario.archive  # a backup may be restored in both
         self.backups: list[Backup] = []
         self.attempts: list[Attempt] = []
-        self.under_way: set[Process] = set()
+        self.in_progress: set[Process] = set()
         self.placed: dict[int, int] = {}
         self.rows: Rows = ()
         self.contents: dict[int, Rows] = {}
@@ -183,12 +183,12 @@ class Restores:
 
     def restore(self, machine: Machine, choice: float) -> None:
         """Start a process that replaces the cluster's content with the backup that ``choice`` selects."""
-        if not self.backups or len(self.under_way) >= AT_ONCE or machine.process is None:
+        if not self.backups or len(self.in_progress) >= AT_ONCE or machine.process is None:
             return
         attempt = Attempt(self.backups[int(choice * len(self.backups))])
         self.attempts.append(attempt)
         author = self._author(machine, f"restore{len(self.attempts)}")
-        self.under_way.add(author)
+        self.in_progress.add(author)
         self._simulation.world.spawn(author, lambda: self._restore(machine, author, attempt), "restore")
 
     def _restore(self, machine: Machine, author: Process, attempt: Attempt) -> None:

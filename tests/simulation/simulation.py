@@ -152,7 +152,7 @@ class Simulation:
         """Forget the operations in progress of a process that died. The outcomes of such operations are unknown."""
         for client in [client for client in self.busy if client.process is process]:
             del self.busy[client]
-        self.restores.under_way.discard(process)
+        self.restores.in_progress.discard(process)
 
     @staticmethod
     def spoiled(connection: apsw.Connection) -> bool:

@@ -79,7 +79,7 @@ class Storage:
             raise FileNotFoundError(name)
         return io.BytesIO(self.files[name])
 
-    def write(self, name: str, source: IO[bytes], told: Callable[[int], object]) -> None:
+    def write(self, name: str, source: IO[bytes], on_progress: Callable[[int], object]) -> None:
         data = source.read()
         self._call()
         if name in self.files:  # another leader wrote the file meanwhile, and no storage overwrites a file
@@ -87,7 +87,7 @@ class Storage:
         self.files[name] = data[: self._random.randrange(len(data))]
         self._call()
         self.files[name] = data
-        told(len(data))
+        on_progress(len(data))
         segment = parse_name(name.rpartition("/")[2])
         assert segment is not None
         self._writes[name] = Write(segment, self._writer, self._looked.get(self._writer, NEVER), self._world.now)
@@ -164,7 +164,7 @@ class Storage:
         lacking = set(range(archive.begun, archived + 1)) - covered
         explained = {gap for gap in self.gaps if gap - 1 in self._simulation.checks.copies}
         if lacking and max(lacking) + 1 not in explained | self._gaps_on_crowded_disks:
-            raise Violation(f"the archive lacks the entries {sorted(lacking)}; gaps were told before {self.gaps}")
+            raise Violation(f"the archive lacks the entries {sorted(lacking)}; gaps were reported before {self.gaps}")
         self._simulation.archived += len(covered)
         self._replay(archive.name, lacking, archive.begun, archived)
 

@@ -352,7 +352,7 @@ def applied_after() -> list[Patch]:
 
 def everything_at_once() -> list[Patch]:
     def apply(self: Any) -> bool:
-        while self.applied < self.commit_index and self.apply_fault is None and self._room():
+        while self.applied < self.commit_index and self.apply_fault is None and self._accepts_entries():
             index = self.applied + 1
             command, _, term = self.log.entry(index)
             self._SyncObj__raftLastApplied = index
@@ -513,7 +513,7 @@ def removed_counts_itself() -> list[Patch]:
 
     def follow(self: Any) -> None:
         original(self)
-        self._SyncObj__otherNodes.discard(consensus._NOBODY)
+        self._SyncObj__otherNodes.discard(consensus._PHANTOM_VOTER)
 
     return [
         (Consensus, "_follow_members", follow),

@@ -19,7 +19,7 @@ from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
 from django_raftsqlite.raft.config import RaftConfig
-from django_raftsqlite.raft.engine.filter import ANSWERS, QUESTIONS
+from django_raftsqlite.raft.engine.filter import ANSWERS, REQUESTS
 from django_raftsqlite.raft.member.replica import Replica
 from tests.support.simulation import BreakableLog
 
@@ -216,7 +216,7 @@ class Shell:
         applied: int = 0,
         on_commit: Callable[[int, int, bytes], None] | None = None,
         connected: bool = True,
-        room: Callable[[], bool] | None = None,
+        accepts_entries: Callable[[], bool] | None = None,
         **settings: Any,
     ) -> None:
         self.handed: list[tuple[int, int, bytes]] = []
@@ -230,7 +230,7 @@ class Shell:
             send=self._send,
             on_commit=on_commit or (lambda *entry: self.handed.append(entry)),
             applied=applied,
-            room=room,
+            accepts_entries=accepts_entries,
         )
         self._seq = 0
         if connected:
@@ -253,7 +253,7 @@ class Shell:
     def hand(self, peer: str, message: Message) -> None:
         """Fill in a message's missing fields and deliver the message to the replica, without flushing."""
         message = dict(message)
-        if message["type"] in QUESTIONS:
+        if message["type"] in REQUESTS:
             self._seq += 1
             message.setdefault("seq", self._seq)
         if message["type"] in ANSWERS:

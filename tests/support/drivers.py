@@ -116,7 +116,7 @@ class Member(Listener):
         return box[0]
 
 
-class Group:
+class Cluster:
     """The members of one cluster. As a context manager, the cluster stops all members on exit."""
 
     def __init__(self, folder: Path, count: int = 3, **settings: Any) -> None:
@@ -129,14 +129,14 @@ class Group:
             for number, address in enumerate(addresses)
         ]
 
-    def __enter__(self) -> Group:
+    def __enter__(self) -> Cluster:
         return self
 
     def __exit__(self, *_: object) -> None:
         for member in self.members:
             member.stop(hand_over=False)
 
-    def start(self) -> Group:
+    def start(self) -> Cluster:
         for member in self.members:
             member.start()
         return self

@@ -65,7 +65,7 @@ class Endpoint(Receiver):
         self.reject = reject
         self.transport = Transport(config, identity_of(config), self, **options)
 
-    def on_connected(self, peer: str, member_id: bytes, same_group: bool) -> None:
+    def on_connected(self, peer: str, member_id: bytes, same_cluster: bool) -> None:
         self.events.append(("up", peer))
 
     def on_disconnected(self, peer: str) -> None:

@@ -36,7 +36,7 @@ def statement(sql: str, *parameters: Any) -> Statement:
     return Statement(sql, parameters, time.time_ns() // 1_000_000, time.time_ns() & (2**63 - 1))
 
 
-class Group:
+class Cluster:
     """A cluster of ``count`` nodes with files in ``folder``. The nodes keep the same addresses across restarts."""
 
     def __init__(self, folder: Path, count: int, **settings: Any) -> None:
@@ -115,9 +115,9 @@ class Group:
 
 
 @contextlib.contextmanager
-def group(folder: Path, count: int, **settings: Any) -> Iterator[Group]:
+def cluster(folder: Path, count: int, **settings: Any) -> Iterator[Cluster]:
     """Yield a started cluster, and close the cluster at the end of the block."""
-    made = Group(folder, count, **settings)
+    made = Cluster(folder, count, **settings)
     try:
         made.start()
         yield made

@@ -82,7 +82,7 @@ class Member:
             on_commit=self._on_commit,
             applied=len(self.state),
             applied_term=self.state[-1][0] if self.state else 0,
-            room=lambda: self.has_room,
+            accepts_entries=lambda: self.has_room,
         )
 
     def _send(self, peer: str, message: dict[str, Any]) -> bool:
@@ -378,7 +378,7 @@ class Simulation:
         same = _group(one) == _group(other) and not one.admission.waiting and not other.admission.waiting
         for a, b in ((a, b) for a in sorted(pair) for b in pair if a != b):
             member_id = self.members[b].log.member_id
-            self.act(a, lambda replica, b=b, id_=member_id: replica.connected(b, id_, same_group=same))
+            self.act(a, lambda replica, b=b, id_=member_id: replica.connected(b, id_, same_cluster=same))
 
     def _disconnect(self, pair: frozenset[str]) -> None:
         if self._sessions.pop(pair, None) is None:

@@ -317,7 +317,7 @@ class Applier:
         """Run ``job`` on the apply thread, once the entries handed over so far have been attempted. Any thread."""
         self._queue.put(job)
 
-    def room(self) -> bool:
+    def accepts_entries(self) -> bool:
         """Return whether the applier accepts more entries: not when halted, stuck, or at the queue's size limit."""
         if self.guard.halted or self.stuck is not None:
             return False

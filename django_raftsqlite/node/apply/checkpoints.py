@@ -81,7 +81,7 @@ class Checkpoints:
 
     @property
     def _limit(self) -> int:
-        return min(self._configured_limit, self._file.wal_room)
+        return min(self._configured_limit, self._file.wal_budget)
 
     @property
     def above_limit(self) -> bool:

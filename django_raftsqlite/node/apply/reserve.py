@@ -60,13 +60,13 @@ class Reserve:
             self.path.unlink()
 
 
-def has_room_to_continue(folder: Path) -> bool:
+def has_space_to_continue(folder: Path) -> bool:
     """Return whether a node that starts now could write: the reserve file exists, or as much disk space is free."""
     return (folder / NAME).exists() or free_bytes(folder) >= SIZE
 
 
 @contextmanager
-def room_to_start(folder: Path) -> Iterator[None]:
+def space_to_start(folder: Path) -> Iterator[None]:
     """Free the reserved disk space while a node starts, then renew the reserve for the next start.
 
     The caller holds the folder's lock.

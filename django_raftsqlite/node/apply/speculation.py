@@ -31,14 +31,14 @@ from .overtime import Running
 INTERRUPT_INTERVAL_SECONDS = 0.01
 POLL_SECONDS = 0.1
 
-MOST_BELOW = 24
+MAX_PENDING_COMMITS = 24
 """The limit on the pending COMMITs (sent, but not applied yet) on top of which a new transaction runs.
 
 The limit bounds repeated work: whenever one COMMIT is applied, scratch must run all the others again.
 """
 
 MAX_WORK_SECONDS = 0.05  # A transaction that took longer on scratch, or whose encoding is larger, is
-MOST_BYTES = 64 * 1024  # quicker to wait for than to run again below the next transaction.
+MAX_PENDING_BYTES = 64 * 1024  # quicker to wait for than to run again below the next transaction.
 
 Ran = Result | StatementError
 
@@ -193,7 +193,7 @@ class ScratchLane:
         with self._mutex, _Working(self, turn):
             request.seen = self._scratch.seen()
             alone = request.solo or self._scratch.changed_schema or turn.worked > MAX_WORK_SECONDS
-            alone = alone or len(request.payload) > MOST_BYTES
+            alone = alone or len(request.payload) > MAX_PENDING_BYTES
             self._turn = None
             if alone:
                 self._scratch.rollback()
@@ -336,7 +336,7 @@ class ScratchLane:
         the COMMITs are applied.
         """
         scratch, below = self._scratch, self._committing
-        if len(below) >= MOST_BELOW or any(committing.alone for committing in below):
+        if len(below) >= MAX_PENDING_COMMITS or any(committing.alone for committing in below):
             return None
         if not scratch.in_transaction:
             base: Base = scratch.begin(pragmas)

@@ -35,16 +35,16 @@ A longer gap between two ticks means that the process was suspended, which is no
 COUNTED_BYTES = 256 * 1024
 """The number of log bytes that one tick scans to count the writes after a request that cannot be applied."""
 NO_REQUEST, HELD = -1, -2
-"""Special values for ``Standing.position``, which normally says which request in an entry cannot be applied.
+"""Special values for ``BlockedEntry.position``, which normally says which request in an entry cannot be applied.
 
 ``NO_REQUEST`` means that no particular request is the cause. ``HELD`` means that the member has not failed, but
 deliberately leaves the entry unapplied until a proposed abort is decided.
 """
 KEY = "abort"
-"""The key under which a member's report describes the entry that the member cannot apply (a :class:`Standing`)."""
+"""The key under which a member's report holds a :class:`BlockedEntry`."""
 
 
-class Standing(NamedTuple):
+class BlockedEntry(NamedTuple):
     """The part of a member's report that describes the entry which the member cannot apply.
 
     If other members are stuck at a later entry, the member reports on that later entry instead, and blames no
@@ -76,7 +76,7 @@ class Awaited(Enum):
     EARLIER = "stuck at an earlier entry; if it runs an older release, upgrade it"
 
 
-def standing_in(report: Message) -> Standing | None:
+def blocked_entry_in(report: Message) -> BlockedEntry | None:
     """Return the part of a member's report that describes an entry which the member cannot apply, or None.
 
     Raises ValueError if that part is malformed.
@@ -86,9 +86,9 @@ def standing_in(report: Message) -> Standing | None:
         return None
     if [type(each) for each in fields] != [bytes, int, int, str, str, bool, int, str]:
         raise ValueError(f"{KEY} has other types")
-    standing = Standing(*fields)
-    Cause(standing.cause)
-    return standing
+    blocked = BlockedEntry(*fields)
+    Cause(blocked.cause)
+    return blocked
 
 
 class Aborts:
@@ -126,7 +126,7 @@ class Aborts:
         self._waits = 0, 0.0
         self._order: tuple[int, int, str] | None = None
         self._later: LaterWrites | None = None
-        self.standing: Standing | None = None
+        self.blocked_entry: BlockedEntry | None = None
         self.latest: AbortedStatus | None = None
 
     # Every member
@@ -145,8 +145,8 @@ class Aborts:
         self.follow_log()
         self._applier.interrupt_if_overruled()
         self._count_time()
-        before, self.standing = self.standing, self._update_standing(view)
-        if self.standing != before:
+        before, self.blocked_entry = self.blocked_entry, self._update_blocked_entry(view)
+        if self.blocked_entry != before:
             self._leader_client.report_soon()
         if view.role == "leader" and view.established:
             self._lead(view)
@@ -189,7 +189,7 @@ class Aborts:
             'OPTIONS["timeout"] and OPTIONS["apply_timeout"] allow together'
         )
 
-    def _update_standing(self, view: RaftView) -> Standing | None:
+    def _update_blocked_entry(self, view: RaftView) -> BlockedEntry | None:
         applier, stuck = self._applier, self._applier.stuck
         if applier.guard.halted:
             return None
@@ -204,10 +204,12 @@ class Aborts:
         member, sure = self._driver.member_id, self._never_applied(entry)
         if (later := self._latest_disputed(view)) > entry:
             sure = sure or self._never_applied(later)
-            return Standing(member, later, NO_REQUEST, cause.value, reason, sure, applier.promised_ahead(later), "")
+            return BlockedEntry(
+                member, later, NO_REQUEST, cause.value, reason, sure, applier.promised_ahead(later), ""
+            )
         order = self._order
         operator = order[2] if order is not None and order[:2] == (entry, position) else ""
-        return Standing(member, entry, position, cause.value, reason, sure, applier.promised, operator)
+        return BlockedEntry(member, entry, position, cause.value, reason, sure, applier.promised, operator)
 
     def _latest_disputed(self, view: RaftView) -> int:
         """Return the index of the latest entry that the cluster may have to abort, or 0 if there is none.
@@ -216,8 +218,10 @@ class Aborts:
         applied. A report that names no request counts only if it comes from the leader, which also represents the
         members that this node cannot reach. Otherwise two lagging members would confirm each other's entry forever.
         """
-        standings = _standings(_sound(self._leader_client.reports()))
-        blamed = [each.entry for member, each in standings.items() if each.position >= 0 or member == view.leader]
+        blocked_entries = _blocked_entries(_sound(self._leader_client.reports()))
+        blamed = [
+            each.entry for member, each in blocked_entries.items() if each.position >= 0 or member == view.leader
+        ]
         proposed = [entry for entry, verdict in self._applier.verdicts.items() if verdict.proposal]
         return max([0, *blamed, *proposed])
 
@@ -250,7 +254,7 @@ class Aborts:
         proposals = [motion for motion in newest.values() if motion.step is Step.PROPOSED]
         if (
             not proposals
-            and self.standing is None
+            and self.blocked_entry is None
             and all(t.get(KEY) is None for t in self._leader_client.reports().values())
         ):
             return
@@ -275,9 +279,9 @@ class Aborts:
         different requests in the entry. The latest of those requests is then aborted, since the member that fails
         there has succeeded with the earlier ones.
         """
-        standings = _standings(reports)
-        for standing in sorted(standings.values(), key=lambda each: -each.position):
-            entry, position = standing.entry, standing.position
+        blocked_entries = _blocked_entries(reports)
+        for blocked in sorted(blocked_entries.values(), key=lambda each: -each.position):
+            entry, position = blocked.entry, blocked.position
             if (
                 position < 0
                 or _members_that_applied(entry, reports)
@@ -286,9 +290,9 @@ class Aborts:
             ):
                 continue
             if not self._awaited(entry, reports):
-                return Abort(entry, position, Cause(standing.cause), standing.reason)
-            if standing.operator and view.members.quorum(reports.keys()):
-                return Abort(entry, position, Cause(standing.cause), standing.reason, standing.operator)
+                return Abort(entry, position, Cause(blocked.cause), blocked.reason)
+            if blocked.operator and view.members.quorum(reports.keys()):
+                return Abort(entry, position, Cause(blocked.cause), blocked.reason, blocked.operator)
         return None
 
     def _closing(self, proposal: Motion, view: RaftView, reports: Mapping[str, Message]) -> Step | None:
@@ -299,7 +303,9 @@ class Aborts:
         awaited = self._awaited(entry, reports, proposal.index)
         now = monotonic()
         if abort.operator:
-            promised = {member for member, each in _standings(reports).items() if each.promised == proposal.index}
+            promised = {
+                member for member, each in _blocked_entries(reports).items() if each.promised == proposal.index
+            }
             silent = reports.keys() - promised
             decision = Step.CARRIED if view.members.quorum(promised) else Step.WITHDRAWN
             if not silent:
@@ -324,30 +330,30 @@ class Aborts:
         abort is proposed, each of them must also have tried the entry and failed. If ``proposal`` gives the log index
         of a proposed abort, each must instead have promised to wait for the decision.
         """
-        standings = _standings(reports)
-        by_id = {standing.member: standing for standing in standings.values()}
+        blocked_entries = _blocked_entries(reports)
+        by_id = {blocked.member: blocked for blocked in blocked_entries.values()}
         awaited: dict[str, Awaited] = {}
         for member in self._driver.members_since(entry):
             address = member.address
-            standing = by_id.get(member.id) if member.id else standings.get(address)
-            if standing is None:
-                if address in standings or address not in reports:
+            blocked = by_id.get(member.id) if member.id else blocked_entries.get(address)
+            if blocked is None:
+                if address in blocked_entries or address not in reports:
                     awaited[address] = Awaited.ABSENT  # even if a new disk answers at that address
                     continue
                 reason = Awaited.AT_WORK
-            elif standing.entry != entry:
-                reason = Awaited.EARLIER if standing.entry < entry else Awaited.AT_WORK
-            elif not standing.sure:
+            elif blocked.entry != entry:
+                reason = Awaited.EARLIER if blocked.entry < entry else Awaited.AT_WORK
+            elif not blocked.sure:
                 reason = Awaited.DOUBTFUL
-            elif standing.promised == proposal if proposal else self._has_failed(standing):
+            elif blocked.promised == proposal if proposal else self._has_failed(blocked):
                 continue
             else:
                 reason = Awaited.AT_WORK
             awaited.setdefault(address, reason)
         return awaited
 
-    def _has_failed(self, standing: Standing) -> bool:
-        return standing.position != HELD and not self.is_aborted(standing.entry, standing.position)
+    def _has_failed(self, blocked: BlockedEntry) -> bool:
+        return blocked.position != HELD and not self.is_aborted(blocked.entry, blocked.position)
 
     def is_aborted(self, entry: int, position: int) -> bool:
         """Return whether the log has a committed decision to abort this request."""
@@ -363,7 +369,7 @@ class Aborts:
         The count is shown to the operator who has to decide whether to abort the request. Each call scans only a
         limited part of the log.
         """
-        if self.standing is None:
+        if self.blocked_entry is None:
             self._later = None
         elif (undecided := self.undecided(view)) is not None and undecided["abortable"]:
             entry, position, later = undecided["index"], undecided["position"], self._later
@@ -381,10 +387,10 @@ class Aborts:
         A request needs an operator if no reachable voter has applied it and the cluster cannot abort it
         automatically.
         """
-        standing = self.standing
-        if standing is None or standing.position < 0:
+        blocked = self.blocked_entry
+        if blocked is None or blocked.position < 0:
             return None
-        entry, reports = standing.entry, self._reports()
+        entry, reports = blocked.entry, self._reports()
         past = _members_that_applied(entry, reports)
         if past & view.members.voters:
             return None
@@ -404,8 +410,8 @@ class Aborts:
                 f"the cluster does not abort it before it knows that {' and '.join(whom)} never applied it. Fix the "
                 "cause, start the members that are down, or run `manage.py raft abort`"
             )
-        text = f"log entry {entry} cannot be applied ({standing.reason}): {advice}"
-        position, later = standing.position, self._later
+        text = f"log entry {entry} cannot be applied ({blocked.reason}): {advice}"
+        position, later = blocked.position, self._later
         status: UndecidedStatus = {
             "index": entry,
             "position": position,
@@ -431,8 +437,10 @@ def _sound(reports: Mapping[str, Message]) -> dict[str, Message]:
     }
 
 
-def _standings(reports: Mapping[str, Message]) -> dict[str, Standing]:
-    return {member: standing for member, report in reports.items() if (standing := standing_in(report)) is not None}
+def _blocked_entries(reports: Mapping[str, Message]) -> dict[str, BlockedEntry]:
+    return {
+        member: blocked for member, report in reports.items() if (blocked := blocked_entry_in(report)) is not None
+    }
 
 
 def _members_that_applied(entry: int, reports: Mapping[str, Message]) -> set[str]:

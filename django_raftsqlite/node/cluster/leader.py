@@ -48,7 +48,7 @@ class Leader:
     - ``view`` is kept up to date by :class:`~.leader_client.LeaderClient`.
     - ``stopped`` means that no more entries are proposed.
     - ``stuck``, when set, suspends proposals until this node can apply the next entry or another node leads.
-    - ``lacks_room`` returns the reason why there is no disk space for an item: see
+    - ``disk_space_refusal`` returns the reason why there is no disk space for an item: see
       :meth:`~..disk_space.DiskSpace.refusal`.
 
     Owned by the loop thread.
@@ -80,7 +80,7 @@ class Leader:
         self.view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
         self.stopped = False
         self.stuck: str | None = None
-        self.lacks_room: Callable[[Item, Mapping[bytes, int]], str | None] = lambda _item, _queued: None
+        self.disk_space_refusal: Callable[[Item, Mapping[bytes, int]], str | None] = lambda _item, _queued: None
         self._arrived = False
         self._confirm_protocol: Callable[[], bool] = lambda: True
 
@@ -323,7 +323,7 @@ class Leader:
         write = Write(message["id"], item, message["solo"], peer, deadline)
         # A resent request may already be committed, so it is never refused.
         new = not message["again"] and write.request not in self.sequencer.known
-        if new and (why := self.lacks_room(item, self.sequencer.known)) is not None:
+        if new and (why := self.disk_space_refusal(item, self.sequencer.known)) is not None:
             self._refuse(Refusal(peer, write.request, "full", why))
             return
         if message["lease"] is None:
@@ -357,7 +357,7 @@ class Leader:
         if refusal is not None:
             self._refuse(refusal)
         holder = self.sequencer.holder
-        if holder is not None and holder.asked and holder.source != peer:
+        if holder is not None and holder.notified and holder.source != peer:
             self._leader_client.answer(peer, {"type": "node.held", "who": holder.who})
         self.dispatch()
 

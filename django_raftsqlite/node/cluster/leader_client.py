@@ -19,7 +19,7 @@ from ..protocol import HELD
 from ..requests import PendingRequest, Requests
 from ..telemetry.clocks import Clocks, DeadlineClock, LogTime
 from ..threads import Applied, Latch
-from .aborts import standing_in
+from .aborts import blocked_entry_in
 from .leader import Leader
 from .staleness import Staleness
 
@@ -678,4 +678,4 @@ def _check_progress(message: Message) -> None:
         raise ValueError("a state is an index and a digest")
     if not all(isinstance(size, int) for size in (message.get("space") or {}).values()):
         raise ValueError("space is measured in bytes")
-    standing_in(message)
+    blocked_entry_in(message)

@@ -327,7 +327,7 @@ class LeaseQueue:
             changed = self._watchers[watcher] = threading.Condition(self._mutex)
             try:
                 while (now := monotonic()) < end:
-                    turn, due = self._in_the_way(), inf
+                    turn, due = self._blocking_holder(), inf
                     if turn is not None and turn.author.watcher == watcher and not turn.steps_aside:
                         due = (
                             now if turn.busy or not turn.ran else max(turn.used, turn.step_aside_requested_at)
@@ -340,11 +340,11 @@ class LeaseQueue:
             finally:
                 self._watchers.pop(watcher, None)
 
-    def _in_the_way(self) -> Turn | None:
+    def _blocking_holder(self) -> Turn | None:
         return self._holder if self._waiting or self.contested else None
 
     def _wake_watcher(self) -> None:
-        turn = self._in_the_way()
+        turn = self._blocking_holder()
         if turn is not None and turn.author.watcher in self._watchers:
             self._watchers[turn.author.watcher].notify()
 

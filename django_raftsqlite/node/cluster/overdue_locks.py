@@ -7,8 +7,8 @@ from math import inf
 
 from ...sqlite.replay import locks
 
-LOOK, TICK = 0.25, 0.75
-"""Two minimum intervals: between checks for overdue locks (``LOOK``), and between extra log entries (``TICK``).
+CHECK_SHARE, ENTRY_SHARE = 0.25, 0.75
+"""Two minimum intervals: one between checks for overdue locks, and one between extra log entries.
 
 Both are fractions of :data:`~...sqlite.replay.locks.MAX_STEP_MS`, the most that one entry advances the clock by which
 locks expire.
@@ -36,13 +36,13 @@ class OverdueLocks:
         renewal starts again from zero. ``behind`` means that the log may contain renewals that are not applied yet.
         """
         step = locks.MAX_STEP_MS / 1000
-        if now - self._checked_at < LOOK * step:
+        if now - self._checked_at < CHECK_SHARE * step:
             return False
         self._checked_at = now
         # A renewal changes `until`, so a renewed claim is a new key and gets a new timer.
         self._seen = {claim: self._seen.get(claim, now) for claim in self._applied().claims()} if counting else {}
         overdue = any(now - since > claim.lease / 1000 * locks.OVERDUE_SHARE for claim, since in self._seen.items())
-        if not overdue or behind or now - self._ticked < TICK * step:
+        if not overdue or behind or now - self._ticked < ENTRY_SHARE * step:
             return False
         self._ticked = now
         return True

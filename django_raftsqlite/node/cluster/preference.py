@@ -33,7 +33,7 @@ MAX_WAIT_SECONDS = 3600.0
 The required time begins at ``STEADY_SECONDS``. It doubles whenever the voter loses the leadership soon after getting
 it, or a handover to the voter fails.
 """
-FOLLOWING_STEADY_SECONDS, FOLLOWING_LONGEST_WAIT_SECONDS = 3.0, 60.0
+FOLLOWING_STEADY_SECONDS, FOLLOWING_MAX_WAIT_SECONDS = 3.0, 60.0
 """The first and the longest time, in seconds, for which a voter must be healthy to lead a following cluster.
 
 Such a cluster prefers the machine that leads another cluster. That machine has already shown that it can lead, so the
@@ -231,11 +231,11 @@ class Preference:
     def _choose_successor(self, now: float, heard: Mapping[str, Message]) -> str | None:
         steady = [peer for peer, healthy in self._healthy.items() if now - healthy.since >= self._wait(peer)]
         if self._following is not None:
-            return self._following_heir(now, steady, heard)
+            return self._following_successor(now, steady, heard)
         rank, successor = max(((_rank(heard[peer]), peer) for peer in steady), default=(0, None))
         return successor if self.paused is None and rank > _rank(self.progress()) else None
 
-    def _following_heir(self, now: float, steady: Collection[str], heard: Mapping[str, Message]) -> str | None:
+    def _following_successor(self, now: float, steady: Collection[str], heard: Mapping[str, Message]) -> str | None:
         """Choose the next leader of a cluster that follows another cluster, or return None to keep leading.
 
         The first choice is the voter on the machine that leads the other cluster. The second choice is a voter that
@@ -267,7 +267,7 @@ class Preference:
         return self._waits.get(peer, STEADY_SECONDS if self._following is None else FOLLOWING_STEADY_SECONDS)
 
     def _wait_longer(self, peer: str) -> None:
-        longest = MAX_WAIT_SECONDS if self._following is None else FOLLOWING_LONGEST_WAIT_SECONDS
+        longest = MAX_WAIT_SECONDS if self._following is None else FOLLOWING_MAX_WAIT_SECONDS
         self._waits[peer] = min(2 * self._wait(peer), longest)
 
 

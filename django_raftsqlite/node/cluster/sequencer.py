@@ -53,7 +53,7 @@ class Lease:
     - ``who`` describes the running transaction, for messages:
       "node 127.0.0.1:7101, process 4711, for 0.2 s: UPDATE ...".
     - ``active`` is the time when the leader last heard from the holder.
-    - ``asked`` means that the holder has been notified of waiting writes or claims.
+    - ``notified`` means that the holder knows about the waiting writes or claims.
     - ``spare`` means that the holder must release the lease once idle, for the sake of waiting lock requests.
     - ``arrived`` is the claim's position in the order of arrival, and ``claimed`` the time of arrival.
     - ``held`` is set if a transaction is already running under the claim. The value is the log index from which an
@@ -67,7 +67,7 @@ class Lease:
     nowait: bool = False
     granted: float = 0.0
     active: float = 0.0
-    asked: bool = False
+    notified: bool = False
     spare: bool = False
     arrived: int = 0
     held: int | None = None
@@ -79,7 +79,7 @@ class Lease:
 
         The result is infinite until the holder has been notified that other writes or claims are waiting.
         """
-        return max(self.granted + RUN_SECONDS - now, 0.0) if self.asked else inf
+        return max(self.granted + RUN_SECONDS - now, 0.0) if self.notified else inf
 
 
 @dataclass(slots=True)
@@ -167,7 +167,7 @@ class Sequencer:
         if lease.nowait and self._queue:
             return self._nowait(lease)
         if lease.nowait and self.holder is not None:
-            self.holder.asked = False
+            self.holder.notified = False
         self._arrivals += 1
         lease.arrived = self._arrivals
         self._queue.append(lease)
@@ -179,7 +179,7 @@ class Sequencer:
         The holder's node sends the claim again after catching up.
         """
         if self.holder is not None and self.holder.id == lease:
-            self.holder.asked = self.holder.spare = False
+            self.holder.notified = self.holder.spare = False
             self._behind.append(self.holder)
             self.holder = None
 
@@ -215,11 +215,11 @@ class Sequencer:
         The holder is marked as notified, so that the notice is not repeated.
         """
         holder = self.holder
-        if holder is None or holder.asked or not (self._queue or (self._locks and not holder.spare)):
+        if holder is None or holder.notified or not (self._queue or (self._locks and not holder.spare)):
             return None
         if not holder.spare:
             holder.active = now  # until now, the holder had no reason to send anything
-        holder.asked, holder.spare = bool(self._queue), True
+        holder.notified, holder.spare = bool(self._queue), True
         return holder
 
     def waiting(self) -> Iterator[Lease]:

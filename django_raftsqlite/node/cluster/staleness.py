@@ -33,13 +33,13 @@ class Staleness:
     def __init__(self, applied: Applied) -> None:
         self._applied = applied
         self._mutex = threading.Lock()
-        self._question = -inf
+        self._requested = -inf
         self._answers: deque[tuple[int, float]] = deque()
         self._as_of = -inf
 
     def request_sent(self) -> None:
         """Record the time of a request for the commit index. Call this just before the request is sent."""
-        self._question = boottime()
+        self._requested = boottime()
 
     def answered(self, index: int) -> None:
         """Record the leader's answer to the latest request: the commit index ``index``, confirmed by a quorum."""
@@ -49,7 +49,7 @@ class Staleness:
                 answers.pop()
             if len(answers) == KEPT:
                 answers.pop()
-            answers.append((index, self._question))
+            answers.append((index, self._requested))
 
     def age(self) -> float:
         """Return the most seconds by which this node's data can be out of date, or infinity if that is unknown.

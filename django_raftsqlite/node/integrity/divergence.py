@@ -59,7 +59,7 @@ class Vote:
 
     index: int
     began: float
-    asked: float = float("-inf")
+    requested: float = float("-inf")
     answers: dict[str, bytes] = field(default_factory=dict)
 
 
@@ -106,8 +106,8 @@ class Divergence:
             vote = self._vote = None
         if vote is None and differing_index is not None:
             vote = self._vote = Vote(differing_index, now)
-        if vote is not None and now - vote.asked >= REQUEST_INTERVAL_SECONDS:
-            vote.asked = now
+        if vote is not None and now - vote.requested >= REQUEST_INTERVAL_SECONDS:
+            vote.requested = now
             mine = self._digests.get(vote.index)
             if mine is not None and not suspect:
                 vote.answers[self._address] = mine
@@ -127,7 +127,7 @@ class Divergence:
             case "answer":
                 if self._vote is not None and self._vote.index == index:
                     self._vote.answers[peer] = bytes(message["digest"])
-                    self._vote.asked = min(self._vote.asked, monotonic() - REQUEST_INTERVAL_SECONDS)
+                    self._vote.requested = min(self._vote.requested, monotonic() - REQUEST_INTERVAL_SECONDS)
             case "accuse":
                 # Check the digest again: the accusation may predate a resync.
                 mine = self._digests.get(index)

@@ -107,15 +107,15 @@ class FileNote:
     def _is_another(self) -> bool:
         """Return whether the main database file was swapped, so that the -wal file beside it belongs to another."""
         database = self._config.name
-        beneath = identify_without_wal(database)
-        if beneath is None:
+        main_file = identify_without_wal(database)
+        if main_file is None:
             return False
         together = self._identify()
-        same = together is not None and together[1:] == beneath[1:]
-        if beneath.in_wal_mode:
+        same = together is not None and together[1:] == main_file[1:]
+        if main_file.in_wal_mode:
             # A WAL is never older than the main file to which it belongs.
-            belongs = same or (together is not None and together.applied > beneath.applied)
-            another = self._written is not None and not (belongs and beneath.may_succeed(self._written))
+            belongs = same or (together is not None and together.applied > main_file.applied)
+            another = self._written is not None and not (belongs and main_file.may_succeed(self._written))
         else:  # a copy from a stopped node, or a backup; or a deleted -wal file reappeared after a power failure
             another = not same
         # A main file that is not intact without the WAL means that the process was killed while writing to the file.

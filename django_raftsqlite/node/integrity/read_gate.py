@@ -33,16 +33,18 @@ class ReadGate:
         """Whether the database file is known to have lost no writes, as it might have in a power failure."""
         return self._note.complete
 
-    def begin(self, address: str, driver: RaftDriver, ask: Callable[[Callable[[int | None], None]], object]) -> None:
+    def begin(
+        self, address: str, driver: RaftDriver, start_barrier: Callable[[Callable[[int | None], None]], object]
+    ) -> None:
         """Determine the log index that readers wait for. Call this on the loop thread once the log is open.
 
-        ``ask`` starts a read barrier, and passes the commit index to the given callback.
+        ``start_barrier`` starts a read barrier, and passes the commit index to the given callback.
         """
         alone = driver.view.members.voters == {address}
         newest = driver.newest_payload if alone or not self.complete else 0
         self._lower(newest)
         if newest > self._applied.index:
-            ask(self._lower)
+            start_barrier(self._lower)
 
     def _lower(self, index: int | None) -> None:
         if index is not None:

@@ -21,13 +21,13 @@ logger = logging.getLogger("django_raftsqlite.node")
 ELECTIONS = 5
 """The number of election timeouts without a leader after which a member serves reads without catching up."""
 
-LEAST_SECONDS = 1.5
+MIN_WAIT_SECONDS = 1.5
 """The shortest time, in seconds, that a starting member waits for a leader, which allows for connecting."""
 
 
 def election_seconds(view: RaftView) -> float:
     """Return the seconds that a member may need to connect to the others and to find or elect a leader."""
-    return max(ELECTIONS * view.election_timeout, LEAST_SECONDS)
+    return max(ELECTIONS * view.election_timeout, MIN_WAIT_SECONDS)
 
 
 def is_receiving(raft: RaftPort, view: RaftView) -> bool:
@@ -54,7 +54,7 @@ class StartGate:
         self._applied = applied
         self._note = note
         self._waived = takes_over
-        self._asked = self._caught_up = False
+        self._requested = self._caught_up = False
         self._committed: int | None = None
         self._listeners: list[Callable[[int | None], None]] = []
         self._leaderless: float | None = monotonic()  # since when no leader has been known
@@ -79,8 +79,8 @@ class StartGate:
 
     def on_view(self, view: RaftView) -> None:
         """Request the commit index when the first leader becomes known."""
-        if view.leader is not None and not self._asked:
-            self._asked = True
+        if view.leader is not None and not self._requested:
+            self._requested = True
             self._leader_client.barrier(self._on_committed)
 
     def when_caught_up(self, listener: Callable[[int | None], None]) -> None:

@@ -153,8 +153,8 @@ def gone(reason: str) -> Unavailable:
 class FileHealth:
     """The hosting process's record of whether the database file is suspect. Only :meth:`restored` ends a suspicion.
 
-    ``suspect`` is the reason, or None while the file is healthy. ``least`` is the lowest log index that a replacement
-    copy must have, so that no reader sees an older state afterwards.
+    ``suspect`` is the reason, or None while the file is healthy. ``min_index`` is the lowest log index that a
+    replacement copy must have, so that no reader sees an older state afterwards.
 
     Any thread may report a suspicion, and only the first report takes effect. The node then stops applying entries,
     writes the :class:`SuspectMarker` so that all of the node's processes stop reading, and notifies the host and the
@@ -169,7 +169,7 @@ class FileHealth:
         self._mutex = threading.Lock()
         self._resynced: list[float] = []
         self.suspect: str | None = None
-        self.least = self._mark.applied if self._mark.suspect is not None else 0
+        self.min_index = self._mark.applied if self._mark.suspect is not None else 0
 
     @property
     def noted(self) -> str | None:
@@ -200,10 +200,10 @@ class FileHealth:
             if self.suspect is not None:
                 return
             self.suspect = reason
-            self.least = max(self.least, applied)
+            self.min_index = max(self.min_index, applied)
         self._host.stop_applying()
         try:
-            self._mark.set(reason, self.least)
+            self._mark.set(reason, self.min_index)
         except OSError as error:
             self._host.fail(f"this node is suspect ({reason}), and could not record that on disk: {error}")
             return
@@ -235,7 +235,7 @@ class FileHealth:
         self._resynced.append(monotonic())
         self._mark.set(None)
         with self._mutex:
-            reason, self.suspect, self.least = self.suspect, None, 0
+            reason, self.suspect, self.min_index = self.suspect, None, 0
         logger.warning(
             "node %s has copied the database from a healthy member, and is serving again; it was suspect: %s",
             self._config.address,

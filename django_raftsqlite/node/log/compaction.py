@@ -97,8 +97,8 @@ class Compaction:
     A :class:`Hold` protects entries that a member or the archive still needs. Such entries are kept until the log
     exceeds FAR times ``size`` plus the hold's ``worth``.
 
-    ``room`` is the log size for which the disk has space, and replaces ``size`` if smaller. Once the log exceeds FAR
-    times ``room``, even protected entries are truncated. Loop thread.
+    ``disk_limit`` is the log size for which the disk has space, and replaces ``size`` if smaller. Once the log
+    exceeds FAR times ``disk_limit``, even protected entries are truncated. Loop thread.
     """
 
     def __init__(
@@ -114,7 +114,7 @@ class Compaction:
         self._next = self._truncated_at = monotonic()
         self._busy = False
         self._requests: list[TruncateRequest] = []
-        self.room = sys.maxsize
+        self.disk_limit = sys.maxsize
         self.synced: int | None = None
 
     @property
@@ -142,7 +142,7 @@ class Compaction:
             return
         if now < self._next:
             return
-        limit = min(self._size, self.room)
+        limit = min(self._size, self.disk_limit)
         self._next = now + (CHECK_INTERVAL_SECONDS if limit == self._size else TIGHT_TICK_SECONDS)
         slack = SLACK_FACTOR if now - self._truncated_at < TRUNCATE_INTERVAL_SECONDS else 1.0
         count, size = view.last_index - view.first_index, self._log.log_bytes
@@ -156,7 +156,7 @@ class Compaction:
         if size > limit:
             index = max(index, self._log.index_beyond(size - limit))
         for hold in self._upkeep.held():
-            if hold.index >= view.first_index and size <= min(FAR * self._size + hold.worth, FAR * self.room):
+            if hold.index >= view.first_index and size <= min(FAR * self._size + hold.worth, FAR * self.disk_limit):
                 index = min(index, hold.index)
         if index <= view.first_index:
             return

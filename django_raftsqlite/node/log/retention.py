@@ -138,7 +138,7 @@ class Upkeep:
 
     def limit_log(self, size: int) -> None:
         """Limit the log to ``size`` bytes if that is less than configured, because disk space is short."""
-        self._compaction.room = size
+        self._compaction.disk_limit = size
 
     @property
     def receiving(self) -> dict[str, Any] | None:
@@ -193,7 +193,7 @@ class Upkeep:
     @property
     def useful_from(self) -> int:
         """The lowest log index of a copy that this node can use."""
-        return max(self._driver.installable_from, self._file_health.least)
+        return max(self._driver.installable_from, self._file_health.min_index)
 
     def install(
         self, copy: Path, index: int, term: int, members: bytes, done: Callable[[Exception | None], None]
@@ -212,7 +212,7 @@ class Upkeep:
         if (found.index, found.term) != (index, term):
             done(NodeFault(f"it is of log index {found.index}, term {found.term}, not of {index}, term {term}"))
             return
-        if index < self._file_health.least or not self._driver.begin_install(index, term, members):
+        if index < self._file_health.min_index or not self._driver.begin_install(index, term, members):
             done(Stopped())
             return
 

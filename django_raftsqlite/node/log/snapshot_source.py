@@ -47,7 +47,7 @@ KEEP_SECONDS = 120.0
 """The time for which an unrequested copy is kept, so that a transfer can resume after a broken connection."""
 KEEP_TAKEN_SECONDS = 3.0
 """The time for which a copy is kept once all members that requested the copy have received all pieces."""
-RETRY, LONGEST_RETRY = 30.0, 3600.0
+RETRY_SECONDS, MAX_RETRY_SECONDS = 30.0, 3600.0
 """The first and the longest delay in seconds before a new copy is made after a failed or unused copy.
 
 The delay doubles each time.
@@ -125,7 +125,7 @@ class SnapshotSource:
         self._copy: Copy | None = None
         self._making: Hold | None = None
         self._not_before = 0.0
-        self._retry = RETRY
+        self._retry = RETRY_SECONDS
         self._receivers: dict[str, SnapshotReceiver] = {}  # the members that need a copy
         self._wanted: deque[tuple[str, int, int]] = deque()
         self._tokens = 0.0
@@ -216,7 +216,7 @@ class SnapshotSource:
         if not (0 <= offset < copy.copied.size and 0 < length <= LARGEST_PART):
             raise ValueError("a piece that is not there")
         copy.takers.add(peer)
-        copy.used, copy.requested, self._retry = monotonic(), True, RETRY
+        copy.used, copy.requested, self._retry = monotonic(), True, RETRY_SECONDS
         self._wanted.append((peer, offset, length))
         self._serve()
 
@@ -229,8 +229,8 @@ class SnapshotSource:
 
     def _begin(self, least: int, due: Iterable[str], reports: Mapping[str, Message]) -> None:
         """Make a copy, unless all members in ``due`` are already receiving a usable copy from another member."""
-        under_way = (reports.get(peer, {}).get("receiving") or {} for peer in due)
-        if all(receiving.get("index", 0) >= least for receiving in under_way):
+        in_progress = (reports.get(peer, {}).get("receiving") or {} for peer in due)
+        if all(receiving.get("index", 0) >= least for receiving in in_progress):
             return
         self._making = Hold(self._applier.applied.index)
         began = monotonic()
@@ -276,7 +276,7 @@ class SnapshotSource:
 
     def _later(self, now: float) -> None:
         self._not_before = now + self._retry
-        self._retry = min(2 * self._retry, LONGEST_RETRY)
+        self._retry = min(2 * self._retry, MAX_RETRY_SECONDS)
 
     def _check_cancelled(self) -> None:
         if self._worker.stopping:

@@ -25,12 +25,12 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-MOST_UNDER_WAY = 2 * 1024 * 1024
+MAX_WINDOW_BYTES = 2 * 1024 * 1024
 """The maximum number of bytes of a snapshot that may be requested but not yet written to disk.
 
 This window starts at FIRST_UNDER_WAY bytes, and grows while the pieces arrive promptly.
 """
-FIRST_UNDER_WAY = 4 * PART
+FIRST_WINDOW_BYTES = 4 * PART
 QUEUEING_SECONDS = 0.1
 """The delay that indicates a congested link, measured against the fastest piece of the transfer.
 
@@ -48,8 +48,8 @@ FILES = "snapshot-*.part"
 class Transfer:
     """The state of one incoming copy.
 
-    ``written`` is the offset up to which the copy is in the file, and ``asked`` the offset up to which pieces were
-    requested. ``phase`` is "opening", "receiving", "checking" or "installing".
+    ``written`` is the offset up to which the copy is in the file, and ``requested`` the offset up to which pieces
+    were requested. ``phase`` is "opening", "receiving", "checking" or "installing".
     """
 
     id: bytes
@@ -64,11 +64,11 @@ class Transfer:
     descriptor: int = -1
     received: int = 0
     written: int = 0
-    asked: int = 0
+    requested: int = 0
     synced: int = 0
-    window: int = FIRST_UNDER_WAY
+    window: int = FIRST_WINDOW_BYTES
     quickest: float = float("inf")
-    questions: deque[tuple[int, float]] = field(default_factory=deque)
+    requests: deque[tuple[int, float]] = field(default_factory=deque)
     linked: bool = True
 
 
@@ -228,7 +228,7 @@ class SnapshotTarget:
                 self._fault(transfer, result)
                 return
             transfer.descriptor, there = result
-            transfer.received = transfer.written = transfer.asked = transfer.synced = there
+            transfer.received = transfer.written = transfer.requested = transfer.synced = there
             transfer.phase, transfer.heard, self.problem = "receiving", monotonic(), None
             logger.info(
                 "receiving a copy of the database at log index %d from %s (%.1f MiB, %.1f MiB already received)",
@@ -252,31 +252,31 @@ class SnapshotTarget:
             return
         # Large pieces have less overhead, and small pieces delay other messages less.
         piece = min(max(transfer.window // 8 // PART, 1) * PART, LARGEST_PART)
-        while transfer.asked < transfer.size and transfer.asked - transfer.written + piece <= transfer.window:
-            length = min(piece, transfer.size - transfer.asked)
-            want = {"type": "node.snapshot_want", "id": transfer.id, "offset": transfer.asked, "length": length}
+        while transfer.requested < transfer.size and transfer.requested - transfer.written + piece <= transfer.window:
+            length = min(piece, transfer.size - transfer.requested)
+            want = {"type": "node.snapshot_want", "id": transfer.id, "offset": transfer.requested, "length": length}
             if not self._driver.send(transfer.source, want):
                 return
-            transfer.questions.append((transfer.asked, monotonic()))
-            transfer.asked += length
+            transfer.requests.append((transfer.requested, monotonic()))
+            transfer.requested += length
 
     def _request_again(self, transfer: Transfer) -> None:
         transfer.heard = monotonic()
-        transfer.asked = transfer.received
-        transfer.questions.clear()
-        transfer.window = FIRST_UNDER_WAY
+        transfer.requested = transfer.received
+        transfer.requests.clear()
+        transfer.window = FIRST_WINDOW_BYTES
         self._request_pieces(transfer)
 
     def _measure(self, transfer: Transfer, offset: int) -> None:
-        while transfer.questions and transfer.questions[0][0] < offset:
-            transfer.questions.popleft()
-        if transfer.questions and transfer.questions[0][0] == offset:
-            took = monotonic() - transfer.questions.popleft()[1]
+        while transfer.requests and transfer.requests[0][0] < offset:
+            transfer.requests.popleft()
+        if transfer.requests and transfer.requests[0][0] == offset:
+            took = monotonic() - transfer.requests.popleft()[1]
             transfer.quickest = min(transfer.quickest, took)
             if took - transfer.quickest > QUEUEING_SECONDS:
                 transfer.window = max(transfer.window // 2, PART)
             else:
-                transfer.window = min(transfer.window + PART // 2, MOST_UNDER_WAY)
+                transfer.window = min(transfer.window + PART // 2, MAX_WINDOW_BYTES)
 
     def _write(self, transfer: Transfer, offset: int, data: bytes) -> None:
         descriptor = transfer.descriptor

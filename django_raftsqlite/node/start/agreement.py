@@ -36,7 +36,7 @@ class Agreement:
 
     Once a write has used such a function (``sin()``, for example), the function counts as used forever, since similar
     writes will follow. The names are stored in a file, to survive a restart in the middle of an upgrade. Loop thread,
-    except for :meth:`uses` and :meth:`unlike`.
+    except for :meth:`uses` and :meth:`differing`.
     """
 
     def __init__(self, config: NodeConfig, machine: StateMachine) -> None:
@@ -44,7 +44,7 @@ class Agreement:
         self._path = config.folder / NAME
         self._mode = config.mode
         self._noted = _read(self._path)
-        self._unlike: dict[str, frozenset[str]] = {}
+        self._differing: dict[str, frozenset[str]] = {}
 
     def uses(self) -> frozenset[str]:
         """Return the C library functions that the schema or any write has used. Any thread."""
@@ -67,12 +67,12 @@ class Agreement:
         Also record which C library functions the peer computes differently.
         """
         ours, theirs = _computes(here), _computes(there)
-        self._unlike[there.source] = frozenset(name for name in ours.keys() & theirs if ours[name] != theirs[name])
+        self._differing[there.source] = frozenset(name for name in ours.keys() & theirs if ours[name] != theirs[name])
         return differences(here, there)
 
-    def unlike(self, connected: Iterable[str]) -> dict[str, str]:
+    def differing(self, connected: Iterable[str]) -> dict[str, str]:
         """Map each function that a connected member computes differently to that member's address. Any thread."""
-        return {name: address for address in sorted(connected) for name in sorted(self._unlike.get(address, ()))}
+        return {name: address for address in sorted(connected) for name in sorted(self._differing.get(address, ()))}
 
 
 def _read(path: Path) -> frozenset[str]:
@@ -97,8 +97,8 @@ def differences(here: Hello, there: Hello) -> Iterator[Difference]:
     schema or a write has used the function: another write will do so too, and produce different rows. Few
     applications use such functions, and refusing in every case would turn each new base image with another last digit
     of `sin()` into an outage. So a difference in an unused function is a warning. While such members are connected,
-    the first write that uses the function fails at the author (:meth:`Agreement.unlike`), so no statement can split a
-    cluster. Both sides reach the same verdict, since each side sends the uses that it has seen.
+    the first write that uses the function fails at the author (:meth:`Agreement.differing`), so no statement can
+    split a cluster. Both sides reach the same verdict, since each side sends the uses that it has seen.
 
     Only facts that both sides send are compared, since older and newer versions send other facts. Extensions are the
     exception: a member that names no extensions has none.
@@ -116,7 +116,7 @@ def differences(here: Hello, there: Hello) -> Iterator[Difference]:
 
 
 def _of_others(here: Hello, there: Hello) -> Iterator[Difference]:
-    spoken_for = {
+    covered = {
         *_OF_BUILDS,
         "mathematics",
         "local time",
@@ -127,8 +127,8 @@ def _of_others(here: Hello, there: Hello) -> Iterator[Difference]:
         READ_EXTENSIONS,
     }
     if "local time" in here.facts and "local time" in there.facts:
-        spoken_for.add("tz")  # two names may denote the same time zone
-    for name in sorted((here.facts.keys() & there.facts.keys()) - spoken_for):
+        covered.add("tz")  # two names may denote the same time zone
+    for name in sorted((here.facts.keys() & there.facts.keys()) - covered):
         if here.facts[name] != there.facts[name]:
             fatal = name in _REFUSED
             why = "; both nodes must run the same, or their rows could differ" if fatal else ""

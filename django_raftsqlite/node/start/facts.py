@@ -18,7 +18,7 @@ from pathlib import Path
 
 import apsw
 
-from ...raft.net.handshake import LONGEST_FACT
+from ...raft.net.handshake import MAX_FACT_LENGTH
 from ...sqlite.determinism import capabilities
 from ...sqlite.determinism.functions import Registrar
 
@@ -79,9 +79,9 @@ def _functions(registrars: Sequence[Registrar]) -> str:
 
 def _fitting(words: str) -> str:
     """Return as many of the words as fit into a hello message, followed by a digest of any remaining words."""
-    if len(words) <= LONGEST_FACT:
+    if len(words) <= MAX_FACT_LENGTH:
         return words
-    kept = words[: LONGEST_FACT - 32].rpartition(" ")[0]
+    kept = words[: MAX_FACT_LENGTH - 32].rpartition(" ")[0]
     return f"{kept} OTHERS={hashlib.sha256(words[len(kept) :].encode()).hexdigest()[:16]}"
 
 

@@ -134,9 +134,9 @@ def plan_recovery(
                     "and stop it again; otherwise recover on another node"
                 )
             known, last = log.members, log.last_index
-            standing = _standing(config.folder, log, state.applied_index)
+            stuck = _stuck_request(config.folder, log, state.applied_index)
             done = decided(log, state.applied_index)
-            later = _later_writes(log, standing, state) if fail_request and standing and not done else None
+            later = _later_writes(log, stuck, state) if fail_request and stuck and not done else None
         finally:
             log.close()
         if not known.index:
@@ -167,17 +167,17 @@ with OPTIONS["join"] = ["{config.address}"]. Those that are named here become vo
 """
     if fail_request and done:
         return Plan(config, others, f"{text}\nThe outcome of log entry {done} has already been decided.\n")
-    if standing is None:
+    if stuck is None:
         if fail_request:
             raise OperationalError(
                 "this node is not stopped at a request: start it, wait until `raft status` shows it as stuck or "
                 "applying, and stop it again"
             )
         return Plan(config, others, text)
-    text += f"\nThis node is stopped at a request in log entry {standing.index}:\n\n    {standing.text}\n\n"
+    text += f"\nThis node is stopped at a request in log entry {stuck.index}:\n\n    {stuck.text}\n\n"
     if later is None:
         return Plan(config, others, f"{text}It will be tried again, unless you add --fail-request.\n")
-    return Plan(config, others, text + _failing(config, standing, later, agreed=lose_later_writes), standing)
+    return Plan(config, others, text + _failing(config, stuck, later, agreed=lose_later_writes), stuck)
 
 
 def _failing(config: NodeConfig, request: StuckRequest, later: LaterWrites, *, agreed: bool) -> str:
@@ -248,7 +248,7 @@ def _about(running: Mapping[str, int | None]) -> str:
     return f"These still run: {_listed(running)}.\n" if running else ""
 
 
-def _standing(folder: Path, log: RaftLog, applied: int) -> StuckRequest | None:
+def _stuck_request(folder: Path, log: RaftLog, applied: int) -> StuckRequest | None:
     """Return the request at which the stopped node was stuck, or None.
 
     That is the request that the node attempted last, provided that the request is in the first unapplied entry.

@@ -66,11 +66,11 @@ def open_machine(
         adoption.accept(config, note, machine)
     if machine.applied_index == 0 and not config.closed and not machine.holds_tables():
         note.set_new(True)
-    _warn_of_room(config)
+    _warn_of_temporary_space(config)
     return machine, suspect
 
 
-def _warn_of_room(config: NodeConfig) -> None:
+def _warn_of_temporary_space(config: NodeConfig) -> None:
     with suppress(OSError):  # the first entry will report any error that matters
         problem = free_space.temporary_space_warning(config.name)
         if problem is not None:

@@ -135,18 +135,20 @@ class Measures:
         )
         self._events.emit(LeaderChanged(self._address, view.leader, former, view.term))
 
-    def tick(self, ask: Callable[[Callable[[int | None], None]], object], *, version: int, applied: int) -> None:
+    def tick(
+        self, start_barrier: Callable[[Callable[[int | None], None]], object], *, version: int, applied: int
+    ) -> None:
         """Update the time series of metrics, and emit an event when the starting node has caught up.
 
-        ``ask`` starts a read barrier, which gives the log index that must be applied before the node is ready.
-        ``version`` and ``applied`` are the newest version and log index that this node has applied.
+        ``start_barrier`` starts a read barrier, which gives the log index that must be applied before the node is
+        ready. ``version`` and ``applied`` are the newest version and log index that this node has applied.
         """
         self.recent.tick(version)
         if self._ready or self._view is None or self._view.leader is None:
             return
         if self._ready_at is None:
             self._ready_at = -1
-            ask(self._answered)
+            start_barrier(self._answered)
         elif 0 <= self._ready_at <= applied:
             self._ready = True
             logger.info(

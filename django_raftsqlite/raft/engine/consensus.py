@@ -58,7 +58,7 @@ def _place(index: int, term: int | None) -> bytes:
     return f"{index} {term}".encode()
 
 
-_NOBODY = MemberNode("")
+_PHANTOM_VOTER = MemberNode("")
 """A phantom voter that never answers, used while this member is not a voter itself.
 
 pysyncobj always counts the local member as a voter. :meth:`Consensus._follow_members` adds the phantom where
@@ -122,7 +122,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         outbox: Outbox,
         on_commit: Callable[[int, int, bytes], None],
         applied: int | None,
-        room: Callable[[], bool],
+        accepts_entries: Callable[[], bool],
         applied_term: int | None = None,
         founders: Members | None = None,
         linger: float = 0.0,
@@ -130,7 +130,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         self.log = log
         self.apply_fault: str | None = None
         self._on_commit = on_commit
-        self._room = room
+        self._accepts_entries = accepts_entries
         self._pace = Pace(linger)
         self._address = config.address
         self.may_campaign = self._quiet_beat = False
@@ -306,12 +306,12 @@ class Consensus(SyncObj):  # type: ignore[misc]
         return bool(self._SyncObj__transferInProgress)
 
     @property
-    def least_timeout(self) -> float:
+    def min_election_timeout(self) -> float:
         """The minimum election timeout, in seconds."""
         return float(self.conf.raftMinTimeout)
 
-    @least_timeout.setter
-    def least_timeout(self, value: float) -> None:
+    @min_election_timeout.setter
+    def min_election_timeout(self, value: float) -> None:
         self.conf.raftMinTimeout = value
         self.conf.raftMaxTimeout = 2 * value
         self.conf.leaderFallbackTimeout = 4 * value
@@ -478,14 +478,14 @@ class Consensus(SyncObj):  # type: ignore[misc]
             if lacks and self._pace.due(peer, progress, entries=True) <= clock.now():
                 self._send_entries(peer)
 
-    def begin_install(self, index: int, term: int, members: Members, *, least: int) -> bool:
+    def begin_install(self, index: int, term: int, members: Members, *, min_index: int) -> bool:
         """Record in the log that a snapshot ending at ``index`` and ``term`` is about to be installed.
 
-        Return False, and record nothing, if ``index`` is below ``least`` or this member leads. ``members`` is the
+        Return False, and record nothing, if ``index`` is below ``min_index`` or this member leads. ``members`` is the
         configuration at ``index``. The database file must not be touched before the next sync of the log makes the
         record durable. No entry may be delivered until :meth:`installed`.
         """
-        if index < least or self.is_leader:
+        if index < min_index or self.is_leader:
             return False
         self.log.set_meta(_INSTALLING_MEMBERS, b"%d " % members.index + members.encode())
         self.log.set_meta(_INSTALLING, _place(index, term))
@@ -545,8 +545,8 @@ class Consensus(SyncObj):  # type: ignore[misc]
         voters = {self._node(address) for address in members.voters if address != self._address}
         self._pace.follow(members.voters - {self._address}, len(voters) - (len(members.voters) - 1) // 2)
         if self._address not in members.voters and len(voters) % 2 == 0:
-            match[_NOBODY], heard[_NOBODY] = 0, float("-inf")
-            voters.add(_NOBODY)
+            match[_PHANTOM_VOTER], heard[_PHANTOM_VOTER] = 0, float("-inf")
+            voters.add(_PHANTOM_VOTER)
         self._SyncObj__otherNodes = voters
 
     def resign(self) -> None:
@@ -581,8 +581,8 @@ class Consensus(SyncObj):  # type: ignore[misc]
         super()._SyncObj__onBecomeLeader()
         heard = self._SyncObj__lastResponseTime
         heard.update((self._node(peer), now) for peer in self._progress)
-        if _NOBODY in heard:
-            heard[_NOBODY] = float("-inf")
+        if _PHANTOM_VOTER in heard:
+            heard[_PHANTOM_VOTER] = float("-inf")
         # A cluster of one advances the commit index later in this same tick (audit R22).
         self.log.sync()
 
@@ -592,7 +592,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         idle = self._pace.idle(now) and all(map(self._is_current, self._progress))
         self._quiet_beat = idle and not self._quiet_beat
         period = self.conf.appendEntriesPeriod
-        slow = min(2 * period, self.least_timeout / 4)
+        slow = min(2 * period, self.min_election_timeout / 4)
         self._SyncObj__newAppendEntriesTime = clock.next_multiple(now, slow) if idle else now + period
         for peer in self._progress:
             self._send_entries(peer, quiet=self._quiet_beat)
@@ -656,7 +656,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         """
         applied = self._SyncObj__raftLastApplied
         for index in range(applied + 1, min(self._SyncObj__raftCommitIndex, applied + APPLY_PER_TICK) + 1):
-            if self.apply_fault is not None or not self._room():
+            if self.apply_fault is not None or not self._accepts_entries():
                 break
             command, _, term = self.log.entry(index)
             # Advance first, so that no failure can cause a second delivery of the entry (audit A2).

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 
-from ..members import ID_BYTES, LONGEST_ADDRESS, MAX_MEMBERS
+from ..members import ID_BYTES, MAX_ADDRESS_LENGTH, MAX_MEMBERS
 from ..storage.log import MAX_ENTRY
 
 Message = dict[str, Any]
@@ -80,7 +80,7 @@ def _is_text(value: object) -> bool:
 
 
 def _is_address(value: object) -> bool:
-    return type(value) is str and len(value) <= LONGEST_ADDRESS
+    return type(value) is str and len(value) <= MAX_ADDRESS_LENGTH
 
 
 def _is_addresses(value: object) -> bool:
@@ -92,13 +92,13 @@ def _is_id(value: object) -> bool:
 
 
 _Check = Callable[[object], bool]
-_QUESTION: Mapping[str, _Check] = {"term": _is_int, "seq": _is_int}
+_REQUEST: Mapping[str, _Check] = {"term": _is_int, "seq": _is_int}
 _ANSWER: Mapping[str, _Check] = {"term": _is_int, "re": _is_int}
-_ELECTION: Mapping[str, _Check] = {**_QUESTION, "last_log_index": _is_int, "last_log_term": _is_int}
+_ELECTION: Mapping[str, _Check] = {**_REQUEST, "last_log_index": _is_int, "last_log_term": _is_int}
 
 _FIELDS: Mapping[str, Mapping[str, _Check]] = {
     "append_entries": {
-        **_QUESTION,
+        **_REQUEST,
         "commit_index": _is_int,
         "prevLogIdx": _is_int,
         "prevLogTerm": _is_int,
@@ -110,7 +110,7 @@ _FIELDS: Mapping[str, Mapping[str, _Check]] = {
     "response_vote": _ANSWER,
     "pre_vote": _ELECTION,
     "pre_vote_reply": _ANSWER,
-    "probe": _QUESTION,
+    "probe": _REQUEST,
     "probe_reply": _ANSWER,
     "ping": {"seq": _is_int},
     "pong": {"re": _is_int},
@@ -128,7 +128,7 @@ _FIELDS: Mapping[str, Mapping[str, _Check]] = {
 }
 
 ANSWERS = frozenset(kind for kind, fields in _FIELDS.items() if "re" in fields)
-QUESTIONS = frozenset(kind for kind, fields in _FIELDS.items() if "seq" in fields)
+REQUESTS = frozenset(kind for kind, fields in _FIELDS.items() if "seq" in fields)
 ADMISSION = frozenset({"join", "join_reply", "not_member"})
 """The message types about membership: the only ones exchanged with a node that may belong to another cluster."""
 PROMISES = frozenset({"next_node_idx", "request_vote", "response_vote"})

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ..storage.log import RaftLog
-from .filter import ANSWERS, PROMISES, QUESTIONS, Filter, MemberState, Message
+from .filter import ANSWERS, PROMISES, REQUESTS, Filter, MemberState, Message
 from .peers import Peers
 
 
@@ -52,7 +52,7 @@ class Outbox:
         if kind in ("next_node_idx", "request_vote", "response_vote", "timeout_now"):
             transfer = self.transfer_term == message.get("term")
             message = self._filter.outgoing(message, self._state, transfer=transfer)
-        if kind in QUESTIONS:
+        if kind in REQUESTS:
             if peer not in self._peers.recognised:
                 return False
             self.seq += 1

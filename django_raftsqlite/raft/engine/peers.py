@@ -35,12 +35,12 @@ class Peers:
         self.refusals: dict[str, str] = {}
         self._ids: dict[str, bytes] = {}
 
-    def begin(self, peer: str, member_id: bytes, *, first_seq: int, same_group: bool) -> None:
+    def begin(self, peer: str, member_id: bytes, *, first_seq: int, same_cluster: bool) -> None:
         """Record a new session with a peer that has no other session. ``member_id`` is the id of the peer's log."""
         self.sessions[peer] = first_seq
         self.refusals.pop(peer, None)
         self._ids[peer] = member_id
-        if not same_group:
+        if not same_cluster:
             self.strangers.add(peer)
 
     def end(self, peer: str) -> bool:

@@ -25,7 +25,7 @@ ADDRESS = "address"
 _ADMITTED = "admitted"
 """The metadata key for the index of the configuration that admitted this log to the cluster."""
 _CONTACTS = "contacts"
-_ESTRANGED = "estranged"
+_UNRECOGNIZED = "estranged"
 """The metadata key that is set when this node learns that an existing cluster does not know this log.
 
 Either the node's disk was replaced, or the node was about to found a cluster that already exists. The value is the
@@ -41,7 +41,7 @@ def cluster_id(peers: Collection[str]) -> bytes:
 
 def forget_admission(log: RaftLog) -> None:
     """Delete the log's records of this node's admission and removal. The change is durable after the next sync."""
-    for key in (_ADMITTED, _CONTACTS, _ESTRANGED, _REMOVED):
+    for key in (_ADMITTED, _CONTACTS, _UNRECOGNIZED, _REMOVED):
         log.set_meta(key, b"")
 
 
@@ -50,7 +50,7 @@ def is_joining(log: RaftLog) -> bool:
 
     The node has contacted the cluster, but the log holds none of the cluster's configurations yet.
     """
-    return log.members.founding and bool(log.get_meta(_ESTRANGED) or log.get_meta(_ADMITTED))
+    return log.members.founding and bool(log.get_meta(_UNRECOGNIZED) or log.get_meta(_ADMITTED))
 
 
 class Admission:
@@ -79,17 +79,17 @@ class Admission:
         self.admitted_at = int(log.get_meta(_ADMITTED) or b"0")
 
     @property
-    def estranged(self) -> bool:
+    def unrecognized(self) -> bool:
         """Whether this node has learned that an existing cluster does not know this log, and awaits admission.
 
         Either the node's disk was replaced, or the node was about to found a cluster that already exists.
         """
-        return bool(self._log.get_meta(_ESTRANGED)) and not self.admitted_at
+        return bool(self._log.get_meta(_UNRECOGNIZED)) and not self.admitted_at
 
     @property
     def waiting(self) -> bool:
         """Whether this node still has to be admitted to the cluster before it may vote or accept entries."""
-        return not self.admitted_at and (self.estranged or not self._log.members.index)
+        return not self.admitted_at and (self.unrecognized or not self._log.members.index)
 
     @property
     def begins(self) -> bool:
@@ -103,13 +103,13 @@ class Admission:
         """Return the message that requests admission, or None if this node need not or must not send one."""
         if not self.waiting or self.removed is not None:
             return None
-        if self.estranged and not self._config.readmit:
+        if self.unrecognized and not self._config.readmit:
             self._report_problem(
                 'this node\'s disk is not the one that the cluster knows, and OPTIONS["readmit"] is off'
             )
             return None
         # A node that found the cluster through DNS may never have been a member, and so must not claim to return.
-        again = self.estranged and not self._config.seeks
+        again = self.unrecognized and not self._config.seeks
         return {"type": "join", "again": again, "learner": self._config.learner}
 
     @property
@@ -174,12 +174,12 @@ class Admission:
         if message["id"] == self._log.member_id:
             return  # This node is a member. The session predates the admission, and is about to restart.
         index, other = message["index"], bool(message["id"])
-        estranged = int(self._log.get_meta(_ESTRANGED) or b"0")
+        unrecognized = int(self._log.get_meta(_UNRECOGNIZED) or b"0")
         members = self._log.members
-        newest = max(members.index, self.admitted_at, estranged)
+        newest = max(members.index, self.admitted_at, unrecognized)
         if index == newest == members.index and self._config.address not in members:
             newest = 0  # This log has the entry that removed this node, which is now known to be committed.
-        if self.removed is not None or index <= newest or (self.waiting and (other or not estranged)):
+        if self.removed is not None or index <= newest or (self.waiting and (other or not unrecognized)):
             return
         if self.begins and (other or self._config.seeks):
             how = (
@@ -188,7 +188,7 @@ class Admission:
                 else "does not know this node yet, and its cluster already exists"
             )
             logger.warning("%s %s: this node asks to be admitted", peer, how)
-            self._log.set_meta(_ESTRANGED, b"%d" % index)
+            self._log.set_meta(_UNRECOGNIZED, b"%d" % index)
             return
         if self.begins:
             reason = (
@@ -217,7 +217,7 @@ class Admission:
         if not self._config.seeks or not self.begins or self.waiting or self._log.last_index > 1:
             return False
         logger.info("The cluster already exists: this node asks to be admitted")
-        self._log.set_meta(_ESTRANGED, b"1")
+        self._log.set_meta(_UNRECOGNIZED, b"1")
         return True
 
     def leave(self, reason: str) -> None:
@@ -227,7 +227,7 @@ class Admission:
 
     def founders(self) -> Members | None:
         """Return the initial configuration if this node is a founder whose log has no configuration, or else None."""
-        if self._log.members.index or self.admitted_at or self.estranged or not self._config.peers:
+        if self._log.members.index or self.admitted_at or self.unrecognized or not self._config.peers:
             return None
         return Members.founders(self._config.peers)
 

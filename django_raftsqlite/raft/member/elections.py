@@ -92,8 +92,8 @@ class Elections:
         """Whether a working leader exists, so that no other member should be elected (Raft thesis section 4.2.3)."""
         raft = self._raft
         if raft.is_leader:
-            return self.heard_quorum(raft.least_timeout)
-        moment = clock.now() - raft.least_timeout
+            return self.heard_quorum(raft.min_election_timeout)
+        moment = clock.now() - raft.min_election_timeout
         # A leader whose session has closed counts as lost at once.
         return self._latest_leader in self._peers.sessions and self._leader_heard > moment
 
@@ -204,7 +204,7 @@ class Elections:
         raft = self._raft
         if peer == raft.leader:
             # Usually the leader's process has ended. PreVote and leader stickiness protect a leader that is alive.
-            soon = clock.now() + (raft.election_timeout() - raft.least_timeout) / 2
+            soon = clock.now() + (raft.election_timeout() - raft.min_election_timeout) / 2
             raft.election_deadline = min(raft.election_deadline, soon)
 
     def allow_for_stall(self, now: float) -> None:

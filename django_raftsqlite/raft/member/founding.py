@@ -26,7 +26,7 @@ class Founding:
         self._began = clock.now()
 
     @property
-    def under_way(self) -> bool:
+    def in_progress(self) -> bool:
         """Whether the cluster is still being founded: the log has no entry after the initial one.
 
         A candidate then needs the pre-votes of *all* founders, not only of a majority. If the cluster exists already,
@@ -45,11 +45,11 @@ class Founding:
         other members still have. Also, founders that were discovered by a lookup may have received different lists of
         names. Each founder stores one list permanently, so two overlapping lists cannot both become a cluster.
         """
-        return self._others - self._peers.recognised if self.under_way else frozenset()
+        return self._others - self._peers.recognised if self.in_progress else frozenset()
 
     @property
     def _listens_first(self) -> bool:
-        return self._config.founding_delay > 0 and self.under_way and not self._others
+        return self._config.founding_delay > 0 and self.in_progress and not self._others
 
     def callers(self) -> frozenset[str]:
         """Return the nodes that have contacted this node while it waits to found a cluster of one.
@@ -82,7 +82,7 @@ class Founding:
         entry is on another founder too. So a founder with an empty log votes only if the candidate's log is as up to
         date as that of each other founder.
         """
-        if not self.under_way or request["last_log_index"] <= 1:  # an empty candidate needs all founders anyway
+        if not self.in_progress or request["last_log_index"] <= 1:  # an empty candidate needs all founders anyway
             return True
         candidate_end = (request["last_log_term"], request["last_log_index"])
         return all(peer in self._log_ends and self._log_ends[peer] <= candidate_end for peer in self._others)

@@ -109,7 +109,7 @@ class Handover:
 
         No entries should be proposed meanwhile (see :attr:`yielding`), so that the successor can get the whole log.
         """
-        self._request = (to, self._raft.term, clock.now() + self._raft.least_timeout)
+        self._request = (to, self._raft.term, clock.now() + self._raft.min_election_timeout)
         self._advance()
 
     def tick(self, now: float) -> None:
@@ -144,7 +144,7 @@ class Handover:
         self._reluctance.willing = willing
 
     @property
-    def under_way(self) -> bool:
+    def in_progress(self) -> bool:
         """Whether a transfer was requested, or may start at any time because this leader is reluctant."""
         return self._request is not None or (self._raft.is_leader and self._reluctance.reluctant)
 

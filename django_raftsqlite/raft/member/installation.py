@@ -23,7 +23,7 @@ class Installation:
     other members. The same holds while the state machine cannot apply an entry (:meth:`set_stuck`), except that the
     delivered entries then wait.
 
-    ``under_way`` means that a snapshot is being installed. No entries are delivered meanwhile.
+    ``in_progress`` means that a snapshot is being installed. No entries are delivered meanwhile.
     """
 
     def __init__(self, replica: Replica, raft: Consensus, reluctance: Reluctance, *, halted: bool) -> None:
@@ -31,7 +31,7 @@ class Installation:
         self._raft = raft
         self._reluctance = reluctance
         self._stuck_at = 0
-        self.under_way = False
+        self.in_progress = False
         self.halted = halted
         self._leave_leading()
 
@@ -49,7 +49,7 @@ class Installation:
         self._leave_leading()
 
     @property
-    def least(self) -> int:
+    def min_index(self) -> int:
         """The lowest log index at which a snapshot is useful to this member."""
         if self.halted:
             return self._raft.applied
@@ -59,15 +59,16 @@ class Installation:
         """Prepare to install a snapshot taken after entry ``index`` of ``term``, and return whether to proceed.
 
         ``members`` is the configuration that was in force at that entry. After False the snapshot must not be
-        installed: another installation is under way, or the index is below :attr:`least` (audit R4). After True the
-        log has durably recorded the installation, and no entries are delivered until :meth:`done` or :meth:`failed`.
+        installed: another installation is under way, or the index is below :attr:`min_index` (audit R4). After True
+        the log has durably recorded the installation, and no entries are delivered until :meth:`done` or
+        :meth:`failed`.
         """
-        if self.under_way or not self._raft.begin_install(index, term, members, least=self.least):
+        if self.in_progress or not self._raft.begin_install(index, term, members, min_index=self.min_index):
             return False
         if self.halted:
             self._raft.log.set_meta(REPLACED, b"%d" % self._raft.last_index)
         self._raft.log.sync()
-        self.under_way = True
+        self.in_progress = True
         return True
 
     def done(self, index: int, term: int) -> None:
@@ -82,5 +83,5 @@ class Installation:
 
     def failed(self) -> None:
         """Resume the delivery of entries after an installation that left the state machine's file unchanged."""
-        self.under_way = False
+        self.in_progress = False
         self._replica.request_flush()

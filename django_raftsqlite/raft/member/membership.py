@@ -188,7 +188,7 @@ class Membership:
             check_address(address)
         if len(changed.all) > len(members.all) and self.must_truncate:
             raise ChangeRefused("the log does not have all of the database yet, and is being truncated", passing=True)
-        heard = raft.heard_since(clock.now() - 2 * raft.least_timeout)
+        heard = raft.heard_since(clock.now() - 2 * raft.min_election_timeout)
         # Keep only the peers whose acknowledgements will count, so that the change can be committed.
         ids = self._peers.bindable
         heard &= {self._address, *(peer for peer in ids if changed.recognises(peer, ids[peer]))}
@@ -368,7 +368,7 @@ class Membership:
                 "found a cluster. Restore that log, or move the database file aside, too"
             )
         admission.meet(named - {self._address}, search)
-        if found and not admission.estranged and not log.members.index and not log.get_meta(CLUSTER):
+        if found and not admission.unrecognized and not log.members.index and not log.get_meta(CLUSTER):
             admission.problem = None
             founders = named | {self._address}
             log.set_meta(CLUSTER, cluster_id(founders))

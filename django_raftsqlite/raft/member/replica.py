@@ -12,7 +12,7 @@ from typing import Any
 from .. import clock
 from ..config import RaftConfig, RaftView
 from ..engine.consensus import Consensus
-from ..engine.filter import ADMISSION, ANSWERS, QUESTIONS, Filter, Message, ProtocolViolation, validated
+from ..engine.filter import ADMISSION, ANSWERS, REQUESTS, Filter, Message, ProtocolViolation, validated
 from ..engine.outbox import Outbox
 from ..engine.peers import Peers
 from ..members import Members
@@ -27,7 +27,7 @@ from .membership import Membership
 from .reads import Done, ReadIndex, ReadRounds
 from .roundtrips import Pings, RoundTrips
 
-REST = 4
+IDLE_TICK_HEARTBEATS = 4
 """The number of heartbeats between two ticks of an idle member."""
 _DEADLINE_MARGIN_SECONDS = 0.0001
 """The delay of a tick after a deadline, which ensures that the deadline has passed."""
@@ -48,7 +48,7 @@ class Replica:
     are held back. ``receiving(peer)`` returns the seconds since bytes of an incomplete message arrived.
 
     The public parts are ``admission``, ``founding`` and ``membership`` (the cluster's members), ``handover``
-    (leadership transfer), ``installation`` (snapshots) and ``standing`` (the member's visible state). Sessions, the
+    (leadership transfer), ``installation`` (snapshots) and ``condition`` (the member's visible state). Sessions, the
     outbox, elections, reads and pings are private. A message that promises durability is only sent after
     :meth:`flush` or :meth:`tick` has synced the log.
 
@@ -68,7 +68,7 @@ class Replica:
         send: Callable[[str, dict[str, Any]], bool],
         on_commit: Callable[[int, int, bytes], None],
         applied: int | None,
-        room: Callable[[], bool] | None = None,
+        accepts_entries: Callable[[], bool] | None = None,
         applied_term: int | None = None,
         linger: float = 0.0,
         receiving: Callable[[str], float] = lambda _peer: inf,
@@ -97,7 +97,10 @@ class Replica:
             on_commit=on_commit,
             applied=applied,
             applied_term=applied_term,
-            room=lambda: not (self.installation.halted or self.installation.under_way) and (room is None or room()),
+            accepts_entries=lambda: (
+                not (self.installation.halted or self.installation.in_progress)
+                and (accepts_entries is None or accepts_entries())
+            ),
             founders=self.admission.founders(),
             linger=linger,
         )
@@ -135,7 +138,7 @@ class Replica:
             round_trips=self._round_trips,
             replica=self,
         )
-        self.standing = MemberCondition(
+        self.condition = MemberCondition(
             config,
             self._raft,
             self._peers,
@@ -180,7 +183,7 @@ class Replica:
 
     def _may_lead(self, peers: Set[str]) -> bool:
         """Return whether the votes of ``peers`` would be enough to elect this member."""
-        if self.founding.under_way:
+        if self.founding.in_progress:
             return self.log.members.voters <= {*peers, self.config.address}
         return self._quorum(peers)
 
@@ -239,19 +242,20 @@ class Replica:
     @property
     def view(self) -> RaftView:
         """This member's current state in the cluster: role, term, leader, members and log indexes."""
-        return self.standing.view
+        return self.condition.view
 
     # Sessions
 
-    def connected(self, peer: str, member_id: bytes, *, same_group: bool = True) -> None:
+    def connected(self, peer: str, member_id: bytes, *, same_cluster: bool = True) -> None:
         """Begin a session with ``peer``, and end any earlier session.
 
-        ``member_id`` is the id of the peer's log. Unless ``same_group`` is true, only messages about membership pass.
+        ``member_id`` is the id of the peer's log. Unless ``same_cluster`` is true, only messages about membership
+        pass.
         """
         if peer in self._peers.sessions:
             self.disconnected(peer)
-        self._peers.begin(peer, member_id, first_seq=self._outbox.seq + 1, same_group=same_group)
-        if same_group:
+        self._peers.begin(peer, member_id, first_seq=self._outbox.seq + 1, same_cluster=same_cluster)
+        if same_cluster:
             self.founding.met(peer)
         self.review()
         self._after()
@@ -339,7 +343,7 @@ class Replica:
             self._after()
 
     def _handle(self, peer: str, kind: str, message: Message) -> None:
-        if kind in QUESTIONS and kind != "pre_vote" and message["term"] < self.term:
+        if kind in REQUESTS and kind != "pre_vote" and message["term"] < self.term:
             # Without this reply, a member with a higher term could never follow a leader again, since that member's
             # vote requests are ignored while a leader exists.
             self._outbox.send(peer, {"type": "higher_term", "term": self.term})
@@ -389,8 +393,11 @@ class Replica:
         now = clock.now()
         ticked = now if self._last_tick is None else self._last_tick
         due = ticked + self._heartbeat / 2
-        if not (self._can_apply() or self.admission.waiting or self.handover.under_way):
-            due = max(due, min(self._raft.next_step + _DEADLINE_MARGIN_SECONDS, ticked + REST * self._heartbeat))
+        if not (self._can_apply() or self.admission.waiting or self.handover.in_progress):
+            due = max(
+                due,
+                min(self._raft.next_step + _DEADLINE_MARGIN_SECONDS, ticked + IDLE_TICK_HEARTBEATS * self._heartbeat),
+            )
         return due - now
 
     def tick(self, *, late: bool = False) -> None:
@@ -399,7 +406,9 @@ class Replica:
         ``late`` means that the caller's loop has stalled (audit R15).
         """
         now = clock.now()
-        if late or (self._last_tick is not None and now - self._last_tick > (REST + 1) * self._heartbeat):
+        if late or (
+            self._last_tick is not None and now - self._last_tick > (IDLE_TICK_HEARTBEATS + 1) * self._heartbeat
+        ):
             self._elections.allow_for_stall(now)
         self._last_tick = now
         self._work = True
@@ -424,7 +433,7 @@ class Replica:
         """
         for peer in self._peers.sessions:
             silence = self._receiving(peer)
-            if silence < self._raft.least_timeout and self._elections.bytes_arrived(peer, now - silence):
+            if silence < self._raft.min_election_timeout and self._elections.bytes_arrived(peer, now - silence):
                 self._pings.send(peer)
 
     def require_protocol(self, protocol: int) -> None:
@@ -671,6 +680,6 @@ class MemberCondition:
             members=members,
             waiting=waiting,
             problem=problem,
-            election_timeout=raft.least_timeout,
+            election_timeout=raft.min_election_timeout,
             round_trips={peer: trip for peer in others if (trip := self._round_trips.to(peer)) is not None},
         )

@@ -28,7 +28,8 @@ With a longer timeout, the wait after a leader's failure would cost more than an
 
 _SAMPLES = 8
 _FIRST = 4
-_SOON, _LATER, _SELDOM, _GIVE_UP = 0.1, 1.0, 5.0, 10.0
+_FIRST_INTERVAL_SECONDS, _FAR_INTERVAL_SECONDS, _NEAR_INTERVAL_SECONDS, _TIMEOUT_SECONDS = 0.1, 1.0, 5.0, 10.0
+"""The intervals between pings for the first samples, a far peer and a near peer; and the wait for an answer."""
 _NEAR_SECONDS = 0.01
 """The round-trip time below which a peer is pinged less often.
 
@@ -57,9 +58,15 @@ class RoundTrips:
         if peer not in self._pending:
             return True
         if peer in self._unanswered:
-            return now - self._pending[peer][1] >= _GIVE_UP
+            return now - self._pending[peer][1] >= _TIMEOUT_SECONDS
         samples: Sequence[float] = self._samples.get(peer, ())
-        pause = _SOON if len(samples) < _FIRST else _SELDOM if samples[-1] < _NEAR_SECONDS else _LATER
+        pause = (
+            _FIRST_INTERVAL_SECONDS
+            if len(samples) < _FIRST
+            else _NEAR_INTERVAL_SECONDS
+            if samples[-1] < _NEAR_SECONDS
+            else _FAR_INTERVAL_SECONDS
+        )
         return now - self._pending[peer][1] >= pause
 
     def ping_sent(self, peer: str, seq: int, now: float) -> None:
@@ -137,4 +144,4 @@ class Pings:
         if not self._config.fixed_timeout:
             others = self._raft.log.members.voters - {self._config.address}
             timeout = self._round_trips.election_timeout(others, self._config.election_timeout)
-            self._raft.least_timeout = self._reluctance.timeout = timeout
+            self._raft.min_election_timeout = self._reluctance.timeout = timeout

@@ -47,7 +47,7 @@ from .frames import MAX_HELLO
 
 MAGIC = "django-raftsqlite"
 
-LONGEST_FACT = 512
+MAX_FACT_LENGTH = 512
 """The most characters in one fact. Facts are the named texts that describe a node's environment in a handshake."""
 
 _FIRST_FACTS = frozenset({"sqlite", "sqlite source", "architecture", "python", "django", "tz", "tzdata", "functions"})
@@ -65,9 +65,9 @@ class HandshakeError(Exception):
     ``answer`` is None if no reply is due, as for a client that does not speak this protocol.
     """
 
-    def __init__(self, text: str, *, tell: bool = False) -> None:
+    def __init__(self, text: str, *, reply: bool = False) -> None:
         super().__init__(text)
-        self.answer: dict[str, Any] | None = {"refused": text[:_REFUSAL]} if tell else None
+        self.answer: dict[str, Any] | None = {"refused": text[:_REFUSAL]} if reply else None
 
 
 class OutOfTurn(HandshakeError):
@@ -90,7 +90,7 @@ class NotYetKnown(Unfit):
     """
 
     def __init__(self, text: str, index: int) -> None:
-        super().__init__(text, tell=True)
+        super().__init__(text, reply=True)
         if index and self.answer is not None:
             self.answer["not_member"] = index
 
@@ -140,12 +140,12 @@ def dials(source: str, target: str) -> bool:
 class Facts(Mapping[str, str]):
     """The named texts that describe a node's environment in a handshake, such as the SQLite version.
 
-    ``lasting`` holds the fixed values. ``asked`` holds functions that compute a current value for each handshake.
+    ``lasting`` holds the fixed values. ``computed`` holds functions that compute a current value for each handshake.
     """
 
-    def __init__(self, lasting: Mapping[str, str], asked: Mapping[str, Callable[[], str]]) -> None:
+    def __init__(self, lasting: Mapping[str, str], computed: Mapping[str, Callable[[], str]]) -> None:
         self._lasting = lasting
-        self._computed = asked
+        self._computed = computed
 
     def __getitem__(self, name: str) -> str:
         return self._computed[name]() if name in self._computed else self._lasting[name]
@@ -208,7 +208,7 @@ class Identity:
             raise ValueError("a cluster of more than one member needs a secret or TLS")
         if self.second_secret is not None and not (self.secret and self.second_secret):
             raise ValueError("a second secret stands beside a first one, and neither is empty")
-        size = len(msgpack.packb(self.hello("x" * LONGEST_FACT).wire()))
+        size = len(msgpack.packb(self.hello("x" * MAX_FACT_LENGTH).wire()))
         if size > MAX_HELLO:
             raise ValueError(f"the facts make a hello of {size} bytes; the limit is {MAX_HELLO}")
 
@@ -298,7 +298,7 @@ class Hello:
             or not isinstance(fresh, bool)
             or not isinstance(facts, dict)
             or not all(isinstance(text, str) for text in [*texts, *facts, *facts.values()])
-            or not all(len(text) <= LONGEST_FACT for text in [*texts, *facts, *facts.values()])
+            or not all(len(text) <= MAX_FACT_LENGTH for text in [*texts, *facts, *facts.values()])
         ):
             raise HandshakeError("its hello is malformed")
         source, target, package = texts
@@ -377,7 +377,7 @@ class Handshake:
             return self._mine.wire()
         key = self._key_of(message)
         if key is None:
-            raise HandshakeError("its secret is not this cluster's secret", tell=True)
+            raise HandshakeError("its secret is not this cluster's secret", reply=True)
         self._compare_facts(self._theirs)
         self.peer = self._theirs.source
         return None if self._dial is not None else {"proof": self._proof("acceptor", key)}
@@ -418,14 +418,15 @@ class Handshake:
             raise HandshakeError(
                 f"{_short(hello.source)} runs the first release, which is too old for {__version__}. Upgrade all "
                 "nodes to 0.2.0 first, or stop all nodes and upgrade them together",
-                tell=True,
+                reply=True,
             )
         if hello.cluster != identity.cluster and hello.fresh == identity.fresh:
             if not hello.cluster or not identity.cluster:
                 raise HandshakeError(
-                    "one of the two nodes knows of no cluster yet, and the other's cluster has not started", tell=True
+                    "one of the two nodes knows of no cluster yet, and the other's cluster has not started",
+                    reply=True,
                 )
-            raise HandshakeError("it belongs to another cluster (its peers setting differs)", tell=True)
+            raise HandshakeError("it belongs to another cluster (its peers setting differs)", reply=True)
         known = hello.source in identity.others
         if not known and not identity.secret:
             # A certificate of this authority does not confer membership, but any node with the secret may request to
@@ -435,17 +436,17 @@ class Handshake:
             try:
                 split_address(hello.source)
             except ValueError:
-                raise HandshakeError(f"{_short(hello.source)} is not of the form host:port", tell=True) from None
+                raise HandshakeError(f"{_short(hello.source)} is not of the form host:port", reply=True) from None
         if hello.source == identity.address:
-            raise HandshakeError(f"{_short(hello.source)} is this node's own address", tell=True)
+            raise HandshakeError(f"{_short(hello.source)} is this node's own address", reply=True)
         if self._dial is not None and hello.source != self._dial:
-            raise HandshakeError(f"it is {hello.source}, not {self._dial}", tell=True)
+            raise HandshakeError(f"it is {hello.source}, not {self._dial}", reply=True)
         if self._dial is None and known and hello.cluster and not dials(hello.source, identity.address):
-            raise OutOfTurn(f"{hello.source} does not dial this node, this node dials it", tell=True)
+            raise OutOfTurn(f"{hello.source} does not dial this node, this node dials it", reply=True)
         if hello.target != identity.address:
-            raise HandshakeError(f"it looks for {_short(hello.target)}, this is {identity.address}", tell=True)
+            raise HandshakeError(f"it looks for {_short(hello.target)}, this is {identity.address}", reply=True)
         if identity.tls and not self._certifies(hello.source):
-            raise HandshakeError(f"its certificate does not name {split_address(hello.source)[0]}", tell=True)
+            raise HandshakeError(f"its certificate does not name {split_address(hello.source)[0]}", reply=True)
 
     def _unknown(self, hello: Hello) -> HandshakeError:
         """Return the error that refuses an unknown node, in a cluster that authenticates by certificates only.
@@ -457,7 +458,7 @@ class Handshake:
         """
         identity = self._identity
         if not self._certifies(hello.source):
-            return HandshakeError(f"{_short(hello.source)} is not a member of this cluster", tell=True)
+            return HandshakeError(f"{_short(hello.source)} is not a member of this cluster", reply=True)
         was_member = hello.cluster == identity.cluster and not hello.fresh
         return NotYetKnown(
             f"{_short(hello.source)} has a valid certificate, but is not a member as far as {identity.address} "
@@ -471,7 +472,7 @@ class Handshake:
         differences = []
         for text, fatal in self._identity.compare(self._mine, theirs):
             if fatal:
-                raise Unfit(text, tell=True)
+                raise Unfit(text, reply=True)
             differences.append(text)
         if theirs.package != self._mine.package:
             differences.append(f"{MAGIC} differs: {_short(theirs.package)} there, {self._mine.package} here")
@@ -488,15 +489,15 @@ def _protocols(value: object) -> tuple[int, int]:
     match value:
         case [int(oldest), int(newest)] if 0 < oldest <= newest < _NEWEST_CONCEIVABLE:
             return oldest, newest
-    raise HandshakeError("it does not say which versions of the protocol it speaks", tell=True)
+    raise HandshakeError("it does not say which versions of the protocol it speaks", reply=True)
 
 
-def _check_protocols(theirs: str, supported: tuple[int, int], ours: str, spoken: tuple[int, int]) -> None:
-    if supported[0] <= spoken[1] and spoken[0] <= supported[1]:
+def _check_protocols(theirs: str, supported: tuple[int, int], ours: str, our_versions: tuple[int, int]) -> None:
+    if supported[0] <= our_versions[1] and our_versions[0] <= supported[1]:
         return
-    (old, least), (new, most) = sorted([(theirs, supported), (ours, spoken)], key=lambda each: each[1])
+    (old, least), (new, most) = sorted([(theirs, supported), (ours, our_versions)], key=lambda each: each[1])
     raise HandshakeError(
-        f"upgrade {old} first: it speaks protocol {_versions(least)}, and {new} speaks {_versions(most)}", tell=True
+        f"upgrade {old} first: it speaks protocol {_versions(least)}, and {new} speaks {_versions(most)}", reply=True
     )
 
 

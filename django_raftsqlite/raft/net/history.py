@@ -9,7 +9,7 @@ import re
 from typing import Final
 
 from ..storage.log import RaftLog
-from .handshake import LONGEST_FACT
+from .handshake import MAX_FACT_LENGTH
 
 FACT: Final = "history"
 """The name under which a handshake carries the summary of a member's log, as :func:`marks` returns it."""
@@ -38,7 +38,7 @@ def marks(log: RaftLog) -> str:
         if index in checksums:
             term, checksum = checksums[index]
             mark = f" {index}.{term}:{checksum:08x}"
-            if len(text) + len(mark) > LONGEST_FACT:
+            if len(text) + len(mark) > MAX_FACT_LENGTH:
                 break
             text += mark
     return text

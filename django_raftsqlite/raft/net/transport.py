@@ -28,12 +28,12 @@ WRITE_LIMIT = 64 * 1024 * 1024
 MAX_STRANGERS = 32
 """The most unauthenticated connections that may be open at once."""
 
-_FIRST_DELAY, _LONGEST_DELAY = 0.05, 1.0
+_FIRST_DELAY_SECONDS, _MAX_DELAY_SECONDS = 0.05, 1.0
 _DIAL_BACK_SECONDS = 1.0
 """The time without a session after which this node dials a peer that would normally dial this node.
 
 The peer may have lost its disk, and with it this node's address. Such a peer listens for a while before founding a
-new cluster. This time plus ``_LONGEST_DELAY`` must be shorter than that wait.
+new cluster. This time plus ``_MAX_DELAY_SECONDS`` must be shorter than that wait.
 """
 _OVERDUE_SECONDS = 10.0
 """How long this node waits for a peer that should dial, before reporting failures to reach that peer."""
@@ -53,7 +53,7 @@ class Receiver(Protocol):
     event of an old session follows the announcement of the next session (audit T1).
     """
 
-    def on_connected(self, peer: str, member_id: bytes, same_group: bool) -> None:
+    def on_connected(self, peer: str, member_id: bytes, same_cluster: bool) -> None:
         """Handle the start of a session with ``peer``."""
 
     def on_message(self, peer: str, message: dict[str, Any]) -> None:
@@ -307,7 +307,7 @@ class Transport:
 
     async def _dial(self, peer: str) -> None:
         loop = asyncio.get_running_loop()
-        delay = _FIRST_DELAY
+        delay = _FIRST_DELAY_SECONDS
         last: str | None = None
         missing = loop.time()
         if self.identity.cluster and not dials(self._config.address, peer):
@@ -322,20 +322,20 @@ class Transport:
             mine = dials(self._config.address, peer) or not self.identity.cluster
             began = loop.time()
             if not (mine or (began - missing > _DIAL_BACK_SECONDS and peer not in self._unfit)):
-                await asyncio.sleep(_LONGEST_DELAY * random.uniform(0.5, 1.0))
+                await asyncio.sleep(_MAX_DELAY_SECONDS * random.uniform(0.5, 1.0))
                 continue
             report = mine or began - missing > _OVERDUE_SECONDS
             level, failure = await self._connect(peer, report=report)
             if failure is None:
                 last = None
-                if loop.time() - began > 2 * _LONGEST_DELAY:
-                    delay = _FIRST_DELAY
+                if loop.time() - began > 2 * _MAX_DELAY_SECONDS:
+                    delay = _FIRST_DELAY_SECONDS
             elif report and failure != last:
                 # A peer that is down is dialled every second, but each failure is logged only once.
                 logger.log(level, "No session with %s: %s", peer, failure)
                 last = failure
             await self._pause(peer, delay * random.uniform(0.5, 1.0))
-            delay = min(2 * delay, _LONGEST_DELAY)
+            delay = min(2 * delay, _MAX_DELAY_SECONDS)
 
     async def _pause(self, peer: str, seconds: float) -> None:
         """Wait ``seconds`` before dialling ``peer`` again, or less if the peer connects to this node meanwhile.
@@ -343,7 +343,7 @@ class Transport:
         A short wait always remains, because that connection is not authenticated and must not cause a flood of
         attempts.
         """
-        least, called = _FIRST_DELAY / 2, self._called[peer]
+        least, called = _FIRST_DELAY_SECONDS / 2, self._called[peer]
         await asyncio.sleep(least)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds - least):

@@ -214,7 +214,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         self._execute("PRAGMA locking_mode=EXCLUSIVE")
         self._execute("PRAGMA journal_mode=" + ("WAL" if durable else "MEMORY"))
         self._execute("PRAGMA synchronous=" + ("FULL" if durable else "OFF"))
-        self._execute("PRAGMA wal_autocheckpoint=0")  # see _tend_wal
+        self._execute("PRAGMA wal_autocheckpoint=0")  # see _maintain_wal
         self._execute("BEGIN EXCLUSIVE")
         (application,), (version,) = self._execute("PRAGMA application_id") + self._execute("PRAGMA user_version")
         self.had_motions: bool = application == _APPLICATION_ID_MOTIONS
@@ -442,7 +442,7 @@ class RaftLog(Journal):  # type: ignore[misc]
                 self._flat.rewind()
                 self.set_meta(_SALT, self._flat.salt)
             self._run("COMMIT")
-            self._tend_wal()
+            self._maintain_wal()
         if had_work:
             PRIORITY.begin_work()
         self._unsynced = []
@@ -450,7 +450,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         self.durable_index = self.last_index
         self.synced(monotonic() - began)
 
-    def _tend_wal(self) -> None:
+    def _maintain_wal(self) -> None:
         """Checkpoint the -wal file if it is long, and reserve HEADROOM spare bytes at its end, if disk space allows.
 
         The reserve keeps the log writable when the disk is briefly full. The reserve consists of zeros, since SQLite
@@ -706,13 +706,13 @@ class RaftLog(Journal):  # type: ignore[misc]
         except apsw.Error:
             pass  # The journal or WAL undoes the transaction at the next open.
         with suppress(apsw.Error, OSError):
-            self._leave_room(connection)
+            self._leave_disk_space(connection)
         try:
             connection.close()
         except apsw.Error:
             connection.close(True)
 
-    def _leave_room(self, connection: apsw.Connection) -> None:
+    def _leave_disk_space(self, connection: apsw.Connection) -> None:
         """Leave enough free disk space for the next start, just before the log is closed.
 
         If a write has filled the disk, shrink the -wal file to its valid frames and headroom. Also skip SQLite's

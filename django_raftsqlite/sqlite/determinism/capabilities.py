@@ -18,7 +18,7 @@ import apsw
 from ...common.unhooked import UnhookedConnection
 from .. import forking
 from ..entry import Parameters
-from ..text import LONGEST_KEPT, Token, tokens
+from ..text import MAX_CACHED_LENGTH, Token, tokens
 from .extensions import Extension
 from .functions import Registrar, register
 
@@ -252,7 +252,9 @@ def c_functions_of_statement(sql: str, parameters: Parameters) -> frozenset[str]
 
     Only the beginning and end of a very long statement are searched, since the middle usually repeats similar rows.
     """
-    found = _calls(sql if len(sql) <= LONGEST_KEPT else sql[: LONGEST_KEPT // 2] + sql[-LONGEST_KEPT // 2 :])
+    found = _calls(
+        sql if len(sql) <= MAX_CACHED_LENGTH else sql[: MAX_CACHED_LENGTH // 2] + sql[-MAX_CACHED_LENGTH // 2 :]
+    )
     if _DATE not in found:
         return found
     values = parameters.values() if isinstance(parameters, Mapping) else parameters or ()

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 
 import apsw
 
-from ..text import LONGEST_KEPT, Token, quoted, tokens
+from ..text import MAX_CACHED_LENGTH, Token, quoted, tokens
 
 Names = frozenset[str]
 
@@ -111,7 +111,7 @@ def scan(sql: str) -> Text:
 
     No name is missed, but some of the names may not exist.
     """
-    return _kept_scan(sql) if len(sql) <= LONGEST_KEPT else _scan(sql)
+    return _kept_scan(sql) if len(sql) <= MAX_CACHED_LENGTH else _scan(sql)
 
 
 def _scan(sql: str) -> Text:

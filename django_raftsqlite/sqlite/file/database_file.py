@@ -25,7 +25,7 @@ class DatabaseFile:
 
     :meth:`open` creates ``connection``, ``wal``, ``watch`` and ``layout``, and creates new ones after the file was
     replaced, so other objects should not keep references to them. ``watch`` detects writes by other programs.
-    ``wal_room`` is the disk space that is available to the WAL.
+    ``wal_budget`` is the disk space that is available to the WAL.
 
     The object belongs to the thread that uses the state machine. Any thread may read ``layout`` and ``wal.size``, and
     call ``wal.sync()``.
@@ -37,7 +37,7 @@ class DatabaseFile:
         self.path = path
         self.registrars = tuple(registrars)
         self.mode = mode
-        self.wal_room = sys.maxsize
+        self.wal_budget = sys.maxsize
         self._durable = durable
         self._page_size = page_size
         self._written_back: Callable[[FileIdentity], object] = lambda _whole: None

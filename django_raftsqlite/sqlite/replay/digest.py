@@ -20,14 +20,14 @@ _STREAM_ABOVE = 64 * 1024
 MAX_MEMORY_BYTES = 8 * 1024 * 1024
 """The memory limit for recording a transaction. A recording holds the former content of every changed row."""
 
-_MOST_FORMER = 2 * MAX_MEMORY_BYTES
+_MAX_OLD_VALUE_BYTES = 2 * MAX_MEMORY_BYTES
 """The size limit in bytes for the old text and blob values of the rows that a transaction changes.
 
 Above the limit, the rows are counted instead of recorded. The limit is twice MAX_MEMORY_BYTES, so that a recording
 that fits in memory is always within the limit, even if the file stores text in UTF-16.
 """
 
-_MOST_BY_ROW = 1024 * 1024  # the changeset size in bytes from which an author computes no digest by row
+_MAX_BY_ROW_BYTES = 1024 * 1024  # the changeset size in bytes from which an author computes no digest by row
 
 _FIRST_CHECK_STEPS = 128  # steps of SQLite's virtual machine: about ten rows
 
@@ -132,7 +132,7 @@ class Recorder:
             digest = hashlib.blake2b(digest_size=32)
             self.feed(digest)
             return SeenChanges(ChangeFormat.RECORDED, digest.digest()[:SEEN_BYTES])
-        by_row = self.by_row() if session.changeset_size < _MOST_BY_ROW else None
+        by_row = self.by_row() if session.changeset_size < _MAX_BY_ROW_BYTES else None
         return None if by_row is None else SeenChanges(ChangeFormat.BY_ROW, by_row)
 
     def by_row(self) -> bytes | None:
@@ -157,7 +157,7 @@ class Recorder:
         with watching(self._connection, lambda table, rowid: changed.setdefault(table, set()).add(rowid)):
             run()
         undo()
-        return sum(self._size(table, changed[table]) for table in changed.keys() - self.shadow) > _MOST_FORMER
+        return sum(self._size(table, changed[table]) for table in changed.keys() - self.shadow) > _MAX_OLD_VALUE_BYTES
 
     def _size(self, table: str, rowids: set[int]) -> int:
         columns: Any = self._connection.execute("SELECT name FROM pragma_table_info(?)", (table,)).fetchall()

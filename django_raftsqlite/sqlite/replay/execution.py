@@ -12,7 +12,7 @@ from ..determinism.connections import Connection
 from ..entry import Column, Parameters, Result, Statement
 from ..errors import MISSING, MISSING_COLLATION, StatementError, convert_error
 from ..tables import forget_own_statistics
-from ..text import LONGEST_KEPT, QUERIES, traits
+from ..text import MAX_CACHED_LENGTH, QUERIES, traits
 
 Description = tuple[tuple[str, str], ...]
 
@@ -63,7 +63,7 @@ def run(connection: Connection, statement: Statement) -> Result:
     if kind.verb == "ANALYZE":
         with connection.counters.uncounted():
             forget_own_statistics(connection)
-    columns = (_kept_columns if len(sql) <= LONGEST_KEPT else _columns)(described[0]) if described else None
+    columns = (_kept_columns if len(sql) <= MAX_CACHED_LENGTH else _columns)(described[0]) if described else None
     if not kind.dml:
         return Result(columns, rows)
     changes = connection.changes()

@@ -9,12 +9,12 @@ from typing import Any, NamedTuple
 import apsw
 
 from ..entry import SQLiteValue
-from ..text import LONGEST_KEPT, quoted
+from ..text import MAX_CACHED_LENGTH, quoted
 
 _ONE_ROW = re.compile(r'INSERT INTO "(\w+)" \([\w", ]+\) VALUES \([?, ]+\)(?: RETURNING [\w"., ]+)?')
 """The form of the statement that ``Model.objects.create()`` sends."""
 
-_MOST_KEPT = 1024
+_MAX_CACHED = 1024
 _INTEGER, _FLOAT = struct.Struct(">Bq"), struct.Struct(">Bd")
 
 
@@ -47,10 +47,10 @@ class Inserts:
         """Return the table of a statement that inserts one row and does nothing else, and otherwise None."""
         if sql in self._targets:
             return self._targets[sql]
-        match = _ONE_ROW.fullmatch(sql) if len(sql) <= LONGEST_KEPT else None
+        match = _ONE_ROW.fullmatch(sql) if len(sql) <= MAX_CACHED_LENGTH else None
         if match is None:
             return None
-        if len(self._targets) >= _MOST_KEPT:
+        if len(self._targets) >= _MAX_CACHED:
             self.forget()
         target = self._targets[sql] = self._look_up(match[1])
         return target

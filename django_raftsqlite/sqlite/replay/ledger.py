@@ -22,7 +22,7 @@ class Ledger:
         self.connection = connection
         self._committed = committed
         self._changed: dict[bytes, Origin | None] = {}
-        self._opened_anew: set[bytes] = set()
+        self._reopened: set[bytes] = set()
         self._outcomes: dict[RequestId, bytes] = {}
 
     def origin(self, origin: bytes) -> Origin | None:
@@ -37,7 +37,7 @@ class Ledger:
         if kept is not None:
             return decode_outcome(kept)
         origin = self.origin(request.origin)
-        if origin is None or request.sequence > origin.highest or request.origin in self._opened_anew:
+        if origin is None or request.sequence > origin.highest or request.origin in self._reopened:
             return None
         return load_outcome(self.connection, request)
 
@@ -45,7 +45,7 @@ class Ledger:
         """Register a writing process, so that its requests are accepted. A registered process is left unchanged."""
         if self.origin(origin) is None:
             self._changed[origin] = Origin(0, version, time)
-            self._opened_anew.add(origin)
+            self._reopened.add(origin)
 
     def close(self, origin: bytes) -> None:
         """Unregister a writing process, and discard the stored outcomes of its requests."""
@@ -90,7 +90,7 @@ class Ledger:
         execute, executemany = self.connection.execute, self.connection.executemany
         for name, origin in self._changed.items():
             before = self._committed.get(name)
-            if before is not None and (origin is None or name in self._opened_anew):
+            if before is not None and (origin is None or name in self._reopened):
                 execute("DELETE FROM _raftsqlite_outcome WHERE origin = ?", (name,))
             if origin is None:
                 execute("DELETE FROM _raftsqlite_origin WHERE origin = ?", (name,))

@@ -39,7 +39,7 @@ OVERDUE_SHARE = 0.5
 MAX_CLAIMS = 10_000
 """The most locks that the whole cluster may hold or wait for, counting each holder and each waiter."""
 
-LONGEST_NAME = 200
+MAX_NAME_LENGTH = 200
 """The most characters in a lock's name, and in the description of a claim's owner."""
 
 MAX_LEASE_MS = 86_400_000
@@ -132,7 +132,7 @@ def decode_lock_request(data: bytes) -> LoggedLockRequest:
         origin, sequence, low_water, act, name, owner, lease, who = unpack(data)
         if [type(each) for each in (origin, owner, name, who)] != [bytes, bytes, str, str]:
             raise ValueError("a name is text")
-        if (len(origin), len(owner)) != (16, 16) or max(len(name), len(who)) > LONGEST_NAME or not name:
+        if (len(origin), len(owner)) != (16, 16) or max(len(name), len(who)) > MAX_NAME_LENGTH or not name:
             raise ValueError("a name is too long, or too short")
         if any(type(each) is not int or not 0 <= each < 2**63 for each in (sequence, low_water, lease)):
             raise ValueError("a number is out of range")

@@ -18,7 +18,7 @@ from ...exceptions import NotSupportedError, ProgrammingError
 from ..determinism.connections import Connection
 from ..determinism.functions import COUNTING
 from ..tables import PREFIX
-from ..text import DML, LONGEST_KEPT, Token, is_blank, quoted, renamed, tokens, traits
+from ..text import DML, MAX_CACHED_LENGTH, Token, is_blank, quoted, renamed, tokens, traits
 from . import pragmas
 from .definitions import check_definition
 
@@ -117,7 +117,7 @@ def _classify_uncached(connection: apsw.Connection, sql: str) -> Classified:
 
 
 def _remember(cache: dict[str, Classified], sql: str, classified: Classified) -> None:
-    if len(sql) > LONGEST_KEPT:
+    if len(sql) > MAX_CACHED_LENGTH:
         return
     if len(cache) >= _CACHE_SIZE:
         # Evict the oldest quarter. A hit must remain a single dictionary lookup, so the order of use is not tracked.

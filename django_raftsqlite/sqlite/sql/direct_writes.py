@@ -40,7 +40,7 @@ _NAMES: Final = """
     django_datetime_extract django_datetime_trunc django_format_dtdelta django_time_diff django_time_extract
     django_time_trunc django_timestamp_diff
 """
-_PLAIN: Final = frozenset([*_NAMES.split(), "binary", "nocase", "rtrim"])
+_ALLOWED_NAMES: Final = frozenset([*_NAMES.split(), "binary", "nocase", "rtrim"])
 _KEYWORDS: Final = "AND AS BETWEEN CASE CAST CHECK ELSE IN IS KEY NOT ON OR THEN UNIQUE WHEN"
 _NOT_CALLS: Final = frozenset(_KEYWORDS.split())
 
@@ -170,7 +170,7 @@ def _read(connection: Connection, known: _References) -> Schema:
     counted = read_protocol(connection) >= DEFINITIONS_SINCE
     definitions = load_definitions(connection) if counted else None
     cookie = _cookie(connection)
-    plain = _PLAIN - connection.registry.foreign
+    direct = _ALLOWED_NAMES - connection.registry.foreign
     stored: Any = connection.execute("SELECT type, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL").fetchall()
     rows = [(kind, table.lower(), sql) for kind, table, sql in stored]
     running, computing = set(), set()
@@ -180,7 +180,7 @@ def _read(connection: Connection, known: _References) -> Schema:
         calls, bounded, counts, c_functions = _examine(sql)
         if kind in {"trigger", "view"} or counts:
             running.add(table)
-        elif sql.startswith("CREATE VIRTUAL") or not (bounded and calls <= plain):
+        elif sql.startswith("CREATE VIRTUAL") or not (bounded and calls <= direct):
             computing.add(table)
         counting = counting or counts
         if c_functions:
@@ -193,7 +193,7 @@ def _read(connection: Connection, known: _References) -> Schema:
     keys: Any = ((table, key) for table in searched for (key,) in connection.execute(_KEYS, (table,)))
     reacting = _with_parents(running | computing, acting)
     return Schema(
-        definitions, cookie, plain, frozenset(computing), reacting, searched, frozenset(keys), counting, borrowing
+        definitions, cookie, direct, frozenset(computing), reacting, searched, frozenset(keys), counting, borrowing
     )
 
 
@@ -237,16 +237,16 @@ def _calls(sql: str) -> Iterator[str]:
     """Yield the functions and collations in a definition, in lower case. Some other names may be included."""
     words = [token for token in tokens(sql) if token.text != ";"]
     # In CREATE TABLE, a parenthesis directly inside the column list follows a type or a referenced table, not a call.
-    depth, least = 0, 2 if [word.text.upper() for word in words[:2]] == ["CREATE", "TABLE"] else 1
+    depth, min_depth = 0, 2 if [word.text.upper() for word in words[:2]] == ["CREATE", "TABLE"] else 1
     for word, following in pairwise([*words, Token("other", "")]):
         upper = word.text.upper() if word.kind == "word" else ""
         if word.text in {"(", ")"}:
             depth += 1 if word.text == "(" else -1
         elif upper == "WHERE":
-            least = 0
+            min_depth = 0
         elif upper in {"REGEXP", "MATCH"}:
             yield upper.lower()
-        elif upper == "COLLATE" or (following.text == "(" and depth >= least and upper not in _NOT_CALLS):
+        elif upper == "COLLATE" or (following.text == "(" and depth >= min_depth and upper not in _NOT_CALLS):
             yield (following if upper == "COLLATE" else word).name.lower()
 
 

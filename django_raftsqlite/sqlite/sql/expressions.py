@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any, Final
 
-from ..text import LONGEST_KEPT, Token, tokens
+from ..text import MAX_CACHED_LENGTH, Token, tokens
 
 _OPERATORS: Final = frozenset({"glob", "like"})
 SEARCHING: Final = _OPERATORS | {"instr", "json_patch", "jsonb_patch", "ltrim", "rtrim", "trim", "unhex"}
@@ -39,7 +39,7 @@ def is_bounded(sql: str) -> bool:
     Each search, such as LIKE or `instr()`, must look for a parameter or a short literal. Functions that enlarge their
     argument, such as `hex()`, must not be nested deeply.
     """
-    return _kept_is_bounded(sql) if len(sql) <= LONGEST_KEPT else _is_bounded(sql)
+    return _kept_is_bounded(sql) if len(sql) <= MAX_CACHED_LENGTH else _is_bounded(sql)
 
 
 def _is_bounded(sql: str) -> bool:

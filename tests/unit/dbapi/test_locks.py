@@ -105,7 +105,7 @@ def test_a_lock_that_cannot_be_renewed_is_held_while_the_log_stands_still(
     told: queue.Queue[float] = queue.Queue()
     held = take(node, "a", lease=0.2, wait=0, tell=told.put)
 
-    def locked(_wish: LockRequest, **_options: Any) -> tuple[int, str]:
+    def locked(_request: LockRequest, **_options: Any) -> tuple[int, str]:
         raise LeaseTimeout("database is locked")
 
     with monkeypatch.context() as patches:

@@ -15,7 +15,7 @@ from django_raftsqlite.node.api import ArchiveConfig
 from django_raftsqlite.node.log import archive_watch
 from django_raftsqlite.node.registry import close_node
 from django_raftsqlite.verdict import findings_of
-from tests.support.nodes import Group, eventually, group, read, write
+from tests.support.nodes import Cluster, cluster, eventually, read, write
 from tests.support.ports import free_ports
 
 from .test_backups import command
@@ -23,7 +23,7 @@ from .test_backups import command
 
 @pytest.mark.parametrize("verb", ["restore", "load"])
 def test_a_machine_that_has_just_joined_asks_before_it_replaces_the_cluster(tmp_path, verb):
-    with group(tmp_path, 1, durable=False) as live:
+    with cluster(tmp_path, 1, durable=False) as live:
         write(live.nodes[0], "CREATE TABLE t AS SELECT 'old' AS x")
         command(live.configs[0], "backup", str(tmp_path / "old"))
         close_node(live.configs[0].name)
@@ -57,7 +57,7 @@ def test_every_member_names_the_machine_that_does_not_share_the_storage(tmp_path
         texts = [" ".join(each.text for each in findings_of(node.status(), time.time())) for node in trio.nodes]
         return [[peer for peer in trio.peers if f"{peer} does not find what" in text] for text in texts]
 
-    with closing(Group(tmp_path, 3, durable=False)) as trio:
+    with closing(Cluster(tmp_path, 3, durable=False)) as trio:
         for number, config in enumerate(trio.configs):
             trio.configs[number] = replace(config, archive=ArchiveConfig(partial(Mount, number), 0.05, 10**6))
             trio.restart(number)

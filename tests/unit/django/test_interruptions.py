@@ -25,7 +25,7 @@ from tests.support.deadlines import scaled
 
 pytestmark = pytest.mark.usefixtures("database")
 
-PATIENCE = scaled(30.0)
+TIMEOUT_SECONDS = scaled(30.0)
 
 
 def texts() -> list[str]:
@@ -41,7 +41,7 @@ def holder() -> Any:
 
 
 def wait_until(what: str, probe: Callable[[], Any]) -> None:
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while not probe():
         assert time.monotonic() < deadline, f"not in time: {what}"
         time.sleep(0.01)
@@ -68,7 +68,7 @@ class InThread:
         return self
 
     def __exit__(self, *exc_info: object) -> None:
-        self._thread.join(PATIENCE)
+        self._thread.join(TIMEOUT_SECONDS)
         assert not self._thread.is_alive()
         if self.error is not None:
             raise self.error
@@ -80,7 +80,7 @@ def interrupted_when(what: str, reached: Callable[[], Any]) -> Iterator[None]:
     give_up = threading.Event()
 
     def interrupt() -> None:
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         while not reached():
             if give_up.wait(0.005):
                 return
@@ -110,7 +110,7 @@ def pause(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
 
             def paused(*args: Any, **kwargs: Any) -> Any:
                 self.reached.set()
-                assert self.go_on.wait(PATIENCE)
+                assert self.go_on.wait(TIMEOUT_SECONDS)
                 return original(*args, **kwargs)
 
             monkeypatch.setattr(owner, name, paused)
@@ -131,10 +131,10 @@ def test_a_wait_for_the_write_lease_that_is_interrupted_leaves_the_queue() -> No
         with transaction.atomic():
             Event.objects.create(text="holder")
             locked.set()
-            assert enough.wait(PATIENCE)
+            assert enough.wait(TIMEOUT_SECONDS)
 
     with InThread(hold):
-        assert locked.wait(PATIENCE)
+        assert locked.wait(TIMEOUT_SECONDS)
         with interrupted_when("it waits", lambda: node().status()["waiting"] > 0), transaction.atomic():
             Event.objects.create(text="interrupted")
         enough.set()
@@ -222,12 +222,12 @@ def test_what_lies_on_top_of_an_interrupted_commit_is_not_lost(
     entered, done = threading.Event(), threading.Event()
 
     def on_top() -> None:
-        assert pause.reached.wait(PATIENCE)
+        assert pause.reached.wait(TIMEOUT_SECONDS)
         with transaction.atomic():
             read = Account.objects.select_for_update().get(pk=account.pk)
             read.balance += 10
             entered.set()
-            assert done.wait(PATIENCE)
+            assert done.wait(TIMEOUT_SECONDS)
             read.save()
 
     conflicted = False
@@ -332,7 +332,7 @@ def test_a_thread_that_ends_within_a_transaction_leaves_nothing_locked(elsewhere
 
     thread = threading.Thread(target=end_within)
     thread.start()
-    thread.join(PATIENCE)
+    thread.join(TIMEOUT_SECONDS)
     gc.collect()  # a DatabaseWrapper refers to itself
     elsewhere(lambda: Event.objects.create(text="by another"))
     assert texts() == ["by another"]

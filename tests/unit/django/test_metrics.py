@@ -129,7 +129,7 @@ def test_every_metric_of_the_dashboard_exists() -> None:
 
 def test_every_metric_of_the_alerts_exists_and_each_alert_says_what_to_do() -> None:
     rules = yaml.safe_load((ROOT / "deploy" / "alerts.yml").read_text())
-    alerts = [rule for group in rules["groups"] for rule in group["rules"]]
+    alerts = [rule for cluster in rules["groups"] for rule in cluster["rules"]]
     assert len(alerts) > 8
     for alert in alerts:
         assert used(alert["expr"]), alert["alert"]

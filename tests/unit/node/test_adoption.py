@@ -11,7 +11,7 @@ import pytest
 from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.start import adoption
-from tests.support.nodes import group, write
+from tests.support.nodes import cluster, write
 
 
 def test_readers_are_sent_to_the_new_file_only_when_the_old_wal_is_gone(tmp_path: Path) -> None:
@@ -26,7 +26,7 @@ def test_readers_are_sent_to_the_new_file_only_when_the_old_wal_is_gone(tmp_path
 
 
 def test_a_file_that_is_ahead_of_its_log_is_refused_with_the_command_to_type(tmp_path: Path) -> None:
-    with group(tmp_path, 1) as one:
+    with cluster(tmp_path, 1) as one:
         write(one.nodes[0], "CREATE TABLE t (a)")
         one.close()
         folder = one.configs[0].folder

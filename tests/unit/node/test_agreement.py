@@ -176,10 +176,10 @@ def test_what_connected_members_compute_otherwise_is_known(tmp_path: Path) -> No
     here = hello("a:1", HERE)
     list(agreement.compare(here, hello("b:1", {**HERE, "mathematics": mathematics, "local time": "other"})))
     list(agreement.compare(here, hello("c:1", {name: HERE[name] for name in FIRST_RELEASE})))
-    assert agreement.unlike(["b:1", "c:1", "d:1"]) == {"sin": "b:1", "localtime": "b:1"}
-    assert agreement.unlike(["c:1"]) == {}
+    assert agreement.differing(["b:1", "c:1", "d:1"]) == {"sin": "b:1", "localtime": "b:1"}
+    assert agreement.differing(["c:1"]) == {}
     list(agreement.compare(here, hello("b:1", HERE)))
-    assert agreement.unlike(["b:1"]) == {}
+    assert agreement.differing(["b:1"]) == {}
 
 
 def test_a_refusal_fits_into_the_answer_to_the_other_side() -> None:

@@ -81,7 +81,7 @@ class MemoryStore:
         self._may_fail()
         return io.BytesIO(self.files[name])
 
-    def write(self, name: str, source: IO[bytes], told: Callable[[int], object]) -> None:
+    def write(self, name: str, source: IO[bytes], on_progress: Callable[[int], object]) -> None:
         self._may_fail()
         assert name not in self.files
         data = source.read()

@@ -244,7 +244,7 @@ def test_when_the_log_was_cut_last_is_known(log: Log) -> None:
 
 
 def test_the_log_is_kept_at_what_the_disk_affords_and_holds_count_only_up_to_a_multiple_of_that(log: Log) -> None:
-    log.compaction.room = 10_000
+    log.compaction.disk_limit = 10_000
     log.last, log.held = 301, [Hold(50, worth=10**9)]
     log.look()
     assert log.cuts == [50]

@@ -29,8 +29,8 @@ A, B, C = "abc"
 class Member:
     """One member: what it applied, and what became of it."""
 
-    def __init__(self, group: Group, address: str) -> None:
-        self.group = group
+    def __init__(self, cluster: Cluster, address: str) -> None:
+        self.cluster = cluster
         self.address = address
         self.digests = Digests()
         self.applied = 0
@@ -39,7 +39,7 @@ class Member:
         self.divergence = Divergence(
             address,
             self.digests,
-            raft=SimpleNamespace(send=lambda peer, message: group.wire.append((address, peer, message))),
+            raft=SimpleNamespace(send=lambda peer, message: cluster.wire.append((address, peer, message))),
             host=self,
             file_health=SimpleNamespace(undecided=lambda member, _reason, _index: self.undecided.append(member)),
         )
@@ -55,7 +55,7 @@ class Member:
         return {"state": [self.applied, self.digests.get(self.applied)], "suspect": self.suspect}
 
 
-class Group:
+class Cluster:
     """Members in reach of each other, but for those that are ``away``; A leads unless told otherwise."""
 
     def __init__(self, addresses: str) -> None:
@@ -102,125 +102,125 @@ class Group:
 
 
 def test_members_that_agree_are_left_alone() -> None:
-    group = Group("abc")
+    cluster = Cluster("abc")
     for index in range(2, 50):
-        group.apply(index)
-        group.run(0.1)
-    assert group.suspects() == set()
-    assert not any(member.undecided or member.divergence.differs for member in group.members.values())
+        cluster.apply(index)
+        cluster.run(0.1)
+    assert cluster.suspects() == set()
+    assert not any(member.undecided or member.divergence.differs for member in cluster.members.values())
 
 
 @pytest.mark.parametrize("leader", [A, B])
 def test_the_majority_decides_also_about_the_leader(leader: str) -> None:
-    group = Group("abc")
-    group.leader = leader
-    group.apply(2)
-    group.run()
-    group.apply(3, b=b"wrong")
-    group.run()
-    assert group.suspects() == {B}
-    assert group.members[B].suspect == "its content after log entry 3 differs from that of a and c"
+    cluster = Cluster("abc")
+    cluster.leader = leader
+    cluster.apply(2)
+    cluster.run()
+    cluster.apply(3, b=b"wrong")
+    cluster.run()
+    assert cluster.suspects() == {B}
+    assert cluster.members[B].suspect == "its content after log entry 3 differs from that of a and c"
 
 
 def test_a_member_that_lags_is_compared_at_the_entry_where_it_is() -> None:
-    group = Group("abc")
-    group.apply(2)
+    cluster = Cluster("abc")
+    cluster.apply(2)
     for index in range(3, 200):
-        group.members[A].apply(index, b"right %d" % index)
-        group.members[C].apply(index, b"right %d" % index)
-    group.members[B].apply(3, b"wrong")
-    group.run()
-    assert group.suspects() == {B}
+        cluster.members[A].apply(index, b"right %d" % index)
+        cluster.members[C].apply(index, b"right %d" % index)
+    cluster.members[B].apply(3, b"wrong")
+    cluster.run()
+    assert cluster.suspects() == {B}
 
 
 def test_a_member_that_is_ahead_of_the_leader_is_compared_when_the_leader_is_there() -> None:
-    group = Group("abc")
-    group.apply(2)
-    group.members[B].apply(3, b"right 3")
-    group.members[C].apply(3, b"wrong")
-    group.run()
-    assert group.suspects() == set()
-    group.members[A].apply(3, b"right 3")
-    group.run()
-    assert group.suspects() == {C}
+    cluster = Cluster("abc")
+    cluster.apply(2)
+    cluster.members[B].apply(3, b"right 3")
+    cluster.members[C].apply(3, b"wrong")
+    cluster.run()
+    assert cluster.suspects() == set()
+    cluster.members[A].apply(3, b"right 3")
+    cluster.run()
+    assert cluster.suspects() == {C}
 
 
 def test_of_two_nobody_is_suspect_and_each_says_once_from_whom_it_differs() -> None:
-    group = Group("ab")
-    group.apply(2, b=b"wrong")
-    group.run(10)
+    cluster = Cluster("ab")
+    cluster.apply(2, b=b"wrong")
+    cluster.run(10)
     for index in range(3, 10):
-        group.apply(index, b=b"wrong as well")
-        group.run()
-    assert group.suspects() == set()
-    assert group.members[A].undecided == [B] and group.members[B].undecided == [A]
-    assert "no majority to decide" in group.members[A].divergence.differs[B]
+        cluster.apply(index, b=b"wrong as well")
+        cluster.run()
+    assert cluster.suspects() == set()
+    assert cluster.members[A].undecided == [B] and cluster.members[B].undecided == [A]
+    assert "no majority to decide" in cluster.members[A].divergence.differs[B]
 
 
 def test_what_differs_no_more_is_forgotten() -> None:
-    group = Group("ab")
-    group.apply(2, b=b"wrong")
-    group.run()
-    group.members[B].digests.clear()
-    group.apply(3)
-    group.run()
-    assert group.members[A].divergence.differs == {} and group.members[B].divergence.differs == {}
+    cluster = Cluster("ab")
+    cluster.apply(2, b=b"wrong")
+    cluster.run()
+    cluster.members[B].digests.clear()
+    cluster.apply(3)
+    cluster.run()
+    assert cluster.members[A].divergence.differs == {} and cluster.members[B].divergence.differs == {}
 
 
 def test_what_was_told_before_it_differed_makes_nobody_forget() -> None:
     """What a member said of itself last may be older than what it is found by."""
-    group = Group("ab")
-    group.apply(2)
-    before = group.members[A].progress()
-    group.apply(3, b=b"wrong")
-    group.run()
-    other = group.members[B]
-    other.divergence.tick(group.view(B), {A: before}, suspect=False)
+    cluster = Cluster("ab")
+    cluster.apply(2)
+    before = cluster.members[A].progress()
+    cluster.apply(3, b=b"wrong")
+    cluster.run()
+    other = cluster.members[B]
+    other.divergence.tick(cluster.view(B), {A: before}, suspect=False)
     assert list(other.divergence.differs) == [A] and other.undecided == [A]
 
 
 def test_while_a_third_is_away_nobody_can_tell_and_when_it_is_back_it_decides() -> None:
-    group = Group("abc")
-    group.apply(2)
-    group.away = {C}
-    group.apply(3, b=b"wrong")
-    group.run(5)
-    assert group.suspects() == set() and group.members[A].undecided == [B]
-    group.away = set()
-    group.members[C].apply(3, b"right 3")
-    group.run(5)
-    assert group.suspects() == {B}
+    cluster = Cluster("abc")
+    cluster.apply(2)
+    cluster.away = {C}
+    cluster.apply(3, b=b"wrong")
+    cluster.run(5)
+    assert cluster.suspects() == set() and cluster.members[A].undecided == [B]
+    cluster.away = set()
+    cluster.members[C].apply(3, b"right 3")
+    cluster.run(5)
+    assert cluster.suspects() == {B}
 
 
 def test_two_of_three_that_differ_in_two_ways_leave_nobody_in_the_right() -> None:
-    group = Group("abc")
-    group.apply(2, b=b"one", c=b"another")
-    group.run(5)
-    assert group.suspects() == set()
-    assert sorted(group.members[A].undecided) == [B, C]
+    cluster = Cluster("abc")
+    cluster.apply(2, b=b"one", c=b"another")
+    cluster.run(5)
+    assert cluster.suspects() == set()
+    assert sorted(cluster.members[A].undecided) == [B, C]
 
 
 def test_an_accusation_of_before_a_resync_is_not_believed() -> None:
-    group = Group("abc")
-    group.apply(2, b=b"wrong")
-    member = group.members[B]
+    cluster = Cluster("abc")
+    cluster.apply(2, b=b"wrong")
+    member = cluster.members[B]
     message = {"type": "node.diverged_accuse", "index": 2, "digest": b"right 2", "reason": "it differs"}
     member.digests.clear()
-    member.divergence.on_message(A, message, group.view(B), suspect=False)
+    member.divergence.on_message(A, message, cluster.view(B), suspect=False)
     assert member.suspect is None
     member.apply(2, b"right 2")
-    member.divergence.on_message(A, message, group.view(B), suspect=False)
+    member.divergence.on_message(A, message, cluster.view(B), suspect=False)
     assert member.suspect is None
 
 
 def test_only_the_leader_is_believed() -> None:
-    group = Group("abc")
-    group.apply(2)
+    cluster = Cluster("abc")
+    cluster.apply(2)
     message = {"type": "node.diverged_accuse", "index": 2, "digest": b"other", "reason": "it differs"}
-    group.members[B].divergence.on_message(C, message, group.view(B), suspect=False)
-    assert group.suspects() == set()
-    group.members[B].divergence.on_message(A, message, group.view(B), suspect=False)
-    assert group.suspects() == {B}
+    cluster.members[B].divergence.on_message(C, message, cluster.view(B), suspect=False)
+    assert cluster.suspects() == set()
+    cluster.members[B].divergence.on_message(A, message, cluster.view(B), suspect=False)
+    assert cluster.suspects() == {B}
 
 
 @pytest.mark.parametrize("run", range(30))
@@ -229,33 +229,33 @@ def test_whatever_minority_differs_and_whoever_leads_exactly_that_minority_is_su
     seed = choose_seed()
     rng = random.Random(seed)
     print(f"seed {seed}, run {run}")
-    group = Group(rng.choice(["abc", "abcde"]))
-    everybody = list(group.members)
+    cluster = Cluster(rng.choice(["abc", "abcde"]))
+    everybody = list(cluster.members)
     wrong = set(rng.sample(everybody, rng.randint(0, len(everybody) // 2)))
     since = {address: rng.randrange(2, 60) for address in wrong}
     for index in range(2, 80):
-        for address, member in group.members.items():
-            if address in group.away or member.suspect is not None or rng.random() < 0.3:
+        for address, member in cluster.members.items():
+            if address in cluster.away or member.suspect is not None or rng.random() < 0.3:
                 continue
             while member.applied < index:
                 at = max(member.applied + 1, 2)
                 differs = address in wrong and at >= since[address]
                 member.apply(at, b"wrong %s" % address.encode() if differs else b"right %d" % at)
         if rng.random() < 0.1:
-            group.away = {rng.choice(everybody)} - {group.leader}
+            cluster.away = {rng.choice(everybody)} - {cluster.leader}
         if rng.random() < 0.1:
-            group.leader = rng.choice([address for address in everybody if address not in group.away])
-        group.run(0.1)
-        assert group.suspects() <= wrong
-    group.away = set()
+            cluster.leader = rng.choice([address for address in everybody if address not in cluster.away])
+        cluster.run(0.1)
+        assert cluster.suspects() <= wrong
+    cluster.away = set()
     sound = [address for address in everybody if address not in wrong]
-    group.leader = rng.choice(sound)
-    for address, member in group.members.items():
+    cluster.leader = rng.choice(sound)
+    for address, member in cluster.members.items():
         while member.suspect is None and member.applied < 100:
             at = member.applied + 1
             member.apply(at, b"wrong %s" % address.encode() if address in wrong else b"right %d" % at)
-    group.run(10)
-    assert group.suspects() == wrong
+    cluster.run(10)
+    assert cluster.suspects() == wrong
 
 
 def test_a_majority_is_of_all_voters() -> None:

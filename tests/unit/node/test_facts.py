@@ -11,7 +11,7 @@ import pytest
 from django_raftsqlite.configuration.sql import register_django_functions
 from django_raftsqlite.node.start import facts
 from django_raftsqlite.node.start.facts import handshake_facts
-from django_raftsqlite.raft.net.handshake import LONGEST_FACT, Identity
+from django_raftsqlite.raft.net.handshake import MAX_FACT_LENGTH, Identity
 from django_raftsqlite.sqlite.determinism import capabilities
 
 
@@ -38,7 +38,7 @@ def test_a_build_with_more_options_than_a_hello_can_carry_is_told_too(
     options = [f"OMIT_NUMBER_{number}" for number in range(100)]
     monkeypatch.setattr(capabilities, "build", lambda: " ".join(options))
     told = handshake_facts([])["sqlite build"]
-    assert len(told) <= LONGEST_FACT
+    assert len(told) <= MAX_FACT_LENGTH
     assert told.split()[:20] == options[:20]
     monkeypatch.setattr(capabilities, "build", lambda: " ".join(options[:-1]))
     assert handshake_facts([])["sqlite build"] != told

@@ -99,7 +99,7 @@ class FakeBackend:
         self.lost = isinstance(error, HostLost)
         raise error
 
-    def begin(self, _pragmas: Mapping[str, int], **_wish: object) -> FakeSession:
+    def begin(self, _pragmas: Mapping[str, int], **_request: object) -> FakeSession:
         self.sessions.append(FakeSession(self))
         return self.sessions[-1]
 

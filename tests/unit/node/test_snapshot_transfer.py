@@ -13,7 +13,13 @@ from typing import Any
 import pytest
 
 from django_raftsqlite.node.log import snapshot_target
-from django_raftsqlite.node.log.snapshot_source import KEEP_SECONDS, KEEP_TAKEN_SECONDS, PART, RETRY, SnapshotSource
+from django_raftsqlite.node.log.snapshot_source import (
+    KEEP_SECONDS,
+    KEEP_TAKEN_SECONDS,
+    PART,
+    RETRY_SECONDS,
+    SnapshotSource,
+)
 from django_raftsqlite.node.log.snapshot_target import SOURCE_TIMEOUT_SECONDS, SnapshotTarget
 from django_raftsqlite.node.messages import Message
 from django_raftsqlite.node.threads import Worker
@@ -301,7 +307,7 @@ def test_a_link_that_breaks_costs_nothing_that_has_arrived(make: Callable[..., W
     world.run_until(lambda: world.installed)
     assert world.installed[0][3] == world.content
     assert target.received_bytes == len(world.content)
-    assert world.source.sent_bytes <= len(world.content) + 10 * snapshot_target.MOST_UNDER_WAY
+    assert world.source.sent_bytes <= len(world.content) + 10 * snapshot_target.MAX_WINDOW_BYTES
     assert world.made == 1
 
 
@@ -533,7 +539,7 @@ def test_a_full_disk_is_told_and_tried_again(make: Callable[..., World], monkeyp
         raise NoSpace("no space here")
 
     monkeypatch.setattr(snapshot_target, "need_space", refuse)
-    world.run(RETRY + 3)
+    world.run(RETRY_SECONDS + 3)
     assert world.made == 1
     assert "no space here" in (world.targets["member0"].problem or "")
     monkeypatch.undo()

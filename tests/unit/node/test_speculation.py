@@ -11,7 +11,7 @@ import apsw
 import pytest
 
 from django_raftsqlite.node.api import Allowance, LeaseLost, Moved
-from django_raftsqlite.node.apply.speculation import MOST_BELOW, ScratchLane
+from django_raftsqlite.node.apply.speculation import MAX_PENDING_COMMITS, ScratchLane
 from django_raftsqlite.node.cluster.lease import Turn
 from django_raftsqlite.node.requests import Request
 from django_raftsqlite.sqlite.entry import (
@@ -154,12 +154,12 @@ def test_nothing_lies_on_a_change_of_the_schema_or_a_large_transaction(lane: Lan
 
 
 def test_only_so_many_lie_below(lane: Lane) -> None:
-    requests = [lane.commit_next("UPDATE t SET x = x + 1") for _ in range(MOST_BELOW)]
+    requests = [lane.commit_next("UPDATE t SET x = x + 1") for _ in range(MAX_PENDING_COMMITS)]
     with pytest.raises(LeaseLost, match="still being committed"):
         lane.begin()
     lane.applied(requests[0])
     turn, _ = lane.begin()
-    assert lane.run(turn, "SELECT x FROM t").rows == [(MOST_BELOW + 1,)]
+    assert lane.run(turn, "SELECT x FROM t").rows == [(MAX_PENDING_COMMITS + 1,)]
 
 
 def test_a_statement_that_has_had_its_time_fails_and_is_not_run_again(lane: Lane) -> None:

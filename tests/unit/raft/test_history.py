@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.raft.net.handshake import LONGEST_FACT
+from django_raftsqlite.raft.net.handshake import MAX_FACT_LENGTH
 from django_raftsqlite.raft.net.history import marks, parting
 from django_raftsqlite.raft.storage.log import LogFault, RaftLog
 
@@ -78,7 +78,7 @@ def test_the_marks_of_a_long_log_fit_into_a_hello_and_find_where_it_parted(tmp_p
     ours, theirs = (
         log_of(tmp_path / name, common + letter * 3000) for name, letter in (("ours", "o"), ("theirs", "t"))
     )
-    assert len(marks(theirs)) <= LONGEST_FACT
+    assert len(marks(theirs)) <= MAX_FACT_LENGTH
     parted = parting(ours, marks(theirs))
     assert parted is not None
     assert parted[0] <= len(common) < parted[1]

@@ -36,7 +36,7 @@ Make = Callable[..., Replica]
 LEASE = 3000
 
 
-class Group:
+class Cluster:
     """A replica, and processes that ask it for locks. ``time`` is that of the next entry."""
 
     def __init__(self, replica: Replica) -> None:
@@ -70,87 +70,87 @@ class Group:
 
 
 @pytest.fixture
-def group(make_replica: Make) -> Group:
-    return Group(make_replica("CREATE TABLE t(a)"))
+def cluster(make_replica: Make) -> Cluster:
+    return Cluster(make_replica("CREATE TABLE t(a)"))
 
 
-def test_one_has_the_lock_and_the_others_follow_in_order_of_arrival(group: Group) -> None:
-    first = group.ask(LockAction.TAKE, "first")
+def test_one_has_the_lock_and_the_others_follow_in_order_of_arrival(cluster: Cluster) -> None:
+    first = cluster.ask(LockAction.TAKE, "first")
     assert first > 0
-    assert [group.ask(LockAction.TAKE, who) for who in ("second", "third")] == [0, 0]
-    group.ask(LockAction.RELEASE, "first")
-    assert [group.ask(LockAction.TAKE, "third"), group.ask(LockAction.TRY, "fourth")] == [0, 0], (
+    assert [cluster.ask(LockAction.TAKE, who) for who in ("second", "third")] == [0, 0]
+    cluster.ask(LockAction.RELEASE, "first")
+    assert [cluster.ask(LockAction.TAKE, "third"), cluster.ask(LockAction.TRY, "fourth")] == [0, 0], (
         "the second is to have it"
     )
-    second = group.ask(LockAction.TAKE, "second")
+    second = cluster.ask(LockAction.TAKE, "second")
     assert second > first
-    group.ask(LockAction.RELEASE, "second")
-    assert group.ask(LockAction.TAKE, "third") > second
+    cluster.ask(LockAction.RELEASE, "second")
+    assert cluster.ask(LockAction.TAKE, "third") > second
 
 
-def test_who_asks_again_has_the_same_lock(group: Group) -> None:
+def test_who_asks_again_has_the_same_lock(cluster: Cluster) -> None:
     """He may not know what became of his first request."""
-    token = group.ask(LockAction.TAKE, "first")
-    assert group.ask(LockAction.TAKE, "first") == group.ask(LockAction.RENEW, "first") == token
+    token = cluster.ask(LockAction.TAKE, "first")
+    assert cluster.ask(LockAction.TAKE, "first") == cluster.ask(LockAction.RENEW, "first") == token
 
 
-def test_who_would_not_wait_has_no_place_in_the_line(group: Group) -> None:
-    group.ask(LockAction.TAKE, "first")
-    assert group.ask(LockAction.TRY, "hasty") == 0
-    group.ask(LockAction.RELEASE, "first")
-    assert group.ask(LockAction.TAKE, "other") > 0
+def test_who_would_not_wait_has_no_place_in_the_line(cluster: Cluster) -> None:
+    cluster.ask(LockAction.TAKE, "first")
+    assert cluster.ask(LockAction.TRY, "hasty") == 0
+    cluster.ask(LockAction.RELEASE, "first")
+    assert cluster.ask(LockAction.TAKE, "other") > 0
 
 
-def test_a_lease_ends_and_a_renewal_does_not_bring_it_back(group: Group) -> None:
-    token = group.ask(LockAction.TAKE, "first")
-    group.record(LEASE - 100)
-    assert group.ask(LockAction.RENEW, "first") == token
-    group.record(LEASE - 100)
-    assert group.ask(LockAction.TRY, "other") == 0
-    group.record(100)
-    assert group.ask(LockAction.RENEW, "first") == 0
-    assert group.ask(LockAction.TRY, "other") > token
+def test_a_lease_ends_and_a_renewal_does_not_bring_it_back(cluster: Cluster) -> None:
+    token = cluster.ask(LockAction.TAKE, "first")
+    cluster.record(LEASE - 100)
+    assert cluster.ask(LockAction.RENEW, "first") == token
+    cluster.record(LEASE - 100)
+    assert cluster.ask(LockAction.TRY, "other") == 0
+    cluster.record(100)
+    assert cluster.ask(LockAction.RENEW, "first") == 0
+    assert cluster.ask(LockAction.TRY, "other") > token
 
 
-def test_a_place_in_the_line_is_a_lease_too(group: Group) -> None:
+def test_a_place_in_the_line_is_a_lease_too(cluster: Cluster) -> None:
     """Else all would wait for one who has died while he waited."""
-    group.ask(LockAction.TAKE, "first")
-    group.ask(LockAction.TAKE, "dies")
-    group.ask(LockAction.TAKE, "waits", lease=2 * LEASE)
-    group.ask(LockAction.RELEASE, "first")
-    assert group.ask(LockAction.TAKE, "waits", lease=2 * LEASE) == 0
-    group.record(LEASE)
-    assert group.ask(LockAction.TAKE, "waits") > 0
+    cluster.ask(LockAction.TAKE, "first")
+    cluster.ask(LockAction.TAKE, "dies")
+    cluster.ask(LockAction.TAKE, "waits", lease=2 * LEASE)
+    cluster.ask(LockAction.RELEASE, "first")
+    assert cluster.ask(LockAction.TAKE, "waits", lease=2 * LEASE) == 0
+    cluster.record(LEASE)
+    assert cluster.ask(LockAction.TAKE, "waits") > 0
 
 
-def test_a_lock_outlives_any_time_in_which_nothing_enters_the_log(group: Group) -> None:
+def test_a_lock_outlives_any_time_in_which_nothing_enters_the_log(cluster: Cluster) -> None:
     """One entry is applied for minutes, or a transaction holds the write lease: no renewal can get through."""
-    token = group.ask(LockAction.TAKE, "first")
-    group.time += 600_000
-    assert group.ask(LockAction.TRY, "other") == 0
-    assert group.ask(LockAction.RENEW, "first") == token
-    group.time += 600_000
-    group.record(LEASE - MAX_STEP_MS - 100)
-    assert group.ask(LockAction.RENEW, "first") == token
+    token = cluster.ask(LockAction.TAKE, "first")
+    cluster.time += 600_000
+    assert cluster.ask(LockAction.TRY, "other") == 0
+    assert cluster.ask(LockAction.RENEW, "first") == token
+    cluster.time += 600_000
+    cluster.record(LEASE - MAX_STEP_MS - 100)
+    assert cluster.ask(LockAction.RENEW, "first") == token
 
 
-def test_a_write_under_a_lock_that_was_lost_leaves_nothing(group: Group) -> None:
-    fence = Fence("a", group.ask(LockAction.TAKE, "first"))
-    assert group.write("INSERT INTO t VALUES (1)", fence).status is Status.DONE
-    group.record(LEASE)
-    over = group.write("INSERT INTO t VALUES (2)", fence)
+def test_a_write_under_a_lock_that_was_lost_leaves_nothing(cluster: Cluster) -> None:
+    fence = Fence("a", cluster.ask(LockAction.TAKE, "first"))
+    assert cluster.write("INSERT INTO t VALUES (1)", fence).status is Status.DONE
+    cluster.record(LEASE)
+    over = cluster.write("INSERT INTO t VALUES (2)", fence)
     assert (over.status, "its lease is over" in over.message) == (Status.FENCED, True), "nobody else took it"
-    other = Fence("a", group.ask(LockAction.TAKE, "other"))
-    taken = group.write("INSERT INTO t VALUES (3)", fence)
+    other = Fence("a", cluster.ask(LockAction.TAKE, "other"))
+    taken = cluster.write("INSERT INTO t VALUES (3)", fence)
     assert (taken.status, "other has it" in taken.message) == (Status.FENCED, True)
-    assert group.write("INSERT INTO t VALUES (4)", other, fence).status is Status.FENCED, "each of them counts"
-    assert group.write("INSERT INTO t VALUES (5)", other).status is Status.DONE
-    assert group.replica.rows("SELECT a FROM t") == [(1,), (5,)]
+    assert cluster.write("INSERT INTO t VALUES (4)", other, fence).status is Status.FENCED, "each of them counts"
+    assert cluster.write("INSERT INTO t VALUES (5)", other).status is Status.DONE
+    assert cluster.replica.rows("SELECT a FROM t") == [(1,), (5,)]
 
 
-def test_a_large_transaction_has_its_fence_in_its_parts(group: Group) -> None:
-    token = group.ask(LockAction.TAKE, "first")
-    replica, ended = group.replica, []
+def test_a_large_transaction_has_its_fence_in_its_parts(cluster: Cluster) -> None:
+    token = cluster.ask(LockAction.TAKE, "first")
+    replica, ended = cluster.replica, []
     for fence in (Fence("a", token), Fence("a", token + 1)):
         replica.sequence += 1
         request = RequestId(ORIGIN, replica.sequence)
@@ -159,84 +159,84 @@ def test_a_large_transaction_has_its_fence_in_its_parts(group: Group) -> None:
         for number, piece in enumerate(encoded.pieces):
             replica.sequence += 1
             part = Part(RequestId(ORIGIN, replica.sequence), 1, request.sequence, number, piece)
-            replica.apply(Item(ItemKind.PART, encode_part(part)), time=group.time)
-        ended += replica.apply(Item(*encoded.named(request, 1)), time=group.time)
+            replica.apply(Item(ItemKind.PART, encode_part(part)), time=cluster.time)
+        ended += replica.apply(Item(*encoded.named(request, 1)), time=cluster.time)
     assert [outcome.status for outcome in ended] == [Status.DONE, Status.FENCED]
     assert replica.rows("SELECT count(*) FROM t") == [(1,)]
     assert replica.machine.parted == 0
 
 
-def test_a_lock_does_not_move_what_transactions_are_based_on(group: Group) -> None:
-    base = group.replica.machine.base
-    group.ask(LockAction.TAKE, "first")
-    assert group.replica.machine.base == base
+def test_a_lock_does_not_move_what_transactions_are_based_on(cluster: Cluster) -> None:
+    base = cluster.replica.machine.base
+    cluster.ask(LockAction.TAKE, "first")
+    assert cluster.replica.machine.base == base
 
 
 def test_tokens_grow_over_a_restore_and_a_recovery_which_free_all_locks(
-    group: Group, make_replica: Make, tmp_path: Path
+    cluster: Cluster, make_replica: Make, tmp_path: Path
 ) -> None:
     """Also where a backup comes into another group, which has given lower ones."""
     for number in range(3):
-        group.ask(LockAction.TAKE, "first", str(number))
-    token = group.ask(LockAction.TAKE, "first")
-    prepare(group.replica.path, tmp_path / "backup", Layout(4096, "UTF-8"), REGISTRARS)
-    later = group.ask(LockAction.TAKE, "first", "later")
-    for there in (group, Group(make_replica())):
+        cluster.ask(LockAction.TAKE, "first", str(number))
+    token = cluster.ask(LockAction.TAKE, "first")
+    prepare(cluster.replica.path, tmp_path / "backup", Layout(4096, "UTF-8"), REGISTRARS)
+    later = cluster.ask(LockAction.TAKE, "first", "later")
+    for there in (cluster, Cluster(make_replica())):
         sent = send_file(tmp_path / "backup", b"l" * 16)
         (outcome,) = there.replica.apply(item(sent, parts(there.replica, sent)), solo=True, time=there.time)
         assert outcome.status is Status.DONE
         assert there.write("INSERT INTO t VALUES (1)", Fence("a", token)).status is Status.FENCED
         after = there.ask(LockAction.TRY, "other")
-        assert after > max(token + NEW_LINEAGE, later if there is group else 0)
+        assert after > max(token + NEW_LINEAGE, later if there is cluster else 0)
         there.replica.apply(Item(ItemKind.LINEAGE, b"m" * 16), time=there.time)
         assert there.ask(LockAction.TRY, "third") > after + NEW_LINEAGE
         assert there.replica.rows("SELECT name FROM sqlite_schema WHERE name = '_raftsqlite_tokens'") == []
 
 
-def restored(group: Group, backup: Path, clock: int) -> int:
+def restored(cluster: Cluster, backup: Path, clock: int) -> int:
     """The first token after a restore whose entry has this wall clock."""
-    sent, machine = send_file(backup, b"l" * 16), group.replica.machine
-    entry = Entry(group.time, (item(sent, parts(group.replica, sent)),), True, clock)
+    sent, machine = send_file(backup, b"l" * 16), cluster.replica.machine
+    entry = Entry(cluster.time, (item(sent, parts(cluster.replica, sent)),), True, clock)
     machine.apply(machine.applied_index + 1, 1, encode_entry(entry))
-    return group.ask(LockAction.TRY, "other")
+    return cluster.ask(LockAction.TRY, "other")
 
 
 def test_tokens_grow_from_restore_to_restore_of_one_backup_in_whichever_group(
-    group: Group, make_replica: Make, tmp_path: Path
+    cluster: Cluster, make_replica: Make, tmp_path: Path
 ) -> None:
     """A clock that is behind or absurd does no harm, and entries of an older protocol give what they gave."""
-    backup, now, new = tmp_path / "backup", 1_800_000_000_000, Group(make_replica())
-    token = group.ask(LockAction.TAKE, "first")
-    prepare(group.replica.path, backup, Layout(4096, "UTF-8"), REGISTRARS)
-    tokens = [restored(group, backup, now)]
+    backup, now, new = tmp_path / "backup", 1_800_000_000_000, Cluster(make_replica())
+    token = cluster.ask(LockAction.TAKE, "first")
+    prepare(cluster.replica.path, backup, Layout(4096, "UTF-8"), REGISTRARS)
+    tokens = [restored(cluster, backup, now)]
     assert tokens == [token + NEW_LINEAGE + 2]
-    for each in (group, new):
+    for each in (cluster, new):
         each.replica.apply(use_protocol(4), time=each.time)
-    for there, clock in [(group, now), (group, now + 9), (new, now + 20), (new, now - 9), (new, 5), (new, 2**62)]:
+    for there, clock in [(cluster, now), (cluster, now + 9), (new, now + 20), (new, now - 9), (new, 5), (new, 2**62)]:
         tokens.append(restored(there, backup, clock))
     assert tokens == sorted(set(tokens))
     assert tokens[-1] < 2**53
 
 
-def test_locks_survive_a_restart(group: Group) -> None:
-    token = group.ask(LockAction.TAKE, "first")
-    group.time += 600_000
-    group.ask(LockAction.TAKE, "second")
-    group.replica.restart()
-    assert group.ask(LockAction.RENEW, "first") == token
-    assert group.ask(LockAction.TAKE, "second") == 0
+def test_locks_survive_a_restart(cluster: Cluster) -> None:
+    token = cluster.ask(LockAction.TAKE, "first")
+    cluster.time += 600_000
+    cluster.ask(LockAction.TAKE, "second")
+    cluster.replica.restart()
+    assert cluster.ask(LockAction.RENEW, "first") == token
+    assert cluster.ask(LockAction.TAKE, "second") == 0
 
 
 def test_there_is_a_limit_which_locks_that_are_over_do_not_count(
-    group: Group, monkeypatch: pytest.MonkeyPatch
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(locks, "MAX_CLAIMS", 3)
-    assert all(group.ask(LockAction.TAKE, "first", name) for name in "abc")
-    (refused,) = group.replica.apply(group.lock_request(LockAction.TAKE, "first", "d"), time=group.time)
+    assert all(cluster.ask(LockAction.TAKE, "first", name) for name in "abc")
+    (refused,) = cluster.replica.apply(cluster.lock_request(LockAction.TAKE, "first", "d"), time=cluster.time)
     assert (refused.status, refused.message) == (Status.ERROR, "there are 3 locks already")
-    group.record(LEASE)
-    assert group.ask(LockAction.TAKE, "first", "d") > 0
-    assert group.replica.rows("SELECT name FROM _raftsqlite_lock") == [("d",)]
+    cluster.record(LEASE)
+    assert cluster.ask(LockAction.TAKE, "first", "d") > 0
+    assert cluster.replica.rows("SELECT name FROM _raftsqlite_lock") == [("d",)]
 
 
 @pytest.mark.parametrize(
@@ -255,7 +255,7 @@ def test_what_no_node_could_decode_does_not_get_into_the_log(place: int, value: 
 def test_nodes_agree_however_the_entries_were_batched(make_replica: Make) -> None:
     """And no two have a lock, nor has a token been given twice."""
     chance = random.Random(choose_seed())
-    one, other = Group(make_replica("CREATE TABLE t(a)")), Group(make_replica("CREATE TABLE t(a)"))
+    one, other = Cluster(make_replica("CREATE TABLE t(a)")), Cluster(make_replica("CREATE TABLE t(a)"))
     given: dict[int, tuple[str, str]] = {}
     for _ in range(60):
         one.time += chance.choice((1, 200, 900, 5000))

@@ -12,7 +12,7 @@ from unittest import mock
 
 from raftsuite.runner import Runner as RaftsuiteRunner
 
-PATIENCE = 10
+TIMEOUT_SECONDS = 10
 """The factor by which the tests' timeouts for waiting on a process are multiplied."""
 
 Process = subprocess.Popen[Any]
@@ -20,7 +20,7 @@ wait = subprocess.Popen.wait
 
 
 def wait_longer(process: Process, timeout: float | None = None) -> int:
-    return wait(process, None if timeout is None else timeout * PATIENCE)
+    return wait(process, None if timeout is None else timeout * TIMEOUT_SECONDS)
 
 
 def has_begun(process: Process) -> bool:

@@ -10,15 +10,15 @@ import pytest
 from django_raftsqlite.http.api import Api
 from django_raftsqlite.node.registry import close_node
 from tests.support.http_client import Client
-from tests.support.nodes import Group, group
+from tests.support.nodes import Cluster, cluster
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
 def clients(tmp_path: Path) -> Iterator[list[Client]]:
-    with group(tmp_path, 3, durable=False) as nodes:
-        assert isinstance(nodes, Group)
+    with cluster(tmp_path, 3, durable=False) as nodes:
+        assert isinstance(nodes, Cluster)
         nodes.leader()
         yield [Client(Api("default", config)) for config in nodes.configs]
         for config in nodes.configs:
