@@ -214,7 +214,7 @@ class Backends:
             raise ownership.refusal(closed) from error
 
     def _host_or_attach(self, deadline: float) -> Backend:
-        problem = "nobody hosts it"
+        problem = "no host was found"
         lock = self._prepare() if self._may_host() else None
         while True:
             try:

@@ -214,8 +214,8 @@ class Calls:
             return
         if cleanup_in(request.item) is Cleanup.NONE:
             raise Unavailable(
-                f"database or disk is full: there is no room for {self._reserve.path}, so this node only accepts "
-                "writes that delete something. Free some space on that disk",
+                f"database or disk is full: there is no disk space for {self._reserve.path}, so this node only "
+                "accepts writes that delete something. Free some space on that disk",
                 "stuck",
             )
 

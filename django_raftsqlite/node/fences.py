@@ -41,6 +41,6 @@ def _named() -> list[tuple[str, str, int]]:
             raise ValueError("a token is out of range")
     except (TypeError, ValueError) as error:
         raise OperationalError(
-            f"the environment variable {VARIABLE} is not one that `manage.py raft only` has set ({error}): unset it"
+            f"the environment variable {VARIABLE} was not set by `manage.py raft only` ({error}): unset it"
         ) from error
     return fences

@@ -109,9 +109,9 @@ class Delivery:
             try:
                 self._listener.on_commit(index, term, payload)
             except Exception as error:
-                logger.exception("Entry %d could not be handed on", index)
+                logger.exception("Log entry %d could not be queued to be applied", index)
                 commits.clear()
-                return f"entry {index} could not be handed on: {error!r}"
+                return f"log entry {index} could not be queued to be applied: {error!r}"
         return None
 
     def deliver_answers(self) -> None:
@@ -122,4 +122,4 @@ class Delivery:
             try:
                 done(answer)
             except Exception:
-                logger.exception("A read index could not be handed on")
+                logger.exception("The callback of a read failed")

@@ -244,7 +244,9 @@ class RaftDriver:
         Messages arrive at most once and in order. True does not guarantee delivery.
         """
         if not str(message.get("type")).startswith("node."):
-            raise ValueError(f"an application message has a type of its own, not {message.get('type')!r}")
+            raise ValueError(
+                f"the type of an application message must start with 'node.', got {message.get('type')!r}"
+            )
         if self._transport is None or self._failed is not None:
             return False
         self._transport.cork()
@@ -453,7 +455,10 @@ class RaftDriver:
             try:
                 replica.log.use_flat_file()
             except OSError as error:
-                logger.warning("Writes are a little slower until this node is restarted: %s", error)
+                logger.warning(
+                    "Cannot use the Raft log's flat file, so writes are a little slower until a restart: %s",
+                    error,
+                )
 
     def prefer(self, willing: frozenset[str]) -> None:
         """Set the peers that are willing to lead (not reluctant). A handover of leadership prefers these peers."""
@@ -626,7 +631,7 @@ class RaftDriver:
             self._with_replica(lambda replica: replica.handover.to_whoever_is_ready())
             self.settle()
             if self.loop.time() > deadline:
-                logger.warning("Leadership was not taken over within %.1f seconds", timeout)
+                logger.warning("No other voter took over the leadership within %.1f seconds", timeout)
                 return
             self._changed.clear()
             with contextlib.suppress(TimeoutError):
@@ -826,7 +831,7 @@ class RaftDriver:
         try:
             self._listener.on_view(self.view)
         except Exception:
-            logger.exception("A change of role could not be handed on")
+            logger.exception("The callback for a change of role failed")
 
     def _fail(self, reason: str) -> None:
         """Enter the failed role. Earlier acknowledgements and votes remain valid, and no new ones are sent."""

@@ -74,7 +74,7 @@ def test_a1_heartbeats_go_on_when_an_entry_cannot_be_handed_over(
             shell.tick()
         assert tried == [1, 2, 3]
         assert len(shell.sent_of("append_entries")) >= 20
-        assert "entry 3 could not be handed over" in (shell.replica.view.reason or "")
+        assert "entry 3 could not be delivered" in (shell.replica.view.reason or "")
 
 
 # A2: nothing is applied twice because of a callback

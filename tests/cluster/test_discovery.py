@@ -75,7 +75,7 @@ def test_three_nodes_found_a_group_when_all_three_are_there(sought: Sought, serv
     server.tell(sought.peers[:1])
     problem(first, "there is no other node to ask")
     server.tell(sought.peers[:2])
-    problem(first, "names 2 of the 3 nodes that found a cluster together")
+    problem(first, "names 2 of the 3 nodes expected to start the cluster")
     second = sought.begin(1)
     problem(second, "names 2 of the 3")
     with pytest.raises(Unavailable, match="names 2 of the 3"):
@@ -114,7 +114,7 @@ def test_nodes_that_are_known_by_their_ip_addresses_found_a_group(
             made.begin(number)
         problem(made.nodes[0], "raft.example.org was not found")
         known += hosts[:2]
-        problem(made.nodes[2], "names 2 of the 3 nodes that found a cluster together")
+        problem(made.nodes[2], "names 2 of the 3 nodes expected to start the cluster")
         known += hosts[2:]
         write(made.nodes[made.leader()], "CREATE TABLE t (x)")
         assert set(made.roles()) == set(made.peers)

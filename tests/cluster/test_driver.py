@@ -410,7 +410,7 @@ def test_application_messages_travel_between_members(tmp_path: Path) -> None:
         assert not one.on_loop(lambda driver: driver.send("127.0.0.1:1", message))
         driver = one.driver
         assert driver is not None
-        with pytest.raises(ValueError, match="type of its own"):
+        with pytest.raises(ValueError, match="must start with 'node"):
             driver.send(two.address, {"type": "append_entries"})
 
 

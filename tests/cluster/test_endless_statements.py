@@ -71,7 +71,7 @@ def test_an_endless_statement_in_a_transaction_ends_when_others_want_to_write(tr
     eventually(lambda: write_in_time(trio, other), "others write")
     thread.join(20)
     assert [type(error) for error in raised] == [OperationalError, TransactionConflict]
-    assert "others wait to write" in str(raised[0])
+    assert "while other writers were waiting" in str(raised[0])
     assert read(trio.nodes[other], "SELECT x FROM t") == [(1,), (9,)]
 
 

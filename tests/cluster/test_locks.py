@@ -206,5 +206,5 @@ def test_a_command_under_a_lock_writes_nothing_when_another_one_has_it(
     write(elsewhere, "INSERT INTO t VALUES (3)")
     assert read(other, "SELECT a FROM t") == [(1,), (3,)]
     monkeypatch.setenv("RAFT_FENCE", "beat:17")
-    with pytest.raises(OperationalError, match=r"RAFT_FENCE is not one that `manage.py raft only` has set"):
+    with pytest.raises(OperationalError, match=r"RAFT_FENCE was not set by `manage.py raft only`"):
         ProcessNode(one.config, one._backends)

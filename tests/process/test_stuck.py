@@ -204,7 +204,7 @@ def test_what_ends_the_process_that_applies_it_does_not_do_so_again_and_again(cl
         wait_for_its_end(victim)
         victim.start(wait=False)
     reason = wait_until("it says that it is stuck", lambda: stuck(victim))
-    assert "2 processes in a row died while they applied it" in reason and "INSERT INTO" in reason
+    assert "2 processes in a row died while applying it" in reason and "INSERT INTO" in reason
     assert victim.running
     others[1].kill()
     others[0].call("create", text="with the vote of the one that is stuck")

@@ -103,8 +103,8 @@ class RepeatedCrash(RequestFault):
 
     def __init__(self, deaths: int, pause: float, position: int) -> None:
         super().__init__(
-            f"{deaths} processes in a row died while they applied it, perhaps because they ran out of memory: this "
-            f"process waits {pause:.0f} s before it tries, or until you run `manage.py raft retry`",
+            f"{deaths} processes in a row died while applying it, perhaps because they ran out of memory: this "
+            f"process waits {pause:.0f} s before it retries, or until you run `manage.py raft retry`",
             Work(position, None),
             Cause.CRASH,
         )

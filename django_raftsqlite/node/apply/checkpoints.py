@@ -194,7 +194,7 @@ class Checkpoints:
     def _describe_blocker(self) -> str:
         if self._fills():
             assert self._interrupted is not None
-            return f"the current transaction changes more than that: {self._interrupted.what}"
+            return f"the current transaction alone exceeds the limit: {self._interrupted.what}"
         oldest = self._host.oldest_snapshot()
         if oldest is not None and (age := monotonic() - oldest.since) >= WARN_AFTER_SECONDS:
             return f"this process reads a state that is {age:.0f} s old: {shown(oldest.reader)}"

@@ -54,13 +54,15 @@ class Running:
             return None
         if seconds > allowance.at_most:
             return _describe_interrupt(
-                seconds, 'OPTIONS["timeout"] and OPTIONS["apply_timeout"] together allow no more'
+                seconds, 'it exceeded the sum of OPTIONS["timeout"] and OPTIONS["apply_timeout"]'
             )
         tried = not isinf(allowance.at_most)
         if wanted and seconds > allowance.wanted and (tried or _ENDLESS.search(self._sql)):
-            return _describe_interrupt(seconds, 'others wait to write, and OPTIONS["timeout"] allows no more then')
+            return _describe_interrupt(seconds, 'it exceeded OPTIONS["timeout"] while other writers were waiting')
         return None
 
 
 def _describe_interrupt(seconds: float, why: str) -> str:
-    return f"the statement was interrupted after {seconds:.1f} s: {why}. Have it do less at once, or raise the limit"
+    return (
+        f"the statement was interrupted after {seconds:.1f} s: {why}. Split it into smaller ones, or raise the limit"
+    )

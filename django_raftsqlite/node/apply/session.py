@@ -139,4 +139,4 @@ class LocalSession:
         try:
             return self._lane.enter(self._turn, self._pragmas, self._calls.left_for_scratch())
         except NodeFault as fault:
-            raise OperationalError(f"scratch cannot begin a transaction: {fault}") from fault
+            raise OperationalError(f"this node cannot begin a transaction: {fault}") from fault

@@ -108,7 +108,7 @@ class ScratchLane:
                         return base
                     self._scratch.rollback()
                     if (seconds := left()) <= 0:
-                        raise LeaseLost("the transaction before it is still being committed or applied")
+                        raise LeaseLost("the previous transaction is still being committed or applied")
                     self._settled.wait(seconds)
                     self._check_lease(turn)
 
@@ -388,7 +388,7 @@ class ScratchLane:
 
     def _check_place(self, turn: Turn) -> None:
         if self._turn is not turn:
-            turn.lost = turn.lost or "its place was taken"
+            turn.lost = turn.lost or "another transaction of this node took its place"
         self._check(turn)
 
 

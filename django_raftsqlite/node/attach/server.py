@@ -202,13 +202,13 @@ class _Connection:
 
     def _answer(self, request: Any) -> None:
         if not isinstance(request, list) or not request:
-            raise wire.Closed("this is not a request")
+            raise wire.Closed("the message is not a request")
         verb, *arguments = request
         try:
             method, place = self._verbs[verb]
             timed = {} if place is None else {"timeout": arguments.pop(place)}
             if timed and not timed["timeout"] <= MAX_WAIT_SECONDS:
-                raise ValueError("nobody waits for as long as that")
+                raise ValueError("the timeout is too long")
             answer = ["ok", method(*arguments, **timed)]
         except Exception as error:
             answer = wire.encode_error(error)

@@ -673,9 +673,9 @@ def _check_progress(message: Message) -> None:
     for name, types in _REPORT_FIELDS.items():
         value = message.get(name)
         if value is not None and (not isinstance(value, types) or isinstance(value, bool)):
-            raise ValueError(f"{name} has another type")
+            raise ValueError(f"{name} has the wrong type")
     if (state := message.get("state")) is not None and [type(each) for each in state] != [int, bytes]:
-        raise ValueError("a state is an index and a digest")
+        raise ValueError("a state must be an index and a digest")
     if not all(isinstance(size, int) for size in (message.get("space") or {}).values()):
-        raise ValueError("space is measured in bytes")
+        raise ValueError("disk space must be a number of bytes")
     blocked_entry_in(message)

@@ -115,12 +115,12 @@ def weigh(named: frozenset[str], own: str, expect: int | None) -> tuple[bool, st
     if expect is None:
         return False, None
     if len(named) < expect:
-        return False, f"names {len(named)} of the {expect} nodes that found a cluster together: {shown}"
+        return False, f"names {len(named)} of the {expect} nodes expected to start the cluster: {shown}"
     if len(named) > expect:
         return False, (
-            f"names {len(named)} nodes, more than the {expect} that found a cluster together: {shown}. One of them "
-            f"is asked to admit this node. If there is no cluster yet, write expect={len(named)} on all of them, or "
-            "remove the extra nodes from DNS"
+            f"names {len(named)} nodes, more than the {expect} expected to start the cluster: {shown}. One of "
+            f"them is asked to admit this node. If there is no cluster yet, write expect={len(named)} on all of "
+            "them, or remove the extra nodes from DNS"
         )
     if own not in named:
         return False, (

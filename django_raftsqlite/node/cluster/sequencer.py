@@ -346,12 +346,16 @@ class Sequencer:
         self._behind = [waiting for waiting in self._behind if not gone(waiting)]
 
     def _nowait(self, lease: Lease) -> Refusal:
-        who = "others wait for it" if self.holder is None else f"the write lease is held by {self.holder.who}"
+        who = (
+            "other transactions are waiting for the write lease"
+            if self.holder is None
+            else f"the write lease is held by {self.holder.who}"
+        )
         return Refusal(lease.source, lease.id, "locked", f"database is locked (NOWAIT): {who}")
 
     def _locked(self, write: Write, blocked: str | None) -> Refusal:
         if self.holder is None or blocked is not None:
-            text = blocked or "the leader has yet to commit and apply what came before it"
+            text = blocked or "the leader is still committing and applying earlier writes"
             return Refusal(write.source, write.request, "slow", text)
         text = f"database is locked: the write lease is held by {self.holder.who}"
         return Refusal(write.source, write.request, "locked", text)

@@ -114,7 +114,11 @@ class StartGate:
             try:
                 self._note.set_new(False)
             except OSError as error:
-                logger.warning("this node may need a leader before it serves reads after its next start: %s", error)
+                logger.warning(
+                    "cannot record that this node has caught up, so after a restart it may need a leader to serve "
+                    "reads: %s",
+                    error,
+                )
             self._applied.recheck()
         while self._caught_up and self._listeners:
             self._listeners.pop()(self._committed)

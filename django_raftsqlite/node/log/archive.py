@@ -254,7 +254,7 @@ class Archiver:
             try:
                 self._read(archive, name)
             except BadSegment as error:
-                logger.warning("the archive's segment %s is written again: %s", name, error)
+                logger.warning("rewriting the archive's segment %s: %s", name, error)
                 self._opened().delete(name.path(archive.name))
                 continue
             return name

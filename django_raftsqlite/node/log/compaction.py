@@ -75,7 +75,7 @@ class Truncation:
     first_index: int
 
     def __str__(self) -> str:
-        kept = "" if self.first_index == self.synced else "; later entries are kept for those that still need them"
+        kept = "" if self.first_index == self.synced else "; later entries are kept for other members or the archive"
         return (
             f"the database is synced to disk up to log index {self.synced}, and the Raft log is truncated up to "
             f"{self.first_index}{kept}"

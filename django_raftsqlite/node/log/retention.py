@@ -210,7 +210,7 @@ class Upkeep:
             done(error)
             return
         if (found.index, found.term) != (index, term):
-            done(NodeFault(f"it is of log index {found.index}, term {found.term}, not of {index}, term {term}"))
+            done(NodeFault(f"the copy is at log index {found.index}, term {found.term}, not at {index}, term {term}"))
             return
         if index < self._file_health.min_index or not self._driver.begin_install(index, term, members):
             done(Stopped())

@@ -214,7 +214,7 @@ class SnapshotSource:
             return
         offset, length = int(message["offset"]), int(message["length"])
         if not (0 <= offset < copy.copied.size and 0 < length <= LARGEST_PART):
-            raise ValueError("a piece that is not there")
+            raise ValueError("the requested offset or length is out of range")
         copy.takers.add(peer)
         copy.used, copy.requested, self._retry = monotonic(), True, RETRY_SECONDS
         self._wanted.append((peer, offset, length))
@@ -252,7 +252,7 @@ class SnapshotSource:
                 result.used, self._copy, self.problem = now, result, None
                 copied = result.copied
                 logger.info(
-                    "copied the database at log index %d for members that lack what the log no longer holds "
+                    "copied the database at log index %d for members that need entries no longer in the log "
                     "(%.1f MiB in %.1f s)",
                     copied.index,
                     copied.size / 2**20,

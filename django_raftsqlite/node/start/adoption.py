@@ -116,7 +116,7 @@ def adopt_copy(config: NodeConfig, machine: StateMachine) -> bool:
     if not is_alone(config):
         return False
     machine.replacer.adopt(0, 0, foreign=True)
-    logger.warning("node %s: %s came without its log. %s", config.address, config.name, ADOPTED)
+    logger.warning("node %s: %s has no Raft log. %s", config.address, config.name, ADOPTED)
     return True
 
 

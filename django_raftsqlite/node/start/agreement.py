@@ -131,7 +131,7 @@ def _of_others(here: Hello, there: Hello) -> Iterator[Difference]:
     for name in sorted((here.facts.keys() & there.facts.keys()) - covered):
         if here.facts[name] != there.facts[name]:
             fatal = name in _REFUSED
-            why = "; both nodes must run the same, or their rows could differ" if fatal else ""
+            why = "; it must be the same on both nodes, or their rows could differ" if fatal else ""
             text = f"{name} differs: {_on(there, there.facts[name])}, {_on(here, here.facts[name])}{why}"
             advice = 'set the same OPTIONS["functions"] on both: ' if name == "functions" else ""
             yield Difference(advice + text, fatal=fatal)
@@ -201,7 +201,7 @@ def _of_mathematics(here: Hello, there: Hello) -> Iterator[Difference]:
     names = ", ".join(f"{name}()" for name in sorted(used or differing)[:_SHOWN])
     more = " and others" if len(used or differing) > _SHOWN else ""
     what = f"{names}{more}, with different last digits on {there.source:.80} than on {here.source:.80}"
-    same = "the same base image, on processors of one kind"
+    same = "the same base image, on the same type of processor"
     if used:
         yield Difference(f"run both on {same}: the cluster uses {what}", fatal=True)
     else:

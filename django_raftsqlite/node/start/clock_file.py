@@ -125,7 +125,11 @@ class ClockFile:
                 files.sync(config.folder)
         except OSError as error:
             if not self._failing and not isinstance(error, FileNotFoundError):  # the folder was removed
-                logger.warning("a reboot may set the clock of node %s back: %s", config.address, error)
+                logger.warning(
+                    "node %s cannot save its expiry clock, so expired keys may reappear after a reboot: %s",
+                    config.address,
+                    error,
+                )
             self._failing = True
         else:
             self._failing = False

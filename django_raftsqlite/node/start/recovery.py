@@ -295,7 +295,9 @@ def _decide(config: NodeConfig, log: RaftLog, fails: StuckRequest) -> None:
         finally:
             machine.close()
     except (NodeFault, apsw.Error, OSError) as error:
-        raise OperationalError(f"log entry {fails.index} cannot be applied without it either: {error}") from error
+        raise OperationalError(
+            f"log entry {fails.index} cannot be applied even without the failed request: {error}"
+        ) from error
     note.keep(identity)
 
 

@@ -18,7 +18,7 @@ from . import adoption
 from .members_file import is_alone
 
 NOT_BY_COPY = (
-    "To restore a backup in a cluster, keep it elsewhere and run `manage.py raft load FILE`. Where the files of all "
+    "To restore a backup in a cluster, keep it elsewhere and run `manage.py raft load FILE`. If the files of all "
     'members were replaced, see "A node is suspect" in docs/runbook.md'
 )
 

@@ -668,8 +668,8 @@ class Consensus(SyncObj):  # type: ignore[misc]
         try:
             self._on_commit(index, term, payload_of(command))
         except Exception as error:
-            self.apply_fault = f"entry {index} could not be handed over: {error!r}"
-            logger.exception("entry %d could not be handed over; no more are", index)
+            self.apply_fault = f"log entry {index} could not be delivered: {error!r}"
+            logger.exception("log entry %d could not be delivered, so delivery has stopped", index)
 
     def _SyncObj__tryLogCompaction(self) -> None:  # noqa: N802, RUF100
         """Do nothing, so that pysyncobj neither compacts the log nor forks (audit S-2, S-3)."""

@@ -162,9 +162,9 @@ def _entries(message: Mapping[str, Any]) -> list[tuple[bytes, int, int]]:
     result: list[tuple[bytes, int, int]] = []
     index, term = message["prevLogIdx"], message["prevLogTerm"]
     if index < 1 or term > message["term"]:
-        raise ProtocolViolation("append_entries: the entry before cannot be")
+        raise ProtocolViolation("append_entries: the previous entry's index or term is not valid")
     if message["quiet"] and message["entries"]:
-        raise ProtocolViolation("append_entries: entries want an answer")
+        raise ProtocolViolation("append_entries: a message with entries must request an answer")
     for entry in message["entries"]:
         if not (_is_list(entry) and len(entry) == 3):
             raise ProtocolViolation("append_entries: an entry is not valid")
@@ -309,5 +309,5 @@ def _without_what_was_compacted(message: Message, state: MemberState) -> None:
         message["entries"] = []
         return
     if skipped[-1][2] != state.term_at(first):
-        raise ProtocolViolation(f"append_entries: another entry {first} than the one that is committed here")
+        raise ProtocolViolation(f"append_entries: entry {first} differs from the one that is committed here")
     message["prevLogIdx"], message["prevLogTerm"], message["entries"] = first, skipped[-1][2], rest

@@ -26,7 +26,7 @@ def check_library(version: str, source: bytes) -> None:
     if version != PINNED_VERSION or digest != PINNED_SHA256:
         raise ImportError(
             f"django-raftsqlite works with the unmodified pysyncobj {PINNED_VERSION} only, found version {version} "
-            f"with syncobj.py of SHA-256 {digest}. Write: pip install --force-reinstall pysyncobj=={PINNED_VERSION}"
+            f"with syncobj.py of SHA-256 {digest}. Run: pip install --force-reinstall pysyncobj=={PINNED_VERSION}"
         )
 
 

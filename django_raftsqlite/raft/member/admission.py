@@ -183,7 +183,7 @@ class Admission:
             return
         if self.begins and (other or self._config.seeks):
             how = (
-                "knows this node with another disk"
+                "knows this address with a different data directory"
                 if other
                 else "does not know this node yet, and its cluster already exists"
             )

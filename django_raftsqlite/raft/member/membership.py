@@ -187,7 +187,10 @@ class Membership:
         for address in changed.by_address.keys() - members.by_address.keys():
             check_address(address)
         if len(changed.all) > len(members.all) and self.must_truncate:
-            raise ChangeRefused("the log does not have all of the database yet, and is being truncated", passing=True)
+            raise ChangeRefused(
+                "the log lacks part of the database, and is truncated before a member is added; try again",
+                passing=True,
+            )
         heard = raft.heard_since(clock.now() - 2 * raft.min_election_timeout)
         # Keep only the peers whose acknowledgements will count, so that the change can be committed.
         ids = self._peers.bindable

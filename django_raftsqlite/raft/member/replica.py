@@ -618,7 +618,7 @@ class MemberCondition:
             return self._admission.problem or self._admission.search or unheard
         if callers := self._founding.callers():
             return (
-                f"this node is empty, but {min(callers)} knows its address as a member's, so it does not start a new "
+                f"this node is empty, but {min(callers)} lists it as a member, so it does not start a new "
                 f'cluster. To rejoin, write OPTIONS["join"] = ["{min(callers)}"] instead of "peers" and delete the '
                 f"directory {self._raft.log.path.parent}. To start over, stop the old members first"
             )

@@ -207,7 +207,7 @@ class Identity:
         if not self.secret and not self.tls:
             raise ValueError("a cluster of more than one member needs a secret or TLS")
         if self.second_secret is not None and not (self.secret and self.second_secret):
-            raise ValueError("a second secret stands beside a first one, and neither is empty")
+            raise ValueError("a second secret requires a first secret, and neither may be empty")
         size = len(msgpack.packb(self.hello("x" * MAX_FACT_LENGTH).wire()))
         if size > MAX_HELLO:
             raise ValueError(f"the facts make a hello of {size} bytes; the limit is {MAX_HELLO}")
@@ -440,11 +440,11 @@ class Handshake:
         if hello.source == identity.address:
             raise HandshakeError(f"{_short(hello.source)} is this node's own address", reply=True)
         if self._dial is not None and hello.source != self._dial:
-            raise HandshakeError(f"it is {hello.source}, not {self._dial}", reply=True)
+            raise HandshakeError(f"it identifies as {hello.source}, but this node dialed {self._dial}", reply=True)
         if self._dial is None and known and hello.cluster and not dials(hello.source, identity.address):
             raise OutOfTurn(f"{hello.source} does not dial this node, this node dials it", reply=True)
         if hello.target != identity.address:
-            raise HandshakeError(f"it looks for {_short(hello.target)}, this is {identity.address}", reply=True)
+            raise HandshakeError(f"it dialed {_short(hello.target)}, but this node is {identity.address}", reply=True)
         if identity.tls and not self._certifies(hello.source):
             raise HandshakeError(f"its certificate does not name {split_address(hello.source)[0]}", reply=True)
 

@@ -49,8 +49,8 @@ def test_another_sqlite_is_refused_and_another_python_is_told() -> None:
     first, second = compared({**HERE, "architecture": "abacus", "python": "3.1", "sqlite": "3.1"})[:2]
     assert first.fatal and second.fatal
     assert first.text == (
-        f"sqlite differs: '3.1' on b:1, {HERE['sqlite']!r} on a:1; both nodes must run the same, or their rows could "
-        "differ"
+        f"sqlite differs: '3.1' on b:1, {HERE['sqlite']!r} on a:1; it must be the same on both nodes, or their "
+        "rows could differ"
     )
 
 
@@ -110,7 +110,7 @@ def test_another_last_digit_is_told_where_nobody_asks_for_it(uses: str) -> None:
     (found,) = compared({**HERE, "mathematics": there, "uses": uses})
     assert not found.fatal
     assert found.text == (
-        "run both on the same base image, on processors of one kind, before a write uses pow(), sinh(), "
+        "run both on the same base image, on the same type of processor, before a write uses pow(), sinh(), "
         "with different last digits on b:1 than on a:1"
     )
 
@@ -123,7 +123,7 @@ def test_another_last_digit_is_refused_where_the_group_asks_for_it(whose: str) -
     (here if whose == "here" else there)["uses"] = "log10 sin"
     (found,) = compared(there, here)
     assert found == Difference(
-        "run both on the same base image, on processors of one kind: the cluster uses sin(), "
+        "run both on the same base image, on the same type of processor: the cluster uses sin(), "
         "with different last digits on b:1 than on a:1",
         fatal=True,
     )

@@ -155,7 +155,7 @@ def test_a_transaction_that_changes_more_than_the_limit_comes_to_its_end(
         rig.offset += WARN_AFTER_SECONDS
         with caplog.at_level(logging.WARNING):
             rig.tend()
-    assert "the current transaction changes more than that: UPDATE t" in caplog.text
+    assert "the current transaction alone exceeds the limit: UPDATE t" in caplog.text
     assert rig.size > LIMIT
     rig.lane.leave(turn)
     rig.settle()

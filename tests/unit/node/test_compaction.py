@@ -198,7 +198,7 @@ def test_a_wish_cuts_nothing_that_others_in_reach_have_yet_to_get(log: Log) -> N
     log.held.append(Hold(60, 10))
     log.disk_answers()
     assert (log.cuts, told) == ([60], [Truncation(90, 60)])
-    assert "kept for those that still need them" in str(told[0])
+    assert "kept for other members or the archive" in str(told[0])
 
 
 def test_a_wish_with_nothing_to_cut_leaves_the_log_where_it_begins(log: Log) -> None:

@@ -165,7 +165,7 @@ def test_who_is_refused_while_nothing_is_committed_is_told_why_and_not_that_the_
     sequencer.release(b"L1")
     sequencer.submit(write("w", deadline=5.0))
     (refused,) = sequencer.expire(5.0)
-    assert refused.reason == "slow" and "yet to commit and apply what came before" in refused.text
+    assert refused.reason == "slow" and "still committing and applying earlier writes" in refused.text
 
 
 def test_a_node_that_is_silent_loses_the_lease_only_when_others_wait() -> None:

@@ -563,5 +563,5 @@ def test_a_piece_that_is_not_there_is_never_read(make: Callable[..., World], cha
     world = make()
     world.run_until(lambda: world.made)
     want = {"type": "node.snapshot_want", "id": world.source._copy.id, "offset": 0, "length": 10}  # type: ignore[union-attr]
-    with pytest.raises(ValueError, match="not there"):
+    with pytest.raises(ValueError, match="out of range"):
         world.source.on_want("member0", {**want, **change})

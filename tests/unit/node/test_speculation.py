@@ -182,7 +182,7 @@ def test_a_statement_that_has_had_its_time_fails_and_is_not_run_again(lane: Lane
         thread.join()
     assert isinstance(error, StatementError)
     assert error.code == apsw.SQLITE_INTERRUPT
-    assert "others wait" in error.message
+    assert "other writers" in error.message
     assert not goes_on
     lane.lane.leave(turn)
     turn, _ = lane.begin()

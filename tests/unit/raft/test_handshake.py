@@ -160,7 +160,7 @@ def test_a_proof_sent_back_to_its_author_proves_nothing() -> None:
         ({"from": LOW}, "own address"),
         ({"member": b"short"}, "malformed"),
         ({"fresh": 1}, "malformed"),
-        ({"to": MIDDLE}, "looks for"),
+        ({"to": MIDDLE}, "it dialed .*, but this node is"),
         ({"nonce": b"short"}, "malformed"),
         ({"nonce": "x" * 32}, "malformed"),
         ({"facts": [1]}, "malformed"),
@@ -252,7 +252,7 @@ def test_the_member_that_should_be_dialled_does_not_dial() -> None:
 def test_another_member_at_the_dialled_address_is_refused() -> None:
     """A dialer gets the member it dialled, or none."""
     dialer = Handshake(identity(HIGH), dial=LOW)
-    with pytest.raises(HandshakeError, match=f"it is {MIDDLE}, not {LOW}"):
+    with pytest.raises(HandshakeError, match=f"it identifies as {MIDDLE}, but this node dialed {LOW}"):
         dialer.receive({**dialer.start(), "from": MIDDLE, "to": HIGH})
 
 
