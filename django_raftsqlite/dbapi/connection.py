@@ -360,7 +360,9 @@ class Connection:
         """
         self.check()
         if isinstance(target, Connection):
-            raise NotSupportedError("a backup cannot be written into a replicated database; load it with `manage.py`")
+            raise NotSupportedError(
+                "a backup cannot be written into a replicated database; load it with `manage.py raft load`"
+            )
         with self.lock:
             dump.backup(
                 self._readers.idle().connection, target, pages=pages, progress=progress, name=name, sleep=sleep

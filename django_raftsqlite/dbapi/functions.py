@@ -219,8 +219,8 @@ class Functions:
         text, writing = scan(sql), self._schema_uses().writing
         if used := _first(self._local, text, writing):
             raise NotSupportedError(
-                f"{used} is registered on this connection only; a write may use only what every node has. {_ADVICE}"
-                f" {_TEMP}"
+                f"{used} is registered on this connection only; a write may use only functions, collations and"
+                f" modules that every node has. {_ADVICE} {_TEMP}"
             )
         if used := _first(unwritable, text, writing):
             raise NotSupportedError(

@@ -104,7 +104,9 @@ def masked(sql: str, hidden: Hidden, describe: Callable[[str], tuple[list[str] |
     def values_of(value: str) -> list[str]:
         names, reveals = describe(f"SELECT {value} FROM {table}")
         if names is None:
-            raise needs_permission(f"a RETURNING clause that cannot be checked, beside {named_table(sql, hidden)},")
+            raise needs_permission(
+                f"a RETURNING clause that cannot be checked, in a statement that names {named_table(sql, hidden)},"
+            )
         if not reveals:
             return [value]
         if value.strip() == "*":

@@ -81,7 +81,7 @@ def _virtual_rows(connection: SQLiteConnection, name: str, sql: str) -> Iterator
     using = next(place for place, word in enumerate(words) if word.text.upper() == "USING")
     module = words[using + 1].name.lower()
     if module in _SEARCHES and _CONTENTLESS.search("".join(word.text for word in words)):
-        raise Refused(f"the search index {name} has no content that SQL could bring back: use a SQLite file instead")
+        raise Refused(f"the search index {name} has no content that can be dumped as SQL: use a SQLite file instead")
     if module == "fts5":
         settings = f"SELECT quote(k), quote(v) FROM {quoted(f'{name}_config')} WHERE k != 'version'"
         for key, value in connection.execute(settings).fetchall():

@@ -81,7 +81,9 @@ def _write(namespace: Namespace, key: str, request: HttpRequest, body: bytes, tt
             return HttpResponse(status=204)
         elif not version:
             return HttpResponse(status=404)
-    raise BadRequest("nothing was written, since others keep changing the key: send the request again", status=409)
+    raise BadRequest(
+        "nothing was written, since other clients keep changing the key: send the request again", status=409
+    )
 
 
 def _step(request: HttpRequest) -> int:

@@ -99,7 +99,9 @@ def _dumped_again(node: Gateway, script: list[str]) -> list[str]:
     """
     for sql in script:
         if (verb := traits(sql).verb) not in _PLAIN_DUMP and _switch(sql) is None:
-            raise Refused(f"nothing was loaded: PRAGMA writable_schema is allowed only in a dump, not beside {verb}")
+            raise Refused(
+                f"nothing was loaded: PRAGMA writable_schema is allowed only in a dump, not together with {verb}"
+            )
     with scratch_folder(node.config) as folder:
         path = folder / "script.sqlite3"
         path.touch()

@@ -311,10 +311,10 @@ def without_seen(item: Item) -> tuple[Item, SeenChanges | None]:
     try:
         kind, way = ItemKind(item.payload[0]), ChangeFormat(item.payload[1])
     except (IndexError, ValueError) as error:
-        raise MalformedEntry(f"what a transaction changed cannot be decoded: {error}") from error
+        raise MalformedEntry(f"the digest of a transaction's changes cannot be decoded: {error}") from error
     end = 2 if way is ChangeFormat.COUNTED else 2 + SEEN_BYTES
     if kind not in {ItemKind.TRANSACTION, ItemKind.PARTED_TRANSACTION} or len(item.payload) < end:
-        raise MalformedEntry(f"what an item of the kind {kind.name} changed is told")
+        raise MalformedEntry(f"an item of the kind {kind.name} has an unexpected or truncated digest of changes")
     return Item(kind, item.payload[end:]), SeenChanges(way, item.payload[2:end])
 
 
@@ -364,7 +364,7 @@ def make_transaction(head: Sequence[Any], statements: Statements) -> Transaction
     if transaction.fences != ():
         transaction.fences = tuple(Fence(*fence) for fence in transaction.fences)
     if transaction.groups and (min(transaction.groups) < 1 or sum(transaction.groups) != len(statements)):
-        raise ValueError(f"{len(statements)} statements are not {transaction.groups}")
+        raise ValueError(f"{len(statements)} statements do not match the group sizes {transaction.groups}")
     return transaction
 
 

@@ -61,8 +61,8 @@ def notice() -> None:
         return
     if _paths:
         raise OperationalError(
-            f"process {os.getpid()} was forked from one that used the database, and Python was not told, so it would "
-            "damage the database. Start uWSGI with --py-call-uwsgi-fork-hooks"
+            f"process {os.getpid()} was forked without Python's fork hooks from a process that used the database, "
+            "so it would damage the database. Start uWSGI with --py-call-uwsgi-fork-hooks"
         )
     _after_in_child()
 
@@ -96,8 +96,8 @@ def check() -> None:
         threading.Thread(target=take, name="raftsqlite-forked", daemon=True).start()
         if not done.wait(MUTEX_TIMEOUT_SECONDS):
             raise OperationalError(
-                f"this process ({os.getpid()}) was forked at a moment at which another thread was inside SQLite, and "
-                "can never use it: let it end and fork again, or fork before threads use the database"
+                f"this process ({os.getpid()}) was forked while another thread was inside SQLite, and cannot use "
+                "SQLite: end the process and fork again, or fork before threads use the database"
             )
         if problems:
             raise OperationalError(f"this process ({os.getpid()}) was forked, and {problems[0]}") from problems[0]
@@ -141,7 +141,9 @@ def _forget_records() -> None:
         record = _UnixFile.from_address(file.value or 0).inode
         status = Path(path).stat()
         if not record or (record[0].device, record[0].inode) != (status.st_dev & 0xFFFFFFFF, status.st_ino):
-            raise OperationalError("SQLite keeps what it inherited elsewhere than expected")
+            raise OperationalError(
+                "cannot reset the file state that SQLite inherited in a fork: unexpected memory layout"
+            )
         record[0].inode = 0  # no file has inode 0
 
 

@@ -98,12 +98,12 @@ def use_best_temporary_folder(database: Path) -> bool:
             quoted = str(place.folder.absolute()).replace("'", "''")
             connection.execute(f"PRAGMA temp_store_directory = '{quoted}'")
     except (OSError, apsw.Error) as error:
-        logger.warning("SQLite's temporary files stay in the same directory: %s", error)
+        logger.warning("cannot change the directory of SQLite's temporary files: %s", error)
         return False
     logger.info(
         "SQLite's temporary files go to %s: %s",
         place.folder,
-        "there is no other writable directory" if before is None else f"there is more room than in {before}",
+        "there is no other writable directory" if before is None else f"there is more disk space than in {before}",
     )
     return True
 
@@ -114,7 +114,7 @@ def explain(error: BaseException, database: Path) -> str:
     if any(map(of_disks, causes)):
         return f"{error} ({_free(database.parent)} in {database.parent}; {described()})"
     if any(isinstance(cause, _OF_MEMORY) for cause in causes):
-        return f"{error} (this process may not have more memory, or the machine has none)"
+        return f"{error} (this process has reached its memory limit, or the machine is out of memory)"
     return str(error)
 
 

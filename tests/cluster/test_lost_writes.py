@@ -43,7 +43,10 @@ def test_a_node_whose_disk_lost_a_write_cuts_nothing_and_goes_on_when_it_has_wri
                     write(node, "INSERT INTO t(a) VALUES (2)", timeout=1)
             eventually(lambda: host._applier.stuck, "it is stuck")
             node.status()  # so its loop knows, too
-            with pytest.raises(Unavailable, match=r"\.sqlite3, since an fsync of it or of its -wal failed: .*output"):
+            with pytest.raises(
+                Unavailable,
+                match=r"\.sqlite3 may not be on disk, because an fsync of the file or its -wal failed: .*output",
+            ):
                 write(node, "INSERT INTO t(a) VALUES (3)")
             assert "the database is synced to disk" not in snapshot(host)
             assert node.status()["log"]["first_index"] == first

@@ -132,7 +132,7 @@ def install(
     where = f'OPTIONS["functions"] loads the extension {library.path}'
     if writes and not version:
         raise OperationalError(
-            f'{where} with writes=True: add its version, such as version="1.2", for members to compare'
+            f'{where} with writes=True: add its version, such as version="1.2", so that members can compare it'
         )
     before = registrations(connection)
     # Enable only the C interface. SQL's load_extension() stays off.
@@ -168,7 +168,7 @@ def _set_up(connection: apsw.Connection, sql: str) -> SetupResult:
     def reads_only(cursor: apsw.Cursor, _sql: str, _bindings: object) -> bool:
         nonlocal columns
         if not cursor.is_readonly:
-            raise apsw.SQLError("a setup may not write; create tables in a migration")
+            raise apsw.SQLError("an extension's setup may not write; create tables in a migration")
         columns = cursor.get_description()
         return True
 

@@ -181,7 +181,9 @@ class _Process:
             self.end()
             if self.popen.returncode == -signal.SIGALRM:
                 raise TimeoutError(f"a regular expression took more than {limit:g} s for one text: {pattern[:80]!r}")
-            raise OSError(f"a process that searched for {pattern[:80]!r} ended with {self.popen.returncode}")
+            raise OSError(
+                f"the process that matches the regular expression {pattern[:80]!r} ended with {self.popen.returncode}"
+            )
         _idle.append(self)
         if answer == matcher.INVALID:
             raise re.error("this is not a regular expression", pattern[:80])

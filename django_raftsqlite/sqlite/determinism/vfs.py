@@ -105,7 +105,7 @@ def _in_c() -> bool:
     """
     ours, default = _struct_of(NAME), _struct_of(None)
     if ours is None or default is None or default.iVersion < 3:
-        logger.warning("SQLite's files are read and written through Python, which is slow: its VFS is an unknown one")
+        logger.warning("SQLite's default VFS is not recognized, so file access goes through Python, which is slow")
         return False
     for field, value in default.values().items():
         setattr(ours, field, value)

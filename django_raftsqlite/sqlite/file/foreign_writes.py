@@ -80,7 +80,7 @@ class Watch:
             database, wal = (before[:3] == now[:3] for before, now in zip(self._files, current, strict=True))
             if not database or not wal:
                 raise ForeignWrite(
-                    f"{self._path} or its -wal is another file than the one this node opened", replaced=not database
+                    f"{self._path} or its -wal file was replaced after this node opened it", replaced=not database
                 )
             # If SQLite's count of checkpointed frames has changed, another program committed and checkpointed.
             edited = self._count_written_back() not in (0, self._written_back)

@@ -250,8 +250,8 @@ class WriteAheadLog:
             frames, _ = self.frames()
             if frames and not intact(self._path, frames):
                 raise Damaged(
-                    f"{self._path} is not what was written to it, since an fsync failed: {self.lost}. When all "
-                    "processes that use it have ended, a new one continues with what the Raft log has"
+                    f"{self._path} lost data because an fsync failed: {self.lost}. Stop all processes that use the "
+                    "database; the next process to start recovers the data from the Raft log"
                 )
             self._write_again(frames)
             logger.warning("all of %s is synced to disk now, after an fsync that failed: %s", self._path, self.lost)
@@ -271,9 +271,8 @@ class WriteAheadLog:
 
     def _lost_write(self) -> LostWrite:
         return LostWrite(
-            f"the disk may lack what was written to {self._database}, since an fsync of it or of its -wal failed: "
-            f"{self.lost}. Nothing is lost yet: the Raft log has it. See the system's log for what is wrong with the "
-            "disk"
+            f"writes to {self._database} may not be on disk, because an fsync of the file or its -wal failed: "
+            f"{self.lost}. Nothing is lost yet: the Raft log has the writes. Check the system log for disk errors"
         )
 
 

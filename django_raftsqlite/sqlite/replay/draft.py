@@ -149,7 +149,7 @@ def numbers_in(item: Item) -> list[int]:
     try:
         numbers: list[int] = msgpack.unpackb(item.payload)
         if not numbers or not all(type(number) is int for number in numbers):
-            raise ValueError("there are no numbers in it")
+            raise ValueError("the payload must be a non-empty list of integers")
     except (ValueError, TypeError, msgpack.UnpackException) as error:
         raise MalformedEntry(f"an {item.kind.name} item cannot be decoded: {error}") from error
     return numbers

@@ -131,9 +131,9 @@ def decode_lock_request(data: bytes) -> LoggedLockRequest:
     try:
         origin, sequence, low_water, act, name, owner, lease, who = unpack(data)
         if [type(each) for each in (origin, owner, name, who)] != [bytes, bytes, str, str]:
-            raise ValueError("a name is text")
+            raise ValueError("the origin and owner must be bytes, and the names must be text")
         if (len(origin), len(owner)) != (16, 16) or max(len(name), len(who)) > MAX_NAME_LENGTH or not name:
-            raise ValueError("a name is too long, or too short")
+            raise ValueError("the origin, the owner or a name has an invalid length")
         if any(type(each) is not int or not 0 <= each < 2**63 for each in (sequence, low_water, lease)):
             raise ValueError("a number is out of range")
         if lease > MAX_LEASE_MS:
@@ -142,7 +142,7 @@ def decode_lock_request(data: bytes) -> LoggedLockRequest:
             RequestId(origin, sequence), low_water, LockRequest(LockAction(act), name, owner, lease, who)
         )
     except (TypeError, ValueError) as error:
-        raise MalformedEntry(f"what is asked of a lock cannot be decoded: {error}") from error
+        raise MalformedEntry(f"a lock request cannot be decoded: {error}") from error
 
 
 def is_renewal(kind: ItemKind, payload: bytes) -> bool:

@@ -460,7 +460,7 @@ class StateMachine:
         self, index: int, term: int, entry: Entry, forced: dict[int, Decision | None]
     ) -> list[tuple[RequestId, Outcome]]:
         if entry.solo and len(entry.items) != 1:
-            raise MalformedEntry("a solo entry holds one item")
+            raise MalformedEntry("a solo entry must hold exactly one item")
         items = self._decode(entry)
         self.file.watch.check_files()
         first = items[0][2] if entry.solo else None

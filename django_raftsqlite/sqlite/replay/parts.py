@@ -281,7 +281,7 @@ class PartTable:
         for number, (checksum, data) in enumerate(self._rows(parted)):
             if checksum != _checksum(data):
                 # Unlike a missing part, this damage does not follow from the log: other nodes have an intact part.
-                raise NodeFault(f"part {number} of a transaction is not what this node stored: its file is damaged")
+                raise NodeFault(f"part {number} of a transaction fails its checksum: this node's file is damaged")
             digest.update(data)
             size += len(data)
             yield data

@@ -184,7 +184,9 @@ class Replacer:
     def _copy_pages(self, copy: Path, check_cancelled: Callable[[], object]) -> None:
         copied, applied = inspect_copy(copy), self._machine.applied_index
         if copied.index <= applied or copied.layout != self._file.layout:
-            raise NodeFault(f"a copy at {copied.index} with {copied.layout} cannot replace {applied}")
+            raise NodeFault(
+                f"a copy at entry {copied.index} with {copied.layout} cannot replace the database at entry {applied}"
+            )
         # Every page is written twice: to the WAL, and then to the main file.
         need_space(self._file.path.parent, 2 * copied.size - self._file.path.stat().st_size)
         source = open_copy(copy)

@@ -80,7 +80,7 @@ def decode_restore(data: bytes) -> Restore:
             16,
             16,
         ):
-            raise ValueError("an origin and a lineage have 16 bytes")
+            raise ValueError("the origin and the lineage must have 16 bytes, and the hash must be bytes")
         if any(type(each) is not int or not 0 <= each < 2**63 for each in (sequence, low_water, size, pieces)):
             raise ValueError("a number is out of range")
         return Restore(Parted(RequestId(origin, sequence), low_water, size, pieces, sha256), lineage)
@@ -174,7 +174,7 @@ def prepare(source: Path, target: Path, layout: Layout, registrars: Iterable[Reg
                 if found.encoding != layout.encoding:
                     raise UnfitFile(
                         f"{source} is in {found.encoding} and the database in {layout.encoding}, which SQLite cannot "
-                        "convert: write a new one from a dump (sqlite3 OLD .dump | sqlite3 NEW)"
+                        "convert: create a new file from a dump (sqlite3 OLD .dump | sqlite3 NEW)"
                     )
                 if found.page_size != layout.page_size:
                     writer.pragma("page_size", layout.page_size)
@@ -284,8 +284,8 @@ def _opened_to_read(source: Path) -> Iterator[Connection]:
             reader.execute("SELECT 1 FROM sqlite_schema LIMIT 1").fetchall()
         except (apsw.CantOpenError, apsw.ReadOnlyError) as error:
             raise UnfitFile(
-                f"{source} was in use when its program ended, and to read it SQLite has to make a file in "
-                f"{source.parent}, which this user may not: copy it and its -wal elsewhere, and load it from there"
+                f"{source} was not closed cleanly. To read it, SQLite must create a file in {source.parent}, "
+                "where this user cannot write: copy the database and its -wal file elsewhere, and load the copy"
             ) from error
         yield reader
 

@@ -89,7 +89,7 @@ class Scratch:
         except apsw.Error as error:
             self.rollback()
             busy = isinstance(error, (apsw.BusyError, apsw.LockedError, apsw.InterruptError))
-            raise NodeFault(f"no transaction on scratch: {error}", retry=busy) from error
+            raise NodeFault(f"cannot begin a trial transaction: {error}", retry=busy) from error
 
     def begin_on_top(self, state: Mapping[str, int]) -> None:
         """Begin another transaction as a savepoint, so that it sees the uncommitted changes of the earlier ones.
@@ -159,7 +159,7 @@ class Scratch:
             raise StatementError(apsw.SQLITE_ERROR, f"{verb} cannot be run within a transaction")
         if not self._connection.in_transaction:
             # The statement would run in autocommit mode, and the commit hook would reject the commit.
-            raise StatementError(apsw.SQLITE_ERROR, "there is no transaction on scratch")
+            raise StatementError(apsw.SQLITE_ERROR, "no trial transaction is active")
         if verb in DDL:
             self._changed_schema = True
             self._record_no_more()

@@ -25,20 +25,20 @@ def check_item(kind: ItemKind, payload: object, name: object, solo: object) -> N
     The SQL is not examined, because a process that may send requests may run any SQL.
     """
     if type(payload) is not bytes:
-        raise ValueError("an item's payload is bytes")
+        raise ValueError("an item's payload must be bytes")
     if kind in _NAMES:
         if len(payload) != 16:
-            raise ValueError(f"{kind.name} names something by 16 bytes")
+            raise ValueError(f"the payload of {kind.name} must have 16 bytes")
         return
     if type(name) is not bytes or type(solo) is not bool:
-        raise ValueError("a request has an id, and is solo or not")
+        raise ValueError("a request's id must be bytes, and its solo flag a boolean")
     try:
         request = _request(kind, payload, solo)
         _check_request(request)
     except (MalformedEntry, TypeError) as error:
         raise ValueError(str(error)) from error
     if request.to_bytes() != name:
-        raise ValueError("a request's id is another one than its content's")
+        raise ValueError("a request's id differs from the id in its payload")
 
 
 def _request(kind: ItemKind, payload: bytes, solo: bool) -> RequestId:
@@ -54,23 +54,23 @@ def _request(kind: ItemKind, payload: bytes, solo: bool) -> RequestId:
             part: Part = decode_part(payload)
             _check_numbers((part.low_water, part.sequence, part.number))
             if type(part.data) is not bytes:
-                raise ValueError("a part is bytes")
+                raise ValueError("a part must be bytes")
             return part.request
         case ItemKind.PARTED_TRANSACTION:
             parted: Parted = decode_parted(payload)
             _check_numbers((parted.low_water, parted.size, parted.pieces))
             if type(parted.sha256) is not bytes:
-                raise ValueError("a hash is bytes")
+                raise ValueError("a hash must be bytes")
             return parted.request
         case ItemKind.RESTORE:
             if not solo:
-                raise ValueError("a restore is solo")
+                raise ValueError("a restore must be alone in its log entry")
             return decode_restore(payload).request
         case ItemKind.LOCK:
             if solo:
-                raise ValueError("what is asked of a lock is not solo")
+                raise ValueError("a lock request must not have the solo flag")
             return decode_lock_request(payload).request
-    raise ValueError(f"{kind.name} is for the leader alone to propose")
+    raise ValueError(f"only the leader may propose {kind.name}")
 
 
 def _check_numbers(numbers: Iterable[object]) -> None:
@@ -80,7 +80,7 @@ def _check_numbers(numbers: Iterable[object]) -> None:
 
 def _check_request(request: RequestId) -> None:
     if type(request.origin) is not bytes or len(request.origin) != 16:
-        raise ValueError("an origin has 16 bytes")
+        raise ValueError("an origin must have 16 bytes")
     _check_numbers((request.sequence,))
 
 
@@ -90,28 +90,28 @@ def _check_transaction(transaction: Transaction) -> None:
     if base is not None:
         _check_numbers((base.version,))
         if (type(base.lineage), type(base.last)) != (bytes, bytes):
-            raise ValueError("a base names a lineage and a request")
+            raise ValueError("a base's lineage and last request must be bytes")
     if type(pragmas) is not dict or any(
         name not in STATE or type(value) is not int or not 0 <= value < _LARGEST for name, value in pragmas.items()
     ):
-        raise ValueError("a pragma is unknown, or its value")
+        raise ValueError("a pragma is unknown or has an invalid value")
     if transaction.definitions is not None:
         _check_numbers((transaction.definitions,))
     for fence in transaction.fences:
         if type(fence.name) is not str:
-            raise ValueError("a lock has a name")
+            raise ValueError("a lock's name must be text")
         _check_numbers((fence.token,))
     if type(transaction.solo) is not bool:
-        raise ValueError("a transaction is solo or not")
+        raise ValueError("a transaction's solo flag must be a boolean")
     for sql, parameters, clock, seed, expect, counts in transaction.statements:
         if type(sql) is not str or type(clock) is not int or type(seed) is not int:
-            raise ValueError("a statement is SQL, a clock and a seed")
+            raise ValueError("a statement's SQL must be text, and its clock and seed integers")
         if not -_LARGEST <= clock < _LARGEST or not 0 <= seed < _LARGEST:
             raise ValueError("a clock or a seed is out of range")
         if expect is not None and type(expect) is not bytes:
-            raise ValueError("what a statement gave is told by a digest")
+            raise ValueError("the digest of a statement's result must be bytes")
         if counts is not None and any(type(n) is not int or not -_LARGEST <= n < _LARGEST for n in counts):
-            raise ValueError("what a connection counted is three numbers")
+            raise ValueError("a connection's counters must be 64-bit integers")
         _check_parameters(parameters)
 
 
@@ -120,12 +120,12 @@ def _check_parameters(parameters: object) -> None:
         return
     if isinstance(parameters, dict):
         if not all(type(name) is str for name in parameters):
-            raise ValueError("a parameter's name is text")
+            raise ValueError("a parameter's name must be text")
         values: Iterable[object] = parameters.values()
     elif isinstance(parameters, list):
         values = parameters
     else:
-        raise ValueError("parameters are a list or a dictionary")
+        raise ValueError("parameters must be a list or a dictionary")
     for value in values:
         if not isinstance(value, _VALUES) or (isinstance(value, int) and not -_LARGEST <= value < _LARGEST):
             raise ValueError("a parameter is not a SQLite value")

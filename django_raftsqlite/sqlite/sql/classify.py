@@ -302,7 +302,7 @@ def _write(connection: apsw.Connection, sql: str, verb: str) -> Classified:
         own = sorted(table for table in details.changed if table.startswith("sqlite_") and table != "sqlite_sequence")
         if own:
             raise NotSupportedError(
-                f"{own[0]} is SQLite's own table; writing to it acts only after a restart. Run ANALYZE instead."
+                f"{own[0]} is SQLite's own table; changes take effect only after a restart. Run ANALYZE instead."
             )
     if details.physical:
         raise NotSupportedError(
@@ -314,7 +314,7 @@ def _write(connection: apsw.Connection, sql: str, verb: str) -> Classified:
         )
     if "fts5_locale(" in sql.lower().replace(" ", "") and not _of_modules(connection, details.changed):
         raise NotSupportedError(
-            "fts5_locale() gives other bytes on each node: a write may hand them to an FTS5 table, not store them."
+            "fts5_locale() differs between nodes: a write may pass its result only to an FTS5 table."
         )
     return Classified(
         Kind.WRITE,

@@ -30,8 +30,8 @@ def check_definition(connection: apsw.Connection, sql: str) -> None:
         unknown = _unknown_calls(connection, words, upper)
         if unknown:
             raise NotSupportedError(
-                f"There is no function {unknown}(); a {'trigger' if 'TRIGGER' in head else 'view'} may call only what"
-                " every node has. Register it with OPTIONS['functions'] first."
+                f"There is no function {unknown}(); a {'trigger' if 'TRIGGER' in head else 'view'} may call only"
+                " functions that every node has. Register it with OPTIONS['functions'] first."
             )
 
 

@@ -91,7 +91,7 @@ IGNORED: Final = {
     "auto_vacuum": "the node owns the file; VACUUM makes it smaller",
     "incremental_vacuum": "the node owns the file; VACUUM makes it smaller",
     "journal_size_limit": 'the node keeps its WAL below OPTIONS["wal_limit"]',
-    "optimize": "what it does depends on the history of one connection; ANALYZE is replicated",
+    "optimize": "its effect depends on the history of one connection; ANALYZE is replicated",
     "secure_delete": "the node owns the file",
 }
 """The pragmas that are accepted but ignored, with the reasons. Guides to SQLite in production recommend such
@@ -107,7 +107,7 @@ NODE_OWNED: Final[dict[str, str]] = {
     "hard_heap_limit": "it would make the process's SQLite fail at random",
     "journal_mode": "the node needs WAL",
     "locking_mode": "the processes of one machine share the file",
-    "max_page_count": "it would make one node refuse what the others accept",
+    "max_page_count": "it would make one node refuse writes that the others accept",
     "page_size": "the file's page size is fixed when the file is made",
     "query_only": "readers cannot write anyway, and writes go through the log",
     "reverse_unordered_selects": "it changes results on one connection",

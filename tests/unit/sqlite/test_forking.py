@@ -158,7 +158,7 @@ def test_children_forked_while_other_threads_run_sql_are_not_stuck(path: Path) -
         try:
             reader = open_reader(path, ())
         except OperationalError as error:  # one fork in thousands: an error, but no hang
-            assert "forked at a moment" in str(error)
+            assert "forked while another thread" in str(error)
             return
         assert reader.execute("SELECT count(*) FROM t").fetchone() is not None
         reader.close()
@@ -182,7 +182,7 @@ def test_children_forked_while_other_threads_open_and_close_are_not_stuck(path: 
         try:
             reader = open_reader(path, ())
         except OperationalError as error:
-            assert "forked at a moment" in str(error)
+            assert "forked while another thread" in str(error)
             return
         reader.execute("SELECT count(*) FROM t").fetchall()
         reader.close()
@@ -203,7 +203,7 @@ def test_a_child_that_inherited_a_mutex_says_so_in_place_of_hanging(
             never.wait()
 
     def check() -> None:
-        with pytest.raises(OperationalError, match="forked at a moment"):
+        with pytest.raises(OperationalError, match="forked while another thread"):
             open_reader(path, ())
 
     monkeypatch.setattr(forking, "MUTEX_TIMEOUT_SECONDS", 0.1)
@@ -235,7 +235,9 @@ def test_a_child_in_which_sqlite_cannot_be_put_right_opens_nothing(
     monkeypatch.setattr(forking._Record, "device", -1)
 
     def check() -> None:
-        with pytest.raises(OperationalError, match="was forked, and SQLite keeps what it inherited elsewhere"):
+        with pytest.raises(
+            OperationalError, match="was forked, and cannot reset the file state that SQLite inherited"
+        ):
             open_reader(path, ())
         with pytest.raises(OperationalError, match="was forked"):
             open_reader(path, ())

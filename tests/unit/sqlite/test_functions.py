@@ -147,7 +147,7 @@ class TestClock:
         before = apsw.vfs_details()
         monkeypatch.setattr(vfs._Struct, "values", lambda _: {"xOpen": 1})
         assert not vfs._in_c()
-        assert "its VFS is an unknown one" in caplog.text
+        assert "default VFS is not recognized" in caplog.text
         assert apsw.vfs_details() == before
 
     def test_apsws_vfs_has_the_statements_clock_too(self, tmp_path: Path) -> None:
@@ -163,7 +163,7 @@ class TestClock:
         command = [sys.executable, "-c", script, str(tmp_path / "db"), str(CLOCK)]
         ended = subprocess.run(command, check=True, timeout=60, capture_output=True, text=True)
         assert ended.stdout.strip() == NOW
-        assert "its VFS is an unknown one" in ended.stderr
+        assert "default VFS is not recognized" in ended.stderr
 
 
 class TestRandomness:

@@ -81,7 +81,7 @@ def test_it_never_commits(replica: Replica, scratch: Scratch, sql: str) -> None:
     scratch.rollback()
     with pytest.raises(apsw.ConstraintError):
         scratch._connection.execute("INSERT INTO t(a) VALUES (3)")
-    with pytest.raises(StatementError, match="no transaction"):
+    with pytest.raises(StatementError, match="no trial transaction"):
         scratch.execute(statement("INSERT INTO t(a) VALUES (3)"))
     assert replica.rows("SELECT a FROM t") == [(1,)]
 
@@ -115,7 +115,7 @@ def test_a_transaction_that_sqlite_ended_is_over(scratch: Scratch) -> None:
     with pytest.raises(StatementError):
         scratch.execute(statement("INSERT OR ROLLBACK INTO t(a) VALUES (1)"))
     assert not scratch.in_transaction
-    with pytest.raises(StatementError, match="no transaction"):
+    with pytest.raises(StatementError, match="no trial transaction"):
         scratch.execute(statement("SELECT 1"))
     scratch.rollback()
 

@@ -246,10 +246,10 @@ def test_after_an_fsync_that_failed_nothing_is_written_back_before_the_wal_is_wr
             lambda: machine.file.empty_wal(lambda: False),
             lambda: on_disk.done("INSERT INTO t(a) VALUES (2)"),
         ):
-            with pytest.raises(LostWrite, match=r"n0\.sqlite3, since an fsync .* failed: "):
+            with pytest.raises(LostWrite, match=r"n0\.sqlite3 may not be on disk, because an fsync .* failed: "):
                 use()
         disk.broken = False
-        with pytest.raises(OSError, match="since an fsync"):
+        with pytest.raises(OSError, match="because an fsync"):
             machine.sync()
         assert len(codes) == 1 and not disk.holds(wal)
         machine.file.wal.repair()
@@ -279,7 +279,7 @@ def test_what_the_system_has_forgotten_is_not_taken_for_what_was_written(on_disk
     with wal.open("r+b") as file:
         file.seek(2_000_000)
         file.write(b"x")
-    with pytest.raises(Damaged, match="is not what was written to it"):
+    with pytest.raises(Damaged, match="lost data because an fsync failed"):
         on_disk.machine.file.wal.repair()
     on_disk.restart()  # SQLite finds where the WAL ends
     assert on_disk.rows("SELECT a FROM t") == [(1,)]

@@ -77,7 +77,7 @@ def test_only_a_leader_proposes_what_is_for_leaders() -> None:
         ItemKind.LINEAGE,
         ItemKind.BEGIN_ARCHIVE,
     ):
-        with pytest.raises(ValueError, match="for the leader alone"):
+        with pytest.raises(ValueError, match="only the leader may propose"):
             check_item(kind, msgpack.packb([1]), NAME, False)
     for kind in (ItemKind.OPEN_ORIGIN, ItemKind.CLOSE_ORIGIN, ItemKind.VERIFY, ItemKind.CLAIM_BACKUP):
         check_item(kind, b"o" * 16, b"", None)
