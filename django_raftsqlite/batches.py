@@ -96,7 +96,7 @@ def execute(
             usage.committed()
     answers = [_as_django(connection, each) if isinstance(each, Exception) else each for each in answers]
     if atomic and isinstance(answers[-1], Exception):
-        answers[-1].add_note(f"Nothing of the batch was kept. The error is in statement {len(answers)}.")
+        answers[-1].add_note(f"The whole batch was rolled back. The error is in statement {len(answers)}.")
         raise answers[-1]
     return answers
 
@@ -219,7 +219,7 @@ class _Sent:
                 count_dropped(node, error)
             elif self.failed is None:
                 text = self.asked[0][0][:SHOWN]
-                logger.error("a write that nobody waited for failed with %s: %s", code_of(error), text)
+                logger.error("a write from batches.send() failed with %s: %s", code_of(error), text)
             if self.failed is not None:
                 try:
                     self.failed(error)

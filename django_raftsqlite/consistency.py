@@ -86,13 +86,13 @@ class reads:
             raise ValueError(f"reads({level!r}): there is no such level; write one of {listed(LEVELS)}.")
         if max_staleness is not None:
             if level != "bounded":
-                raise ValueError(f'reads({level!r}, max_staleness=...): only "bounded" has a bound.')
+                raise ValueError(f'reads({level!r}, max_staleness=...): max_staleness needs the level "bounded".')
             if not isinstance(max_staleness, int | float) or not max_staleness > 0:
                 raise ValueError(
                     f'reads("bounded", max_staleness={max_staleness!r}): not a number of seconds above 0.'
                 )
         if session is not None and level != "session":
-            raise ValueError(f'reads({level!r}, session=...): a token belongs to the level "session".')
+            raise ValueError(f'reads({level!r}, session=...): session needs the level "session".')
         self.level: Level = level
         self.using = using
         self.max_staleness = max_staleness

@@ -218,7 +218,9 @@ FIGURES: tuple[Figure, ...] = (
     _counter("rebases", "How often a transaction had to be replayed on the newest state."),
     _counter("conflicts", "Transactions that ended with TransactionConflict."),
     _counter(
-        "dropped_writes", "Writes that nobody waited for, and that the cluster did not take in time.", "dropped"
+        "dropped_writes",
+        "Background writes that were dropped because the cluster did not accept them in time.",
+        "dropped",
     ),
     _gauge(
         "waiting",
@@ -250,7 +252,7 @@ FIGURES: tuple[Figure, ...] = (
     ),
     _member_gauge(
         "member_room_bytes",
-        "What the member's database may still take. Writes are refused unless a majority of the voters has room.",
+        "Disk space left for the member's database. Writes are refused unless a majority of voters has enough.",
         lambda m: m["space"].get("room"),
     ),
     _gauge(
@@ -260,7 +262,7 @@ FIGURES: tuple[Figure, ...] = (
     ),
     _status_counter(
         "snapshot_sent_bytes",
-        "Bytes of snapshots that this node sent to members that lacked what the log no longer holds.",
+        "Bytes of snapshots that this node sent to members that were too far behind to catch up from the log.",
         lambda s: s["snapshots"]["sent_bytes"],
     ),
     _status_counter(
@@ -312,14 +314,16 @@ FIGURES: tuple[Figure, ...] = (
         "Processes of this machine that use the node besides the one that hosts it.",
         lambda s: len(s["host"].get("attached") or ()),
     ),
+    _gauge("origins", "Writing processes that the cluster tracks, on all nodes.", lambda s: s["origins"]),
     _gauge(
-        "origins", "Processes, of all nodes, that the cluster knows as authors of writes.", lambda s: s["origins"]
+        "outcomes",
+        "Outcomes of writes that are kept until the writing process has received them.",
+        lambda s: s["outcomes"],
     ),
-    _gauge("outcomes", "Outcomes of writes that are kept until their authors have them.", lambda s: s["outcomes"]),
 )
 
 UP = f"{PREFIX}up"
-UP_HELP = "1 if the node answered this scrape, otherwise 0, without any other figures."
+UP_HELP = "1 if the node answered this scrape; otherwise 0, and the other metrics are missing."
 
 
 class Collector(BaseCollector):

@@ -103,11 +103,11 @@ class SessionConsistencyMiddleware:
         if not isinstance(exception, Unavailable) or session.wrote:
             return None
         if session.missed:
-            logger.warning("a user has seen a newer state than this node could get: %s", exception)
+            logger.warning("this node could not catch up with the user's session: %s", exception)
         elif exception.reason in OF_THIS_NODE:
             logger.error("another node may be able to answer %s: %s", request.path, exception)
         elif request.method in SAFE_METHODS or len(aliases()) == len(connections.settings):
-            logger.error("the cluster cannot take %s at the moment: %s", request.path, exception)
+            logger.error("the cluster cannot serve %s at the moment: %s", request.path, exception)
         else:
             return None  # it may have committed in a database of another backend
         return self.unavailable(request, exception)
@@ -171,7 +171,7 @@ class SessionConsistencyMiddleware:
             try:
                 now = committed(node)
             except Error as error:
-                logger.warning("the user gets no token for database %r: %s", alias, error)
+                logger.warning("no session token was issued for database %r: %s", alias, error)
                 continue
             if (
                 before is None

@@ -196,7 +196,7 @@ class _Place(NamedTuple):
         try:
             return cls(bytes.fromhex(lineage), int(number))
         except ValueError:
-            raise ValueError(f"listen(after={text!r}): this is not the place of a notice") from None
+            raise ValueError(f"listen(after={text!r}): expected the .place of an earlier notice") from None
 
 
 @contextmanager

@@ -99,7 +99,7 @@ class retry:
                 raise TypeError(f"retry(on={error!r}): not an exception class.")
             if issubclass(error, CommitOutcomeUnknown):
                 raise ValueError(
-                    "retry(on=CommitOutcomeUnknown): what may have been committed must not be repeated blindly. "
+                    "retry(on=CommitOutcomeUnknown): the write may have been committed, so a retry is unsafe. "
                     "Catch it yourself, and repeat the write with a unique key chosen before the first attempt."
                 )
         self.attempts = attempts
@@ -164,12 +164,12 @@ class retry:
         blocks = connection.atomic_blocks
         if blocks and not in_test_transaction(connection):
             raise TransactionManagementError(
-                f"retry() within an atomic() block of database {self.using!r} would repeat a part of a transaction "
-                "that is lost as a whole: put retry() around the outermost atomic()."
+                f"retry() within an atomic() block of database {self.using!r} would repeat only part of a failed "
+                "transaction: put retry() around the outermost atomic()."
             )
         if not blocks and not connection.get_autocommit():
             raise TransactionManagementError(
-                f"retry() needs the autocommit of database {self.using!r}, which is off: it repeats whole atomic() "
+                f"retry() needs autocommit, which is off for database {self.using!r}: it repeats whole atomic() "
                 "blocks."
             )
 

@@ -83,7 +83,7 @@ class DatabaseSchemaEditor(SQLiteDatabaseSchemaEditor):
             for app, name in self.look_up(_RECORDED_TWICE):
                 raise OperationalError(
                     f"Another process has applied {app}.{name} meanwhile, so this attempt is rolled back. Run "
-                    'migrate again. With "django_raftsqlite" first in INSTALLED_APPS, one waits for the other.'
+                    'migrate again. With "django_raftsqlite" first in INSTALLED_APPS, migrate waits for other runs.'
                 )
 
     # ---- changes in place

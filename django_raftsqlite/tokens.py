@@ -52,5 +52,5 @@ def decode(token: str) -> dict[str, SeenState]:
     try:
         value = Signer(salt=SALT).unsign_object(token)
     except BadSignature as error:
-        raise ValueError("a session token that this project has not signed, or that was altered") from error
+        raise ValueError("the session token was not signed by this project, or was altered") from error
     return {alias: SeenState(urlsafe_b64decode(lineage), int(version)) for alias, (lineage, version) in value.items()}

@@ -37,7 +37,7 @@ def seen_without_a_leader(view: View, may_see: Callable[[HttpRequest], bool]) ->
             try:
                 if not lacks_leader or may_see(request):
                     return view(request, *args, **kwargs)
-                why = "There is no leader at the moment, so nobody can log in."
+                why = "The cluster has no leader at the moment, so you cannot log in."
             except Error as error:
                 why = f"Your session cannot be read from the database at the moment: {error}."
         return HttpResponse(ADVICE.format(why=why), status=503, content_type="text/plain; charset=utf-8")

@@ -234,7 +234,7 @@ def _row(member: MemberStatus, status: NodeStatus) -> Row:
 def _remark(member: MemberStatus) -> str:
     """Return what the page appends to a member's role."""
     if member.get("promotion_waits"):
-        return ", not promoted while a command hosts it"
+        return ", not promoted while a management command hosts it"
     return ", reluctant" if member["reluctant"] else ""
 
 

@@ -129,7 +129,7 @@ def parse(option: str, url: str, node: str, *, tls: bool) -> Discovery:
     except ValueError as error:
         raise Misspelt(f"is {url!r}: {error}.", example) from error
     if parts.path or parts.fragment or not parts.netloc:
-        raise Misspelt(f"is {url!r}: it has no name, or more than a name.", example)
+        raise Misspelt(f"is {url!r}: it must have a DNS name, and no path or fragment.", example)
     known = ("expect", "server") if parts.scheme == "dns+srv" else ("expect",)
     for key, _ in query:
         if key not in known or len(dict(query)) < len(query):

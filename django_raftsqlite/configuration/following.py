@@ -124,7 +124,7 @@ def follow(given: Given, node: NodeConfig, follows: str, first: NodeConfig, data
     try:
         address = shifted(first.address, offset)
     except ValueError as error:
-        given.problem("E003", "port_offset", f"does not fit: {error}.", "Write another number.")
+        given.problem("E003", "port_offset", f"is out of range: {error}.", "Write another number.")
         return node
     node = replace(node, address=address, secret=first.secret, second_secret=first.second_secret, tls=first.tls)
     if first.closed:
@@ -155,7 +155,7 @@ def _read_offset(given: Given, follows: str, databases: Databases) -> int:
             "E003",
             "port_offset",
             f'is {offset}, and so is that of DATABASES["{others[offset]}"]: both clusters would use the same port.',
-            f'Write "port_offset": {free} for the one that is new.',
+            f'Write "port_offset": {free} for the new database.',
         )
     return int(offset)
 

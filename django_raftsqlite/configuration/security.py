@@ -63,8 +63,8 @@ def check_security(
                 given.problem(
                     "E004",
                     "tls",
-                    f"is missing, and the member {peer!r} is not on a loopback address: what the nodes send each "
-                    "other would cross the network unencrypted.",
+                    f"is missing, and the member {peer!r} is not on a loopback address: traffic between the "
+                    "nodes would cross the network unencrypted.",
                     'Write {"certificate": path, "key": path, "authority": path}, or use addresses such as '
                     '"127.0.0.1:7101" when all nodes are on this machine.',
                 )

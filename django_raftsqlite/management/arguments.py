@@ -13,7 +13,7 @@ from ..common.addresses import parse_address
 Verbs: TypeAlias = "_SubParsersAction[ArgumentParser]"
 """What ``add_subparsers()`` returns."""
 
-ARCHIVED = "every cluster that has an archive, or the database default if you name a place"
+ARCHIVED = "every cluster that has an archive, or the database 'default' if you name a path or storage"
 
 
 def add_database(parser: ArgumentParser, otherwise: str | None = None) -> None:

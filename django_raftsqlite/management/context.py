@@ -103,7 +103,7 @@ class Context:
         try:
             notify(state)
         except OSError as error:
-            self.command.stderr.write(f"systemd was not told {state.splitlines()[0]} (NOTIFY_SOCKET): {error}")
+            self.command.stderr.write(f"could not notify systemd of {state.splitlines()[0]} (NOTIFY_SOCKET): {error}")
 
 
 @contextmanager

@@ -103,7 +103,7 @@ def test_members_of_an_older_release_apply_changes_in_place(new_cluster: NewClus
         """
     )
     printed = finish(project.start(cluster[0], "migrate"))
-    assert "has no locks yet" not in printed
+    assert "too old for locks" not in printed
 
     def in_step() -> bool:
         status = cluster[0].status()

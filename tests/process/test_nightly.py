@@ -117,7 +117,7 @@ def test_the_replacement_of_a_lost_database_is_not_backed_up_before_it_is_restor
         NIGHTLY,
     )
     (real,) = manifests(tmp_path)
-    assert "are those of another database" in run(tmp_path / "new", "migrate()", NIGHTLY, status=1)
+    assert "belong to another database" in run(tmp_path / "new", "migrate()", NIGHTLY, status=1)
     assert list(manifests(tmp_path)) == [real]
     assert real.stem in run(tmp_path / "new", "raft('restore --storage backups --yes')", status=1)
 

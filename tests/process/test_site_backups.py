@@ -58,7 +58,7 @@ def test_after_each_restore_every_row_finds_its_own_file(site):
     first, second = {"Anna": "of Anna", "Cleo": "of Cleo"}, {"Bert": "of Bert", "Dora": "of Dora"}
 
     said = site.raft(f"restore --to {annas} --yes")
-    assert "kept as deleted for 14 days: 'scan.pdf'" in said and "later log entries" in said
+    assert "stay recoverable for 14 days: 'scan.pdf'" in said and "later log entries" in said
     assert (site("photos()"), site("files.exists('later.pdf')")) == (first, True)
     annas_again = site("now()")
     site.raft(f"restore --storage backups --to {berts} --yes")
@@ -73,7 +73,7 @@ def test_after_each_restore_every_row_finds_its_own_file(site):
     site("from django_raftsqlite.storage import history", "history.SLACK_SECONDS = 0.0", "cancel('Anna')")
     site.raft("files sweep")
     site("order('Emil', 'scan.pdf')")
-    assert re.search("files lacks files that rows name.*'scan.pdf'", site.raft(f"restore --to {annas} --yes"))
+    assert re.search("files lacks files that rows refer to.*'scan.pdf'", site.raft(f"restore --to {annas} --yes"))
     assert site("photos()") == {**first, "Anna": None}
 
 

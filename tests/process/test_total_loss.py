@@ -94,7 +94,7 @@ def test_staging_never_removes_productions_backups_and_the_next_site_must_choose
         said = new.raft("restore --yes", status=1)
         first, _, files, _ = re.findall(r"^ +(--from \w+)", said, re.M)
         assert "files is empty, and several" in new.raft(f"restore {first}", status=1)
-        assert "no backup is of that database" in new.raft(f"restore {first} --from 00000000", status=1)
+        assert "that database has no backups" in new.raft(f"restore {first} --from 00000000", status=1)
         new.raft(f"restore {first} {files}")
         assert new("photos()") == TODAY
 

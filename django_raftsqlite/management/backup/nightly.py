@@ -136,7 +136,7 @@ def _check_for_lost_database(owner: Owner, manifests: list[Manifest], place: Pla
     """Refuse the first backup of what may be a lost database's replacement, since a restore would prefer it."""
     if any(each.alias == owner.alias for each in manifests):
         raise CommandError(
-            f"the backups in {place} are those of another database, which this one may have to replace. Restore them "
+            f"the backups in {place} belong to another database, perhaps this site's lost one. Restore them "
             "(manage.py raft restore), or confirm that this database is new by taking its first backup yourself "
             f"(manage.py raft backup --database {owner.alias})"
         )

@@ -68,7 +68,7 @@ def check_origins(context: Context, found: Sequence[States]) -> None:
     for origin in context.options.get("origins") or ():
         if not any(each.origin.startswith(origin) for states in found for each in states.alike):
             listed = "".join(states.listing() for states in found) or " none"
-            raise CommandError(f"--from {origin}: no backup is of that database. These have backups:{listed}")
+            raise CommandError(f"--from {origin}: that database has no backups. These databases do:{listed}")
 
 
 def _plan(context: Context, found: Sequence[States], target: Target | None) -> list[Step]:
@@ -159,6 +159,6 @@ def _has_same_uploads(states: States, state: State) -> bool:
 
 def _names_hint(files: str, moment: datetime) -> str:
     return (
-        f"The files in {files} were left out, so a row may name a deleted file, or another one. To give the names "
-        f"back: manage.py raft files restore --to {written(moment)}"
+        f"The files in {files} were left out, so a row may refer to a deleted or different file. To restore "
+        f"the files: manage.py raft files restore --to {written(moment)}"
     )

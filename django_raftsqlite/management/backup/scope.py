@@ -55,6 +55,6 @@ def tell_left_out(context: Context, verb: str, done: Iterable[str]) -> None:
             how = (
                 "it has no archive"
                 if configuration_of(alias).node.archive is None
-                else f"`raft {verb}` covers it if you name no place and no database"
+                else f"`raft {verb}` covers it if you name no path, storage or database"
             )
             context.command.stderr.write(f"The database {alias} was left out: {how}.", style_func=str)

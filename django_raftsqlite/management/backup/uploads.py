@@ -48,14 +48,14 @@ def restore_names(context: Context, storage: GroupStorage, moment: datetime) -> 
         outcome = History(storage.store, moment.timestamp()).restore(names_in_rows(files, site_of(files)))
     except DatabaseError as error:
         raise CommandError(
-            f"not all files in {files} have their names of that moment back ({error}). To continue: "
+            f"not all files in {files} were restored ({error}). To continue: "
             f"manage.py raft files restore --to {written(moment)}"
         ) from error
     back = f"these files are back: {_some(outcome.revived)}" if outcome.revived else "no file had to be brought back"
     context.inform(f"{files} keeps its later uploads; {back}")
     if outcome.displaced:
         context.inform(
-            f"{files}: these names belonged to later files, which are kept as deleted for "
+            f"{files}: later files with these names were deleted, and stay recoverable for "
             f"{seconds(storage.keep_deleted)}: {_some(outcome.displaced)}"
         )
     _tell_of_missing(context, files, outcome.missing, "the sweep may have removed them (keep_deleted)")
@@ -71,7 +71,7 @@ def check_names(context: Context, storage: GroupStorage) -> None:
 
 def _tell_of_missing(context: Context, files: str, names: Sequence[str], cause: str) -> None:
     if names:
-        context.command.stderr.write(f"{files} lacks files that rows name; {cause}: {_some(names)}")
+        context.command.stderr.write(f"{files} lacks files that rows refer to; {cause}: {_some(names)}")
 
 
 def _some(names: Sequence[str]) -> str:

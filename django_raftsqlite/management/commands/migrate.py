@@ -124,7 +124,7 @@ class Command(Overridden):
                 time.sleep(POLL_SECONDS)
                 continue
             except NotSupportedError:
-                self.stderr.write("A member's release has no locks yet, so run migrate on one machine only.")
+                self.stderr.write("A member's release is too old for locks, so run migrate on one machine only.")
             return
 
     @contextmanager

@@ -88,7 +88,7 @@ class Machine:
             )
         downgrade = running and new["protocol"] < old["protocol"]
         if downgrade and (used := self._service.protocol_in_use()) > new["protocol"]:
-            raise Failure(f"the cluster uses protocol {used}, which that django-raftsqlite lacks")
+            raise Failure(f"the cluster uses protocol {used}, which the deployed django-raftsqlite lacks")
         # A founder whose first deploy is unfinished has a log, but perhaps no cluster yet.
         has_data = Path("/var/lib", self._name, "db.sqlite3.raft/log.sqlite3").exists()
         state = "running" if running else "stopped" if has_data and not self._state.get("founder") else "new"

@@ -95,11 +95,13 @@ class SiteFolder:
             pair = folder / f"{folder.name}.pem", folder / f"{folder.name}.key"
             if not any(path.exists() for path in pair):
                 if not key.exists():
-                    raise CommandError(f"{key} is needed to sign the certificate of {host}: put it back for now")
+                    raise CommandError(f"{key} is needed to sign the certificate of {host}: put it back for this run")
                 issue_certificate(self.path, [host], MEMBER_DAYS, folder)
                 self._remove_on_failure(*pair)
             elif not all(path.exists() for path in pair):
-                raise CommandError(f"{folder} has only one of {pair[0].name} and {pair[1].name}: remove that, too")
+                raise CommandError(
+                    f"{folder} has only one of {pair[0].name} and {pair[1].name}: remove that file, too"
+                )
             if not (folder / authority.name).exists():
                 self._put(folder / authority.name, authority.read_text("ascii"))
 

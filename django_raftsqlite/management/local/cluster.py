@@ -109,7 +109,7 @@ def require_free_ports(nodes: Sequence[PlannedNode]) -> None:
                 except OSError as error:
                     raise ClusterError(
                         f"port {port}, which {node.name} needs, cannot be used ({error.strerror}): "
-                        f"stop what listens there, or write another {option}"
+                        f"stop the program that uses it, or write another {option}"
                     ) from error
 
 

@@ -142,7 +142,7 @@ class Hosting:
             if monotonic() > each.due + LONGEST_PAUSE:
                 each.pause = FIRST_PAUSE
         elif waits_for_room(status["reason"]):
-            self._tell(each, f"the node of {each.alias!r} is waiting for room: {status['reason']}")
+            self._tell(each, f"the node of {each.alias!r} is waiting for disk space: {status['reason']}")
         elif each.essential:
             self._tell(each, f"hosting {address} ({each.config.name})")
             code = REMOVED if status.get("removed") else 1

@@ -31,12 +31,12 @@ def add(verbs: Verbs) -> None:
         "doing so; the nodes keep running",
     )
     parser.add_argument(
-        "--yes", action="store_true", help="do it; without it, only print the request, with exit status 1"
+        "--yes", action="store_true", help="abort the request; without --yes, only print it, with exit status 1"
     )
     parser.add_argument(
         "--lose-later-writes",
         action="store_true",
-        help="go on even though later writes were based on the request, and are lost with it",
+        help="continue even though later writes were based on the request, and are lost with it",
     )
     add_timeout(parser, 30.0)
     add_database(parser)
@@ -75,7 +75,7 @@ def _counted(node: AttachedNode, timeout: float) -> UndecidedStatus:
             return undecided
         if monotonic() > deadline:
             raise CommandError(
-                f"{undecided['text']}.\n\nNothing was done, because the writes behind that request were not counted "
+                f"{undecided['text']}.\n\nNothing was done, because the writes after that request were not counted "
                 f"within {timeout:g} s. That needs a leader, and so a majority of the voters: see `manage.py raft "
                 "status`. If the log is long, the node is still counting: try again."
             )

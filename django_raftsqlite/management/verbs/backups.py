@@ -86,4 +86,4 @@ def _adopt(context: Context, place: Place, names: Sequence[str]) -> None:
     node = open_node(context.config)
     for manifest in adopt(place, owner_for(context), names):
         node.claim_backup(bytes.fromhex(manifest.identity), timeout=context.config.timeout)
-        context.inform(f"{manifest.file} is {context.alias}'s")
+        context.inform(f"{manifest.file} now belongs to {context.alias}")

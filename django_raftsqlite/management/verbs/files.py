@@ -28,7 +28,7 @@ def add(verbs: Verbs) -> None:
     exporting = actions.add_parser("export", help="copy all files into a directory; run it again to continue")
     undelete = actions.add_parser("undelete", help="bring back deleted files whose names are free")
     restore = actions.add_parser(
-        "restore", help="give each name back to its file of a past moment, as raft restore does"
+        "restore", help="restore the files as they were at a point in time, as raft restore does"
     )
     restore.add_argument("--to", required=True, type=moment, metavar="TIME", help="such as 2026-12-24T10:42:00Z")
     sweep = actions.add_parser("sweep", help="remove expired files and abandoned uploads now, not within the hour")

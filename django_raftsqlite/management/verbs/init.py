@@ -192,9 +192,9 @@ def _warnings(plan: Plan) -> Iterator[str]:
     if not validate_host("localhost", settings.ALLOWED_HOSTS):
         yield 'Add "localhost" to ALLOWED_HOSTS: the load balancer\'s health checks use that name.'
     if not is_valid_path("/raft/readyz"):
-        yield 'Add path("raft/", include("django_raftsqlite.urls")) to the URLs: the load balancer asks there.'
+        yield 'Add path("raft/", include("django_raftsqlite.urls")) to the URLs: the load balancer checks them.'
     if Path(".env").exists():
-        yield "deploy.sh does not copy .env. Write the variables that the machines need into the file environment."
+        yield "deploy.sh does not copy .env. Write the variables that the machines need into the 'environment' file."
     if plan.archive is None and not settings.DATABASES[DEFAULT_DB_ALIAS].get("OPTIONS", {}).get("archive"):
         yield "No backups will be taken. Run this again with --archive and a key of STORAGES."
 

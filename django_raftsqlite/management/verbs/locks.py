@@ -27,7 +27,7 @@ def run(context: Context) -> None:
 
 def _lines(locks: Sequence[LockStatus]) -> Iterable[str]:
     if not locks:
-        return ["nobody has a lock"]
+        return ["no lock is held"]
     rows = [("lock", "held by", "token", "lease left", "waiting")]
     rows += [
         (

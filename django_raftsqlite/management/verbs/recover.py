@@ -34,7 +34,7 @@ def add(verbs: Verbs) -> None:
     parser.add_argument(
         "--lose-later-writes",
         action="store_true",
-        help="with --fail-request, go on even though later writes were based on the request, and are lost with it",
+        help="with --fail-request, continue even though later writes were based on the request, and are lost with it",
     )
     parser.add_argument(
         "--alone",
@@ -43,7 +43,7 @@ def add(verbs: Verbs) -> None:
         "--fail-request implies it",
     )
     parser.add_argument(
-        "--yes", action="store_true", help="do it; without it, only print the plan, with exit status 1"
+        "--yes", action="store_true", help="recover; without --yes, only print the plan, with exit status 1"
     )
     add_database(parser)
 

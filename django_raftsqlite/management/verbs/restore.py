@@ -69,7 +69,7 @@ def run(context: Context) -> None:
         restore(context, asked)
         return
     if options["yes"]:
-        raise CommandError("leave --yes out: if a script lost its --into, --yes would replace the live database")
+        raise CommandError("leave --yes out: if --into were ever omitted, --yes would replace the live database")
     into = Path(options["into"]).expanduser()
     if into.is_dir() or options["into"].endswith("/"):
         _export_site(context, target, into)
@@ -97,7 +97,7 @@ def _export_site(context: Context, target: Target, folder: Path) -> None:
     found = [States.of(cluster, for_file=True) for cluster in clusters]
     check_origins(context, found)
     if found[0].name is not None or (target.index is not None and len(found) > 1):
-        raise CommandError("one backup, or a log index, belongs to one database: give --into a new file")
+        raise CommandError("a named backup or --to-index covers one database: give --into a file, not a directory")
     wanted = [each for each in found if each.alike or each.cluster is context]
     try:
         folder.mkdir(mode=0o700, exist_ok=True)

@@ -10,7 +10,7 @@ from ..members import CHANGE_TIMEOUT_SECONDS, change_members
 def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
     parser = verbs.add_parser("transfer", help="make another voter the leader")
-    parser.add_argument("address", metavar="HOST:PORT", nargs="?", default="", help="default: the best suited")
+    parser.add_argument("address", metavar="HOST:PORT", nargs="?", default="", help="default: the best-suited voter")
     add_timeout(parser, CHANGE_TIMEOUT_SECONDS)
     add_database(parser)
 

@@ -200,7 +200,7 @@ def test_without_a_leader_others_are_told_what_to_do(database: Any, monkeypatch:
     lose_the_leader(monkeypatch)
     response = Client().get(URL)
     assert response.status_code == 503
-    assert "nobody can log in" in text_of(response) and "manage.py raft status" in text_of(response)
+    assert "you cannot log in" in text_of(response) and "manage.py raft status" in text_of(response)
 
 
 def test_where_nobody_may_read_the_page_says_so_and_what_to_do(

@@ -67,7 +67,7 @@ def test_each_statement_has_an_answer() -> None:
 def test_of_an_atomic_batch_that_fails_nothing_is_kept_and_the_error_is_djangos() -> None:
     with pytest.raises(IntegrityError, match="balance_is_never_negative") as caught:
         batches.execute([(INSERT, ["b", 1]), BAD, (INSERT, ["c", 1])])
-    assert caught.value.__notes__ == ["Nothing of the batch was kept. The error is in statement 2."]
+    assert caught.value.__notes__ == ["The whole batch was rolled back. The error is in statement 2."]
     assert names() == []
 
 
@@ -155,7 +155,7 @@ def test_an_error_of_what_was_sent_is_told_without_values(caplog: pytest.LogCapt
     batches.flush()
     assert [type(error) for error in told] == [IntegrityError]
     (record,) = caplog.records
-    assert record.getMessage() == f"a write that nobody waited for failed with SQLITE_CONSTRAINT_CHECK: {INSERT}"
+    assert record.getMessage() == f"a write from batches.send() failed with SQLITE_CONSTRAINT_CHECK: {INSERT}"
 
 
 def test_what_the_group_does_not_take_is_dropped_and_counted(

@@ -519,7 +519,7 @@ def test_a_service_manager_that_is_gone_does_not_keep_the_node_from_its_work(
 ) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "gone"))
     process = manage("raft", "node")
-    process.wait_for(r"systemd was not told READY=1 \(NOTIFY_SOCKET\): ")
+    process.wait_for(r"could not notify systemd of READY=1 \(NOTIFY_SOCKET\): ")
     assert process.end(signal.SIGTERM) == 0
 
 

@@ -217,12 +217,12 @@ def test_without_a_token_a_session_is_what_this_node_has() -> None:
     ("arguments", "text"),
     [
         ({}, "no such level"),
-        ({"level": "leader", "max_staleness": 1}, 'only "bounded" has a bound'),
+        ({"level": "leader", "max_staleness": 1}, 'max_staleness needs the level "bounded"'),
         ({"level": "bounded", "max_staleness": 0}, "not a number of seconds above 0"),
         ({"level": "bounded", "max_staleness": "1"}, "not a number of seconds above 0"),
         ({"level": "bounded", "max_staleness": float("nan")}, "not a number of seconds above 0"),
-        ({"level": "bounded", "session": "x"}, 'belongs to the level "session"'),
-        ({"session": "x"}, "has not signed"),
+        ({"level": "bounded", "session": "x"}, 'session needs the level "session"'),
+        ({"session": "x"}, "not signed by this project"),
     ],
 )
 def test_arguments_that_make_no_sense_together_are_refused(arguments: dict[str, Any], text: str) -> None:
@@ -240,7 +240,7 @@ def test_a_token_of_one_alias_says_nothing_of_another() -> None:
 def test_an_altered_token_is_refused() -> None:
     good = token()
     for bad in (good[:-1], good + "x", "x" + good, good.replace(":", "", 1), "", ":", "ü"):
-        with pytest.raises(ValueError, match="has not signed"):
+        with pytest.raises(ValueError, match="not signed by this project"):
             reads(session=bad)
 
 

@@ -51,7 +51,7 @@ def test_a_node_whose_log_only_lacks_room_is_left_to_reopen_itself(opened, tmp_p
         for node in opened:
             node.status.return_value = {"role": "failed", "reason": reason}
         machine.check()
-        assert machine.summary.count("is waiting for room") == 2
+        assert machine.summary.count("is waiting for disk space") == 2
         assert not any(node.close.called for node in opened)
 
 

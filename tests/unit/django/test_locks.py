@@ -491,7 +491,7 @@ def test_the_commands_of_the_documentation_list_locks_and_take_them_away(elsewhe
         shlex.split(line)[2:] for line in re.findall(r"^manage\.py raft .*", PAGE.read_text(), re.M)
     )
     assert (listed[0], unlocked) == ("locks", ["unlock", "prices", "--yes"])
-    assert "nobody has a lock" in shown(*listed)
+    assert "no lock is held" in shown(*listed)
     with pytest.raises(CommandError, match="nobody has the lock 'prices'"):
         shown(*unlocked)
     with lock("prices") as held:

@@ -103,7 +103,7 @@ def test_a_listener_continues_at_a_place() -> None:
     first = orders.wait(0)
     assert first is not None
     assert payloads(listen("orders", after=first.place)) == [1, 2]
-    with pytest.raises(ValueError, match="this is not the place of a notice"):
+    with pytest.raises(ValueError, match=r"expected the \.place of an earlier notice"):
         listen("orders", after="yesterday")
 
 

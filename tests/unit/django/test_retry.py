@@ -158,7 +158,7 @@ def test_an_unknown_outcome_is_never_repeated(monkeypatch) -> None:
     with pytest.raises(CommitOutcomeUnknown):
         write()
     assert runs == [1]
-    with pytest.raises(ValueError, match="must not be repeated blindly"):
+    with pytest.raises(ValueError, match="a retry is unsafe"):
         retry(on=(TransactionConflict, CommitOutcomeUnknown))
 
 
