@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 import apsw
 
 from .entry import Base, Outcome, RequestId, decode_outcome
+from .text import quoted
 
 PREFIX = "_raftsqlite_"
 """The prefix of the internal tables' names."""
@@ -142,6 +143,14 @@ def create(connection: apsw.Connection) -> None:
             "INSERT OR IGNORE INTO _raftsqlite_state VALUES (1, 0, 0, ?, 0, ?, ?, 0)",
             (NO_LINEAGE, NO_REQUEST, NO_DIGEST),
         )
+
+
+def drop_internal_tables(connection: apsw.Connection) -> None:
+    """Drop the internal tables from a copy of a database."""
+    rows: Any = connection.execute("SELECT name FROM sqlite_schema WHERE type = 'table'").fetchall()
+    for (name,) in rows:
+        if name.startswith(PREFIX):
+            connection.execute(f"DROP TABLE {quoted(name)}")
 
 
 def holds_tables(connection: apsw.Connection) -> bool:

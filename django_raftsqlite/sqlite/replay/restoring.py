@@ -30,7 +30,7 @@ from ..entry import ItemKind, RequestId
 from ..errors import MalformedEntry
 from ..file.copying import Layout, layout_of
 from ..file.recognition import explain_non_database, uri_of
-from ..tables import PREFIX, create, forget_own_statistics
+from ..tables import PREFIX, create, drop_internal_tables, forget_own_statistics
 from .locks import load_number
 from .parts import PART_BYTES, Parted
 
@@ -166,7 +166,7 @@ def prepare(source: Path, target: Path, layout: Layout, registrars: Iterable[Reg
             try:
                 _check_content(writer, source)
                 tokens = _tokens(writer)
-                _strip(writer)
+                drop_internal_tables(writer)
                 _end_keys(writer)
                 if not writer.execute("SELECT 1 FROM sqlite_schema LIMIT 1").fetchall():
                     raise UnfitFile(f"{source} has no tables: loading it would delete everything")
@@ -199,14 +199,6 @@ def _check_content(connection: Connection, source: Path) -> None:
 def _tokens(connection: apsw.Connection) -> int:
     known = connection.execute("SELECT 1 FROM sqlite_schema WHERE name = '_raftsqlite_meta'").fetchall()
     return load_number(connection, "tokens") if known else 0
-
-
-def _strip(connection: apsw.Connection) -> None:
-    names: Any = connection.execute(
-        "SELECT name FROM sqlite_schema WHERE type = 'table' AND substr(name, 1, ?) = ?", (len(PREFIX), PREFIX)
-    ).fetchall()
-    for (name,) in names:
-        connection.execute(f'DROP TABLE "{name}"')
 
 
 def _end_keys(connection: apsw.Connection) -> None:
@@ -266,7 +258,7 @@ def write_state(path: Path, former: apsw.Connection, save: Callable[[apsw.Connec
     with _opened(path) as connection:
         connection.pragma("journal_mode", "off")
         connection.pragma("synchronous", 0)
-        _strip(connection)
+        drop_internal_tables(connection)
         forget_own_statistics(connection)
         create(connection)
         with connection:
