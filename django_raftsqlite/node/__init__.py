@@ -27,7 +27,8 @@ scratch, a connection that never commits (apply/session). COMMIT sends the write
 log entry with the COMMITs that follow (cluster/groupcommit).
 
 To add an operation to the node, declare the method in ``api`` (Backend), implement it in ``calls``, and have
-``attach/client`` send it to a verb in the table of ``attach/server``.
+``attach/client`` send it to a verb in the table of ``attach/server``. To add a part with periodic work or with
+messages of its own, create the part in ``host``, and enter it in the list of ``HostedNode._parts``.
 
 The parts follow in import order: a part may import only from its own list item and from earlier ones.
 

@@ -6,10 +6,10 @@ import asyncio
 import logging
 import os
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from ..common.clock import monotonic
 from ..common.disks import waits_for_room
@@ -57,7 +57,8 @@ from .integrity.verification import Verification
 from .log.archive import Archiver
 from .log.archive_fetch import PREFIX as MISSING
 from .log.archive_fetch import EntryFetcher
-from .log.retention import PREFIX, Upkeep
+from .log.retention import PREFIX as SNAPSHOTS
+from .log.retention import Upkeep
 from .messages import Message
 from .protocol import SHARED_CLOCK, VERIFY, Protocol
 from .serving import Serving
@@ -100,6 +101,21 @@ EXPIRE_INTERVAL_SECONDS = 60.0
 ORIGINS_KEPT = 64
 STOP_TIMEOUT_SECONDS = 5.0
 OBSERVER_TIMEOUT_SECONDS = 2.0
+
+
+class _Tick(NamedTuple):
+    """The state at the start of a tick: this member's view of the cluster, and the other members' recent reports."""
+
+    view: RaftView
+    reports: Mapping[str, Message]
+
+
+class _Part(NamedTuple):
+    """A part's work on the loop thread: a periodic ``tick``, and the messages whose type begins with ``prefix``."""
+
+    tick: Callable[[_Tick], object] | None = None
+    prefix: str = ""
+    on_message: Callable[[str, Message], object] | None = None
 
 
 class HostedNode(Calls):
@@ -252,10 +268,58 @@ class HostedNode(Calls):
             preference=self._preference,
             host=self,
         )
+        parts = self._parts()
+        self._ticks = [part.tick for part in parts if part.tick]
+        # The most specific prefix wins.
+        by_prefix = sorted(parts, key=lambda part: -len(part.prefix))
+        self._handlers = [(part.prefix, part.on_message) for part in by_prefix if part.on_message]
         if suspect is not None:
             self._file_health.distrust(suspect)
         self._note.begin()
         machine.file.observe_checkpoints(self._note.written_back)
+
+    def _parts(self) -> list[_Part]:
+        """Return the parts that have periodic work or receive messages, in the order in which they tick."""
+        driver, lookup, archiver = self._driver, self._member_lookup, self._archiver
+        divergence, verification = self._divergence, self._verification
+        return [
+            _Part(lambda _: self._deadline_clock.tick(busy=self._busy.anywhere() is not None)),
+            _Part(self._tick_preference),
+            _Part(lambda tick: self._protocol.tick(tick.view)),
+            _Part(lambda tick: self._aborts.tick(tick.view)),
+            _Part(lambda _: self._disk_space.tick()),
+            _Part(lambda _: self._leader_client.tick(), "", self._on_leader_client_message),
+            _Part(None, RECEIPTS, self._receipts.on_message),
+            _Part(lambda tick: self._serving.tick(tick.view)),
+            _Part(self._tick_telemetry),
+            _Part(lambda _: self._member_changes.tick(), MEMBERS, self._member_changes.on_message),
+            _Part(lambda _: self._agreement.tick()),
+            _Part(lambda tick: self._note_members(tick.view)),
+            _Part(lambda tick: self._upkeep.tick(tick.view), SNAPSHOTS, self._upkeep.on_message),
+            _Part(None if lookup is None else lambda tick: lookup.tick(tick.view)),
+            _Part(
+                None if archiver is None else lambda tick: archiver.tick(tick.view),
+                MISSING,
+                lambda peer, message: self._entry_fetcher.on_message(peer, message, driver.view),
+            ),
+            _Part(
+                lambda tick: divergence.tick(*tick, suspect=self.suspect is not None),
+                DIVERGENCE,
+                lambda peer, message: divergence.on_message(
+                    peer, message, driver.view, suspect=self.suspect is not None
+                ),
+            ),
+            _Part(
+                lambda tick: verification.tick(*tick),
+                VERIFIED,
+                lambda peer, message: verification.on_message(peer, message, driver.view),
+            ),
+            _Part(lambda tick: self._startup_comparison.tick(*tick)),
+            _Part(lambda _: self._clock_file.tick()),
+            _Part(None, TRANSACTIONS, self._end_requests.on_message),
+            _Part(self._tick_lease),
+            _Part(self._tick_expiry),
+        ]
 
     def start(self) -> None:
         """Open the port and join the cluster. Raises OperationalError on failure."""
@@ -363,29 +427,18 @@ class HostedNode(Calls):
 
     def on_message(self, peer: str, message: Message) -> None:
         kind = message["type"]
-        if kind.startswith(PREFIX):
-            self._upkeep.on_message(peer, message)
-        elif kind.startswith(RECEIPTS):
-            self._receipts.on_message(peer, message)
-        elif kind.startswith(DIVERGENCE):
-            self._divergence.on_message(peer, message, self._driver.view, suspect=self.suspect is not None)
-        elif kind.startswith(MEMBERS):
-            self._member_changes.on_message(peer, message)
-        elif kind.startswith(TRANSACTIONS):
-            self._end_requests.on_message(peer, message)
-        elif kind.startswith(VERIFIED):
-            self._verification.on_message(peer, message, self._driver.view)
-        elif kind.startswith(MISSING):
-            self._entry_fetcher.on_message(peer, message, self._driver.view)
-        else:
-            self._on_leader_client_message(peer, kind, message)
+        for prefix, handle in self._handlers:
+            if kind.startswith(prefix):
+                handle(peer, message)
+                return
 
-    def _on_leader_client_message(self, peer: str, kind: str, message: Message) -> None:
+    def _on_leader_client_message(self, peer: str, message: Message) -> None:
+        kind = message["type"]
         if kind == "node.submit":
             # An item that no node can decode must not enter the log, where it would stop all nodes permanently.
             check_item(ItemKind(message["kind"]), message["data"], message["id"], message.get("solo"))
             if not message.get("budget", 0.0) >= 0:  # written this way to reject NaN too
-                raise ValueError("a request has so many seconds")
+                raise ValueError("the time limit of a request must not be negative")
         elif kind == "node.progress" and is_log_time(reached := message.get("log_time")):
             self._log_time.advance(reached)
         self._leader_client.on_message(peer, message)
@@ -451,32 +504,23 @@ class HostedNode(Calls):
         return waits or lease_queue.holder is not None or lease_queue.wanted
 
     def _tick(self) -> None:
-        view, reports = self._driver.view, self._leader_client.reports()
-        self._deadline_clock.tick(busy=self._busy.anywhere() is not None)
-        self._preference.tick(view, reports, protocol=self._protocol.used, at_work=self._report.at_work() is not None)
+        tick = _Tick(self._driver.view, self._leader_client.reports())
+        for work in self._ticks:
+            work(tick)
+
+    def _tick_preference(self, tick: _Tick) -> None:
+        self._preference.tick(*tick, protocol=self._protocol.used, at_work=self._report.at_work() is not None)
         self._update_successors()
-        self._driver.allow_promotion(promotable(reports))
-        self._protocol.tick(view)
-        self._aborts.tick(view)
-        self._disk_space.tick()
-        self._leader_client.tick()
-        self._serving.tick(view)
+        self._driver.allow_promotion(promotable(tick.reports))
+
+    def _tick_telemetry(self, tick: _Tick) -> None:
         version = self._applier.state.base.version
         self._measures.tick(self._serving.when_caught_up, version=version, applied=self._applied.index)
         own = {"applied": self._applied.index, "receiving": self._upkeep.receiving}
-        self._catching_up.tick({**reports, self.config.address: own}, view.commit_index)
-        self._member_changes.tick()
-        self._agreement.tick()
-        self._note_members(view)
-        self._upkeep.tick(view)
-        if self._member_lookup is not None:
-            self._member_lookup.tick(view)
-        if self._archiver is not None:
-            self._archiver.tick(view)
-        self._divergence.tick(view, reports, suspect=self.suspect is not None)
-        self._verification.tick(view, reports)
-        self._startup_comparison.tick(view, reports)
-        self._clock_file.tick()
+        self._catching_up.tick({**tick.reports, self.config.address: own}, tick.view.commit_index)
+
+    def _tick_lease(self, tick: _Tick) -> None:
+        """Revoke a turn that keeps others waiting for too long, and renew or release the write lease."""
         now = monotonic()
         overtime = self._lane.limit(wanted=self._lease_queue.wanted)
         holder = self._lease_queue.holder
@@ -486,8 +530,12 @@ class HostedNode(Calls):
             self._revoke_idle_turn(now)
         if self._lease_queue.holder is not None:
             self._leader_client.touch()
-        elif view.role != "leader" and now - self._lease_queue.finished > KEEP_UNUSED_LEASE_SECONDS:
+        elif tick.view.role != "leader" and now - self._lease_queue.finished > KEEP_UNUSED_LEASE_SECONDS:
             self._lease_queue.spare()
+
+    def _tick_expiry(self, tick: _Tick) -> None:
+        """Have the leader propose the entries that expire overdue locks, old origins and abandoned parts."""
+        now, (view, reports) = monotonic(), tick
         applying = self._busy.here() is not None or any(report.get("applying") for report in reports.values())
         behind = self._applied.index < view.last_index
         if self._overdue_locks.tick_is_due(now, counting=view.role == "leader" and not applying, behind=behind):
