@@ -396,8 +396,7 @@ class Aborts:
             return None
         if past:
             advice = (
-                f"only {_listed(past)} has applied it, and a learner cannot send a copy. Fix the cause, or stop all "
-                "members and run `manage.py raft recover` there"
+                f"only {_listed(past)} has applied it, and a learner cannot send a copy. Fix the cause on a voter"
             )
         elif older := _older(reports):
             advice = f"it can be aborted once django-raftsqlite is upgraded on {_listed(older)}"

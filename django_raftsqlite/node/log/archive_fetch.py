@@ -17,7 +17,7 @@ PREFIX = "node.archive_"
 PIECE = 512 * 1024
 """The approximate maximum size in bytes of the entries in one response, small enough not to delay heartbeats."""
 ANSWER_TIMEOUT_SECONDS = 2.0
-"""The time after which an unanswered request is sent again, to another member if there is one."""
+"""The time after which an unanswered request is repeated, to another member if possible. A late answer counts too."""
 FETCH_TIMEOUT_SECONDS = 30.0
 """The time without any received entry after which a fetch is abandoned. A restarted member is back by then."""
 
@@ -38,6 +38,7 @@ class EntryFetcher:
         self._wanted: tuple[int, int] | None = None
         self._since = 0.0
         self._source: str | None = None
+        self._requested: set[str] = set()
         self._waits_until = 0.0
         self._found: Sequence[LogEntry] = ()
 
@@ -52,6 +53,7 @@ class EntryFetcher:
     def drop(self) -> None:
         """Cancel the current fetch, and discard the received entries."""
         self._wanted, self._source, self._found, self._waits_until = None, None, (), 0.0
+        self._requested.clear()
 
     def get(self, first: int, last: int, view: RaftView) -> Sequence[LogEntry] | None:
         """Return consecutive entries from ``first`` up to at most ``last``, requesting the entries if necessary.
@@ -76,6 +78,7 @@ class EntryFetcher:
             if self._driver.send(peer, {"type": f"{PREFIX}want", "first": first, "last": last}):
                 self._waits_until = now + ANSWER_TIMEOUT_SECONDS
             self._source = peer
+            self._requested.add(peer)
         return ()
 
     def _all_heard(self, reports: Mapping[str, Message], view: RaftView) -> bool:
@@ -99,15 +102,15 @@ class EntryFetcher:
                 raise ValueError(f"no such message: {kind!r:.40}")
 
     def _on_part(self, peer: str, first: int, entries: Sequence[Sequence[object]]) -> None:
-        if self._wanted is None or (peer, first) != (self._source, self._wanted[0]) or self._found:
+        if self._wanted is None or peer not in self._requested or first != self._wanted[0] or self._found:
             return
         found: list[LogEntry] = []
         for expected, (index, term, payload) in enumerate(entries, first):
             if index != expected or not isinstance(term, int) or not isinstance(payload, bytes):
-                raise ValueError("these are no entries that follow each other")
+                raise ValueError("the received entries are not consecutive")
             found.append((expected, term, payload))
         if found and found[-1][0] > self._wanted[1]:
-            raise ValueError("there are entries that nobody asked for")
+            raise ValueError("the received entries were not requested")
         self._found = found  # empty if the peer does not yet know that the entries are committed; get() retries
 
 

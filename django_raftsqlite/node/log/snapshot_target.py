@@ -28,7 +28,7 @@ logger = logging.getLogger("django_raftsqlite.node")
 MAX_WINDOW_BYTES = 2 * 1024 * 1024
 """The maximum number of bytes of a snapshot that may be requested but not yet written to disk.
 
-This window starts at FIRST_UNDER_WAY bytes, and grows while the pieces arrive promptly.
+This window starts at FIRST_WINDOW_BYTES bytes, and grows while the pieces arrive promptly.
 """
 FIRST_WINDOW_BYTES = 4 * PART
 QUEUEING_SECONDS = 0.1
@@ -49,7 +49,8 @@ class Transfer:
     """The state of one incoming copy.
 
     ``written`` is the offset up to which the copy is in the file, and ``requested`` the offset up to which pieces
-    were requested. ``phase`` is "opening", "receiving", "checking" or "installing".
+    were requested. ``heard`` is the time of the last piece, and ``retried`` the time at which missing pieces were
+    last requested again. ``phase`` is "opening", "receiving", "checking" or "installing".
     """
 
     id: bytes
@@ -60,6 +61,7 @@ class Transfer:
     members: bytes
     path: Path
     heard: float
+    retried: float = float("-inf")
     phase: str = "opening"
     descriptor: int = -1
     received: int = 0
@@ -165,7 +167,7 @@ class SnapshotTarget:
         if peer != transfer.source or offset != transfer.received or not data:
             return  # a duplicate, or requested in an earlier session
         if offset + len(data) > transfer.size:
-            raise ValueError("a piece beyond the end")
+            raise ValueError("a received piece lies beyond the end of the copy")
         transfer.heard = monotonic()
         transfer.received += len(data)
         self.received_bytes += len(data)
@@ -189,7 +191,7 @@ class SnapshotTarget:
         now = monotonic()
         if transfer.source not in view.connected:
             transfer.linked = False
-        elif not transfer.linked or now - transfer.heard > STALL_SECONDS:
+        elif not transfer.linked or now - max(transfer.heard, transfer.retried) > STALL_SECONDS:
             transfer.linked = True
             self._request_again(transfer)
         if transfer.index < self._upkeep.useful_from:
@@ -261,7 +263,7 @@ class SnapshotTarget:
             transfer.requested += length
 
     def _request_again(self, transfer: Transfer) -> None:
-        transfer.heard = monotonic()
+        transfer.retried = monotonic()
         transfer.requested = transfer.received
         transfer.requests.clear()
         transfer.window = FIRST_WINDOW_BYTES

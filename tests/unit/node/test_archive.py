@@ -554,12 +554,30 @@ class TestEntriesThatOnlyOthersHave:
         assert [peer for peer, _ in leader.sent] == ["one", "other", "one", "other"]
         other = self.holder(store, clock)
         other.missing.on_message("me", leader.sent[0][1], other.view())
-        leader.missing.on_message("one", other.sent.pop()[1], leader.view())  # too late
+        leader.missing.on_message("failed", other.sent.pop()[1], leader.view())  # never requested
         leader.tick()
         assert covers(store, 10)
         clock.now += FETCH_TIMEOUT_SECONDS
         leader.tick(times=3)
         assert leader.archiver.gap == 19
+
+    def test_are_taken_from_a_slow_member_after_another_was_asked(
+        self, leader: Member, store: MemoryStore, clock: Clock
+    ) -> None:
+        """On slow links every answer is late, and rejecting late answers would leave a gap in the archive."""
+        leader.hear("one", [6, 30], 1.0)
+        leader.hear("other", [6, 30], 1.0)
+        for _ in range(2):
+            leader.tick(times=3)
+            clock.now += ANSWER_TIMEOUT_SECONDS
+        assert [peer for peer, _ in leader.sent] == ["one", "other"]
+        one = self.holder(store, clock)
+        one.missing.on_message("me", leader.sent[0][1], one.view())
+        leader.missing.on_message("one", one.sent.pop()[1], leader.view())
+        leader.tick(times=3)
+        assert store.segments()[-1].last > 10
+        assert covers(store, store.segments()[-1].last)
+        assert leader.archiver.gap is None
 
     def test_are_given_away_when_they_are_committed_and_whole(self, store: MemoryStore, clock: Clock) -> None:
         """Of the first entry of a log there may be no more than its place."""
