@@ -12,9 +12,9 @@ from .types import adapt_all
 MAX_PARAMETERS: Final = 32_766
 """The maximum number of parameters in a default build of SQLite (SQLITE_MAX_VARIABLE_NUMBER)."""
 
-_PLACEHOLDER = re.compile(
-    r"""'(?:[^']|'')*' | "(?:[^"]|"")*" | `[^`]*` | \[[^\]]*\] | --[^\n]* | /\*.*?\*/ | \?""",
-    re.VERBOSE | re.DOTALL,
+_TOKEN = re.compile(
+    r"""'(?:[^']|'')*' | "(?:[^"]|"")*" | `[^`]*` | \[[^\]]*\] | --[^\n]* | /\*.*?\*/ | \? | \bBY\b""",
+    re.VERBOSE | re.DOTALL | re.IGNORECASE,
 )
 
 
@@ -30,11 +30,13 @@ def with_literals(sql: str, parameters: Sequence[Any]) -> tuple[str, Sequence[SQ
     values = iter(adapted)
     surplus = len(adapted) - MAX_PARAMETERS
     remaining: list[SQLiteValue] = []
+    after_by = False
 
     def replace(match: re.Match[str]) -> str:
-        nonlocal surplus
+        nonlocal surplus, after_by
         text = match[0]
         if text != "?":
+            after_by = after_by or text.upper() == "BY"
             return text
         value = next(values)
         literal = _literal(value) if surplus > 0 else None
@@ -42,12 +44,14 @@ def with_literals(sql: str, parameters: Sequence[Any]) -> tuple[str, Sequence[SQ
             remaining.append(value)
             return text
         surplus -= 1
+        if after_by and isinstance(value, int):
+            return f" ({literal}+0) "  # In ORDER BY and GROUP BY, a bare integer would be the number of a column.
         return f" {literal} "  # Without the spaces, "10-?" would become "10--5", which begins a comment.
 
     if re.search(r"\?\d", sql) is not None:
         return sql, adapted
     try:
-        text = _PLACEHOLDER.sub(replace, sql)
+        text = _TOKEN.sub(replace, sql)
     except StopIteration:  # There are more placeholders than values.
         return sql, adapted
     return text, (*remaining, *values)

@@ -311,6 +311,7 @@ def select(reader: Reader, sql: str, parameters: Any, owner: Owner, read: Read |
     except BaseException:
         # After an interruption, close the statement. Otherwise a kept traceback would hold the reader's snapshot.
         raw.close(True)
+        reader.ended()
         raise
     finally:
         if read is not None:

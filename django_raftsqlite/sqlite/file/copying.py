@@ -89,7 +89,11 @@ def copy_database(source: Path, target: Path, mode: int, check_cancelled: Callab
             os.close(descriptor)
     finally:
         reader.close(True)
-    return inspect_copy(target)
+    try:
+        return inspect_copy(target)
+    except BaseException:
+        target.unlink(missing_ok=True)
+        raise
 
 
 def _copy(

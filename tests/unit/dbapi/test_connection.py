@@ -255,6 +255,14 @@ def test_an_inlined_parameter_does_not_merge_with_the_text_around_it(db: dbapi.C
     assert db.execute(f"SELECT 10-?, 1 IS?\nWHERE 0 IN ({many})", [-5, None, *[0] * 32_766]).fetchall() == [(15, 0)]
 
 
+@pytest.mark.parametrize("clause", ["ORDER BY ?, b", "order by 0 + 0, (?), b", "GROUP BY ?, b"])
+def test_an_inlined_integer_is_not_taken_for_the_number_of_a_column(db: dbapi.Connection, clause: str) -> None:
+    many = ", ".join("?" * 32_766)
+    rows = "(SELECT 1 AS a, 2 AS b UNION ALL SELECT 2, 1)"
+    query = f"SELECT a FROM {rows} {clause} LIMIT 2 * (0 IN ({many}))"
+    assert db.execute(query, [1, *[0] * 32_766]).fetchall() == [(2,), (1,)]
+
+
 def test_of_too_many_parameters_that_are_no_literals_sqlite_speaks(db: dbapi.Connection) -> None:
     """Fractions may be another number when they are read again from a text."""
     with pytest.raises(OperationalError, match="too many SQL variables"):
