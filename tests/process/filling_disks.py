@@ -67,8 +67,10 @@ VERBS = {
     **uploads.VERBS,
     "sql": sql,
     "insert": lambda size: sql(INSERT, [os.urandom(size)]),
-    "fill_by_inserts": lambda size: until_refused(lambda: sql(INSERT, [os.urandom(size)]), 4),
-    "fill_by_uploads": lambda size: until_refused(lambda: uploads.save(os.urandom(8).hex(), size), 2),
+    "fill_by_inserts": lambda size, threads=4: until_refused(lambda: sql(INSERT, [os.urandom(size)]), threads),
+    "fill_by_uploads": lambda size, threads=2: until_refused(
+        lambda: uploads.save(os.urandom(8).hex(), size), threads
+    ),
     "import_rows": import_rows,
     "delete_rows": delete_rows,
     "delete_files": delete_files,

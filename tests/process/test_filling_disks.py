@@ -14,6 +14,8 @@ from .cluster import RemoteError, until_accepted, wait_until
 
 MB = 1000 * 1000
 DISK = int(os.environ.get("DISK_MEGABYTES", "32")) * MB
+USABLE = DISK - 12 * MB
+"""The disk without what the Raft log's files and the reserves take, however small the database is."""
 ROW = int(os.environ.get("ROW_BYTES", "20000"))
 FULL = "database or disk is full"
 LONG = 1200
@@ -46,16 +48,28 @@ def cluster(new_cluster):
 
 
 def fill(cluster, verb, size):
-    """Write on all nodes until next to nothing is accepted. Return the number of writes, and the last errors."""
+    """Write until next to nothing is accepted. Return the number of writes, and the last errors.
+
+    All nodes write at once. Near the end, simultaneous writes can crowd each other out although one of them would
+    fit, so a single writer takes the rest.
+    """
+    total = 0
+    for writers, options in ((list(cluster), {}), ([cluster[0]], {"threads": 1})):
+        count, errors = fill_from(cluster, writers, verb, size=size, **options)
+        total += count
+    print(f"{total * size / MB:.0f} MB in {total} writes; {errors[0]}; {spaces(cluster)}")
+    return total, errors
+
+
+def fill_from(cluster, writers, verb, **options):
     total = 0
     while True:
         wait_until("all members have reported", lambda: all(space.get("pending") == 0 for space in spaces(cluster)))
-        results = [each.result(LONG) for each in [node.worker.send(verb, size=size) for node in cluster]]
+        results = [each.result(LONG) for each in [node.worker.send(verb, **options) for node in writers]]
         errors = [error for _, errors in results for error in errors]
         assert all(FULL in error or error.startswith("NoRoom") for error in errors), errors
         total += sum(count for count, _ in results)
-        if sum(count for count, _ in results) * size < DISK / 200:
-            print(f"{total * size / MB:.0f} MB in {total} writes; {errors[0]}; {spaces(cluster)}")
+        if sum(count for count, _ in results) * options["size"] < DISK / 200:
             return total, errors
 
 
@@ -74,7 +88,7 @@ def assert_nobody_suffered(cluster, table, rows):
 
 def test_small_inserts_are_refused_in_time_and_resume_when_rows_are_deleted(cluster):
     rows, errors = fill(cluster, "fill_by_inserts", ROW)
-    assert rows * ROW > DISK / 4
+    assert rows * ROW > USABLE / 4
     assert all(error.startswith("Unavailable") and "MiB free" in error for error in errors)
     assert sum(node.address in errors[0] for node in cluster) >= 2
     assert_nobody_suffered(cluster, "note", rows)
@@ -103,9 +117,9 @@ def test_an_import_that_does_not_fit_is_refused_and_leaves_room_for_smaller_ones
 def test_uploads_are_refused_in_time_and_resume_when_files_are_swept(cluster):
     size = DISK // 40
     files, errors = fill(cluster, "fill_by_uploads", size)
-    assert files * size > DISK / 5
+    assert files * size > USABLE / 5
     assert all(error.startswith("NoRoom") for error in errors)
     assert_nobody_suffered(cluster, "raftsqlite_files", files)
-    assert cluster[1].call("delete_files", count=6) == 6
+    assert cluster[1].call("delete_files", count=4) == 4
     until_accepted("uploads resume", lambda: cluster[2].call("save", name="again", size=size), "NoRoom")
-    assert_nobody_suffered(cluster, "raftsqlite_files", files - 5)
+    assert_nobody_suffered(cluster, "raftsqlite_files", files - 3)
