@@ -77,8 +77,7 @@ class ProcessCache:
     are handed over, and is never held while the group is waited for.
     """
 
-    def __init__(self, alias: str, store: Store, name: object) -> None:
-        self.name = name
+    def __init__(self, alias: str, store: Store) -> None:
         self.store = store
         self.now = store.time if store.wall_clock else self._log_time
         self.upkeep = Upkeep(store.look, self.now)

@@ -2,53 +2,32 @@
 
 from __future__ import annotations
 
-import os
-import threading
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
 from ..common.wording import listed
-from ..configuration import TEST
 from ..consistency import before_read
-from ..gateway import gateway, keep_for_ever
+from ..gateway import Registry, gateway
 from ..gateway.connections import has_node, in_tests
 from .memory import MemoryStore
 from .process import ProcessCache
 from .store import NodeStore, Store, TestDatabaseStore
 
-_mutex = threading.Lock()
-_caches: dict[str, ProcessCache] = {}
-
 
 def process_cache(alias: str) -> ProcessCache:
     """Return this process's view of the cache in a database. Raises ImproperlyConfigured."""
-    return _current(alias) or _open(alias)
+    return _caches.get(alias)
 
 
-def _current(alias: str) -> ProcessCache | None:
-    local = _caches.get(alias)
-    # A test runner puts another database in the place of this one.
-    return local if local is not None and local.name is _name_of(alias) and not local.store.closed else None
-
-
-def _open(alias: str) -> ProcessCache:
-    with _mutex:
-        if (local := _current(alias)) is not None:  # another thread was first, and may have sent something
-            return local
-        wrapper = wrapper_of(alias)
-        store: Store
-        if not in_tests():
-            store = NodeStore(alias, gateway(alias))
-        elif wrapper.settings_dict.get(TEST):
-            store = TestDatabaseStore(alias, gateway(alias))
-        else:  # nothing may reach the site's own cache
-            store = MemoryStore()
-        if alias in _caches:
-            _caches[alias].close()
-        local = _caches[alias] = ProcessCache(alias, store, _name_of(alias))
-        return local
+def _open(alias: str, in_memory: bool) -> ProcessCache:
+    wrapper_of(alias)
+    on_node = TestDatabaseStore if in_tests() else NodeStore
+    store: Store = MemoryStore() if in_memory else on_node(alias, gateway(alias))
+    if alias in _caches.opened:  # first, so that the new cache adopts the keys that the old one owes
+        _caches.opened[alias][1].close()
+    return ProcessCache(alias, store)
 
 
 def wrapper_of(alias: str) -> Any:
@@ -63,26 +42,11 @@ def wrapper_of(alias: str) -> Any:
     return found
 
 
-def _name_of(alias: str) -> object:
-    settings_dict = connections.settings[alias]
-    return None if in_tests() and not settings_dict.get(TEST) else settings_dict["NAME"]
-
-
 def _before_read(alias: str, wait: bool) -> None:
-    for local in tuple(_caches.values()):
+    for _, local in tuple(_caches.opened.values()):
         if not local.store.closed:
             local.marks.before_read(alias, wait)
 
 
-def _forget_in_child() -> None:
-    """A forked child has a node of its own; what its parent has sent, the parent knows."""
-    global _mutex, _caches  # noqa: PLW0603 - it may be held by a thread that does not exist here
-    _mutex = threading.Lock()
-    for local in _caches.values():
-        local.disown()
-    keep_for_ever(_caches)
-    _caches = {}
-
-
+_caches: Registry[ProcessCache] = Registry(_open, lambda local: local.store.closed, ProcessCache.disown)
 before_read.append(_before_read)
-os.register_at_fork(after_in_child=_forget_in_child)

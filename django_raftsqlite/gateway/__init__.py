@@ -1,9 +1,9 @@
 """The one way from the services (cache, keys, locks, notices, batches, jobs, HTTP) to the core.
 
-A service asks :func:`gateway` for a :class:`Gateway`, and keeps its data in an :class:`OwnTable`. What it needs to
-know about the caller's Django connection is in :mod:`.connections`; :mod:`.batches`, :mod:`.relay` and
-:mod:`.locks` have the objects that a gateway hands out. Of the core itself, a service sees only the types and
-constants that are named here.
+A service asks :func:`gateway` for a :class:`Gateway`, keeps its data in an :class:`OwnTable`, and its object for each
+database in a :class:`Registry`. What it needs to know about the caller's Django connection is in :mod:`.connections`;
+:mod:`.batches`, :mod:`.relay` and :mod:`.locks` have the objects that a gateway hands out. Of the core itself, a
+service sees only the types and constants that are named here.
 
 This package is internal, and may change in any release.
 """
@@ -18,10 +18,9 @@ from ..node.status_types import NodeStatus
 from ..node.telemetry.clocks import uptime
 from ..sqlite.determinism.connections import Connection as SQLiteConnection
 from ..sqlite.entry import Fence, Result, Row, SQLiteValue
-from ..sqlite.forking import keep_for_ever
 from ..sqlite.replay.locks import MAX_LEASE_MS, MAX_NAME_LENGTH
 from ..sqlite.tables import PREFIX
-from .access import Gateway, Position, gateway
+from .access import Gateway, Position, Registry, gateway
 from .files import DatabaseFile
 from .tables import ENTRY_TIME, OwnTable, memory_database
 
@@ -42,6 +41,7 @@ __all__ = [
     "NodeStatus",
     "OwnTable",
     "Position",
+    "Registry",
     "Result",
     "Row",
     "SQLiteConnection",
@@ -49,7 +49,6 @@ __all__ = [
     "SeenState",
     "from_reader",
     "gateway",
-    "keep_for_ever",
     "memory_database",
     "uptime",
 ]

@@ -1,4 +1,4 @@
-"""A node as the services see it."""
+"""A node as the services see it, and the objects that they keep for each database."""
 
 from __future__ import annotations
 
@@ -8,11 +8,12 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Generic, NamedTuple, TypeVar
 
 import apsw
 from django.db import connections
 
+from ..configuration import TEST
 from ..dbapi.connection import Connection
 from ..dbapi.errors import borrowed, from_reader
 from ..dbapi.freshness import Freshness, ensure
@@ -29,9 +30,11 @@ from ..sqlite.entry import GROUPS_SINCE
 from ..sqlite.file.copying import copy_database
 from ..sqlite.tables import load_state, read_base, read_protocol
 from . import batches, locks
-from .connections import require_node
+from .connections import in_tests, require_node
 from .files import DatabaseFile
 from .relay import Relay
+
+T = TypeVar("T")
 
 
 class Position(NamedTuple):
@@ -250,3 +253,48 @@ class Gateway:
     def note(self, what: str, count: int = 1) -> None:
         """Count something for the metrics. This never waits or raises."""
         self._node.note(what, count)
+
+
+class Registry(Generic[T]):
+    """A service's object for each database, shared by all threads of this process. A registry lives for ever.
+
+    ``create(alias, in_memory)`` runs in the calling thread under ``_mutex``, which guards changes to ``opened``.
+    Reads need no lock. ``in_memory`` is true in a test without a test database, which must not reach the site's data.
+    A forked child starts empty: it calls ``disown`` on the parent's objects, and never closes or collects them.
+    """
+
+    def __init__(
+        self, create: Callable[[str, bool], T], closed: Callable[[T], bool], disown: Callable[[T], None]
+    ) -> None:
+        self._create, self._closed, self._disown = create, closed, disown
+        self.opened: dict[str, tuple[object, T]] = {}
+        self._mutex = threading.Lock()
+        os.register_at_fork(after_in_child=self._forget_in_child)
+
+    def get(self, alias: str) -> T:
+        """Return the database's object. Create a new one if its node was closed or a test runner replaced NAME."""
+        if (found := self._current(alias)) is None:
+            with self._mutex:
+                if (found := self._current(alias)) is None:  # else another thread was first
+                    found = self._create(alias, _in_memory(alias))
+                    self.opened[alias] = _name_of(alias), found
+        return found
+
+    def _current(self, alias: str) -> T | None:
+        known = self.opened.get(alias)
+        return known[1] if known is not None and known[0] is _name_of(alias) and not self._closed(known[1]) else None
+
+    def _forget_in_child(self) -> None:
+        self._mutex = threading.Lock()  # its holder may not exist in the child
+        for _, each in self.opened.values():
+            self._disown(each)
+        forking.keep_for_ever(self.opened)
+        self.opened = {}
+
+
+def _in_memory(alias: str) -> bool:
+    return in_tests() and not connections.settings.get(alias, {}).get(TEST)
+
+
+def _name_of(alias: str) -> object:
+    return None if _in_memory(alias) else connections.settings.get(alias, {}).get("NAME")

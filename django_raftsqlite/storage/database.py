@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -15,12 +14,11 @@ from django.db import OperationalError, connections
 
 from .. import exceptions
 from ..common.clock import monotonic
-from ..configuration import TEST
 from ..consistency import AliasUsage
 from ..errors import ErrorWrapper
-from ..gateway import LOCAL, Result, from_reader, gateway, keep_for_ever, memory_database
+from ..gateway import LOCAL, Registry, Result, from_reader, gateway, memory_database
 from ..gateway.batches import Asked
-from ..gateway.connections import has_node, in_tests
+from ..gateway.connections import has_node
 
 COPIES = 4
 """A node writes each byte this often: to its log, to a temporary file, to the WAL and to the database."""
@@ -174,24 +172,15 @@ class MemoryDatabase:
 
 Database = NodeDatabase | MemoryDatabase
 
-_opened: dict[str, tuple[object, Database]] = {}
-
 
 def database_of(alias: str) -> Database:
     """Return this process's access to the database with this alias. Raises ImproperlyConfigured."""
-    settings = connections.settings.get(alias, {})
-    # A test runner replaces NAME. If it did not, the test must still not reach the site's own files.
-    in_memory = in_tests() and not settings.get(TEST)
-    name = None if in_memory else settings.get("NAME")
-    known = _opened.get(alias)
-    if known is not None and known[0] == name and not known[1].closed:
-        return known[1]
+    return _databases.get(alias)
+
+
+def _open(alias: str, in_memory: bool) -> Database:
     check_alias(alias)
-    database = MemoryDatabase() if in_memory else NodeDatabase(alias)
-    if known is None:
-        return _opened.setdefault(alias, (name, database))[1]
-    _opened[alias] = name, database
-    return database
+    return MemoryDatabase() if in_memory else NodeDatabase(alias)
 
 
 def check_alias(alias: str) -> None:
@@ -203,10 +192,4 @@ def check_alias(alias: str) -> None:
         )
 
 
-def _forget_in_child() -> None:
-    """Leave the parent's nodes and connections alone in a forked child."""
-    keep_for_ever(dict(_opened))
-    _opened.clear()
-
-
-os.register_at_fork(after_in_child=_forget_in_child)
+_databases: Registry[Database] = Registry(_open, lambda database: database.closed, disown=lambda _: None)

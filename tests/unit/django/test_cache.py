@@ -483,8 +483,9 @@ def test_a_test_that_freezes_or_moves_the_time_sees_what_locmem_would_show(
         return [*seen, cache.get("past"), cache.get("hour")]
 
     monkeypatch.setitem(connections.settings["cache"], TEST, test_database)
-    monkeypatch.setattr(registry, "_caches", {})
+    monkeypatch.setattr(registry._caches, "opened", {})
     monkeypatch.setattr(registry, "in_tests", lambda: True)
+    monkeypatch.setattr("django_raftsqlite.gateway.access.in_tests", lambda: True)
     try:
         assert story(cache) == story(LocMemCache(cache.key_prefix, {}))
     finally:
@@ -830,9 +831,9 @@ def test_threads_that_begin_together_share_what_was_sent(node: ProcessNode, monk
 
     @contextmanager
     def behind_another_thread() -> Iterator[None]:
-        registry._caches["cache"] = first
+        registry._caches.opened["cache"] = connections.settings["cache"]["NAME"], first
         yield
 
-    monkeypatch.setattr(registry, "_caches", {})
-    monkeypatch.setattr(registry, "_mutex", behind_another_thread())
+    monkeypatch.setattr(registry._caches, "opened", {})
+    monkeypatch.setattr(registry._caches, "_mutex", behind_another_thread())
     assert registry.process_cache("cache") is first

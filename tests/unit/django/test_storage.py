@@ -34,6 +34,7 @@ from django_raftsqlite.storage import FileChanged, FileTooLarge, GroupStorage, N
 from django_raftsqlite.storage import database as databases
 from django_raftsqlite.storage.store import ABANDONED_AFTER_SECONDS, CHUNK
 from django_raftsqlite.validation import check_settings
+from tests.support.forks import in_child
 from tests.support.nodes import eventually
 
 ALIAS = "uploads"
@@ -474,6 +475,19 @@ def test_a_test_that_does_not_list_the_database_never_reaches_the_real_files(sto
         teardown_test_environment()
         monkeypatch.undo()
     assert storage.listdir("") == ([], ["real"])
+
+
+def test_a_child_that_is_forked_while_a_database_is_being_opened_opens_its_own(storage):
+    parents = storage.store.database
+
+    def check():
+        assert storage.store.database is not parents
+        storage.save("child", ContentFile(b"x"))
+
+    with databases._databases._mutex:
+        in_child(check)
+    assert storage.store.database is parents
+    assert storage.listdir("") == ([], ["child"])
 
 
 # ---- the view
