@@ -224,7 +224,12 @@ class Lock:
 
     def _left(self, outcome: bool | Error) -> None:
         if isinstance(outcome, Error):
-            logger.warning("cache.lock(%r) stays taken for up to %s s: %s", self._key, self.timeout, outcome)
+            logger.warning(
+                "cache.lock(%r) could not be released, and stays locked for up to %s s: %s",
+                self._key,
+                self.timeout,
+                outcome,
+            )
         elif not outcome:
             logger.warning("cache.lock(%r) expired after %s s, before its holder was done", self._key, self.timeout)
 

@@ -145,7 +145,9 @@ class Marks:
                         self._empty(alias, mark, site.position())
             except Error as error:
                 if alias not in self._behind:
-                    logger.warning("the cache stores nothing until database %r has caught up here: %s", alias, error)
+                    logger.warning(
+                        "the cache stores nothing until database %r has caught up on this node: %s", alias, error
+                    )
                 self._behind[alias] = uptime() + PAUSE_MS
                 return False
         self._behind.pop(alias, None)

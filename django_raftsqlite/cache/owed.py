@@ -48,7 +48,10 @@ class OwedFile:
                 self._append(self._open[1], new)
         except OSError as error:
             if not self._failing:
-                logger.warning("if this process ends now, old values may stay in the cache: %s", error)
+                logger.warning(
+                    "cannot record the cache keys to delete; if this process exits, stale values may remain: %s",
+                    error,
+                )
             self._failing = True
 
     def discard(self, keys: Collection[Key]) -> None:

@@ -82,8 +82,8 @@ def add_verb(verbs: Any) -> ArgumentParser:
         type=int,
         default=ATTEMPTS,
         metavar="N",
-        help="how many times to start it in one period if its machine is lost or shut down; a failed command is "
-        f"not retried; default: {ATTEMPTS}",
+        help="how many times to start the command in one period if its machine is lost or shut down; a failed "
+        f"command is not retried; default: {ATTEMPTS}",
     )
     return once
 
@@ -125,7 +125,9 @@ def run(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) ->
         _note(held, alias, name, this)
         status = runner.run(lock, options["command"])
         if status is None:
-            raise CommandError(f"{name}: the lock was lost, so another machine may run it again", returncode=1)
+            raise CommandError(
+                f"{name}: the lock was lost, so another machine may run the command again", returncode=1
+            )
         if not (runner.stopped and status):  # a run that a shutdown cut short is unfinished, as after a crash
             _note(held, alias, name, this._replace(ended=time.time(), status=status))
         return status

@@ -65,7 +65,7 @@ def add_verb(verbs: Any) -> ArgumentParser:
         metavar="NAMES",
         help="only tasks of these queues, separated by commas; may be repeated; default: *, which is all",
     )
-    worker.add_argument("--exclude-queues", action="append", metavar="NAMES", help="no tasks of these queues")
+    worker.add_argument("--exclude-queues", action="append", metavar="NAMES", help="skip the tasks of these queues")
     worker.add_argument(
         "--attempts",
         type=int,

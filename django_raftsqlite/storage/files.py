@@ -92,7 +92,7 @@ class Draft(io.BufferedRandom):
                 self._save()
             except Exception as error:
                 # The garbage collector also closes files, and Python hides the errors that this raises.
-                logger.warning("what was written to the file %r may not be saved: %s", self._name, error)
+                logger.warning("changes to the file %r may not be saved: %s", self._name, error)
                 raise
             finally:
                 super().close()

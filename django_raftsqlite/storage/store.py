@@ -106,7 +106,7 @@ def clean_name(name: object) -> str:
     text = str(name)
     parts = [part for part in text.split("/") if part not in {"", "."}]
     if text.startswith("/") or ".." in parts:
-        raise SuspiciousFileOperation(f"The name {text!r} leads out of the storage.")
+        raise SuspiciousFileOperation(f"The name {text!r} points outside the storage.")
     try:
         encoded = text.encode()
     except UnicodeEncodeError:
@@ -114,7 +114,9 @@ def clean_name(name: object) -> str:
             f"The name {text!r} is not UTF-8. Rename the file, with convmv for example."
         ) from None
     if b"\0" in encoded or len(encoded) > LONGEST_NAME:
-        raise SuspiciousFileOperation(f"The name {text[:80]!r} has a NUL or more than {LONGEST_NAME} bytes.")
+        raise SuspiciousFileOperation(
+            f"The name {text[:80]!r} contains a NUL character or is longer than {LONGEST_NAME} bytes."
+        )
     return "/".join(parts)
 
 
@@ -168,7 +170,9 @@ class Store:
             sql = "SELECT id FROM raftsqlite_files_chunks WHERE file = ? AND number = ?"
             rows: list[Any] = reader.execute(sql, (entry.id, number)).fetchall()
             if not rows:
-                raise FileNotFoundError(f"{entry.name!r} was removed by a sweep or a restore while it was being read")
+                raise FileNotFoundError(
+                    f"{entry.name!r} was removed by a restore or the sweep of deleted files while it was being read"
+                )
             # This copies the data once less than a SELECT.
             with closing(reader.blob_open("main", "raftsqlite_files_chunks", "data", rows[0][0], False)) as blob:
                 return blob.read()
@@ -252,7 +256,8 @@ class Store:
                     raise FileChanged.of(name) from None
                 if rename is None or "raftsqlite_files.name" not in str(error):
                     raise OperationalError(
-                        f"{name!r} was not saved: a restore or the sweep removed its beginning. Save it again."
+                        f"{name!r} was not saved: a restore or the sweep of unfinished uploads removed its first "
+                        "chunks. Save it again."
                     ) from error
                 name = rename()
                 continue

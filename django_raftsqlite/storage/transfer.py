@@ -107,7 +107,7 @@ class Transfer:
     def _export(self, entry: Entry) -> bool:
         path = self.directory / clean_name(entry.name)
         if not Path(os.path.realpath(path)).is_relative_to(self.directory.resolve()):
-            raise SuspiciousFileOperation(f"a link leads out of {self.directory}")
+            raise SuspiciousFileOperation(f"a symbolic link points outside {self.directory}")
         if path.exists() and not self._may_replace(path, entry):
             return False
         path.parent.mkdir(parents=True, exist_ok=True)

@@ -397,7 +397,7 @@ def test_an_upload_that_lost_chunks_gets_no_name_and_replaces_nothing(storage, m
         storage.save("a", ContentFile(b"other"))
 
     storage.allow_overwrite = True
-    with pytest.raises(OperationalError, match="removed its beginning"):
+    with pytest.raises(OperationalError, match="removed its first chunks"):
         storage.save("a", Stream(take))
     assert content(storage, "a") == b"other"
     later(monkeypatch, ABANDONED_AFTER_SECONDS + 1)
