@@ -399,6 +399,19 @@ def test_a_lost_piece_leaves_no_hole(make: Callable[..., World]) -> None:
     assert world.targets["member0"].received_bytes == SIZE
 
 
+def test_a_transfer_ends_when_its_source_is_connected_but_silent(make: Callable[..., World]) -> None:
+    """While the member reports a transfer, no other leader would offer it a copy."""
+    world = make(size=100 * PART, rate=20 * PART)
+    target = world.targets["member0"]
+    world.run_until(lambda: target.received_bytes > 10 * PART)
+    world.intercept = lambda _message: None
+    world.run(SOURCE_TIMEOUT_SECONDS + 1)
+    assert target.status() is None
+    world.intercept = lambda message: message
+    world.run_until(lambda: world.installed)
+    assert world.installed[0][3] == world.content
+
+
 def test_the_rate_holds_for_all_who_get_a_copy_together(make: Callable[..., World]) -> None:
     """And one copy serves them all."""
     world = make(count=2, rate=20 * PART, size=40 * PART)
