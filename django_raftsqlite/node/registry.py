@@ -16,6 +16,7 @@ from .attach import wire
 from .attach.client import AttachedNode
 from .process import ProcessNode
 from .start.ownership import find_closed, refusal
+from .status_types import NodeStatus
 
 _mutex = threading.Lock()
 _nodes: dict[Path, ProcessNode] = {}
@@ -53,6 +54,14 @@ def attach_node(config: NodeConfig) -> AttachedNode | None:
         raise refusal(closed) from error
     except (OSError, HostLost):
         return None
+
+
+def hosted_status(config: NodeConfig) -> NodeStatus | None:
+    """Return the node's status, or None if no process hosts the node. Never hosts. Raises OperationalError."""
+    if (node := attach_node(config)) is None:
+        return None
+    with contextlib.closing(node):
+        return node.status()
 
 
 def close_node(name: Path) -> None:
