@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import io
 import os
 from concurrent.futures import ThreadPoolExecutor
 
 from django.core.files.storage import default_storage
+from django.core.management import call_command
 from django.db import OperationalError, connections, transaction
 
 from django_raftsqlite.gateway import gateway
@@ -63,9 +65,17 @@ def delete_files(count):
     return sum(store._purge(file) for (file,) in sql("SELECT id FROM raftsqlite_files WHERE state = 'deleted'"))
 
 
+def raft(words):
+    """Run ``manage.py raft`` on the database "files", and return the output."""
+    output = io.StringIO()
+    call_command("raft", *words, "--database", "files", stdout=output, stderr=output)
+    return output.getvalue()
+
+
 VERBS = {
     **uploads.VERBS,
     "sql": sql,
+    "raft": raft,
     "insert": lambda size: sql(INSERT, [os.urandom(size)]),
     "fill_by_inserts": lambda size, threads=4: until_refused(lambda: sql(INSERT, [os.urandom(size)]), threads),
     "fill_by_uploads": lambda size, threads=2: until_refused(

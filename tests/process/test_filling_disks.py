@@ -5,6 +5,7 @@ The disks have 32 MB. `make full-disks` runs the same tests with 200 MB (DISK_ME
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 
@@ -86,6 +87,20 @@ def assert_nobody_suffered(cluster, table, rows):
         assert not any(word in log for word in ("is stuck", "stopped itself", "aborted")), log
 
 
+def assert_commands_work(cluster):
+    def raft(*words):
+        return cluster[1].call("raft", words=words, wait=LONG)
+
+    status = json.loads(raft("status", "--format", "json"))
+    assert len(status["members"]) == 3
+    for verb in ("transactions", "locks", "verify", "snapshot"):
+        assert raft(verb)
+    assert "is a learner" in raft("add", "127.0.0.1:1", "--learner")
+    assert "no longer a member" in raft("remove", "127.0.0.1:1")
+    successor = cluster.followers()[0].address
+    assert f"{successor} leads the cluster" in raft("transfer", successor)
+
+
 def test_small_inserts_are_refused_in_time_and_resume_when_rows_are_deleted(cluster):
     rows, errors = fill(cluster, "fill_by_inserts", ROW)
     assert rows * ROW > USABLE / 4
@@ -93,6 +108,7 @@ def test_small_inserts_are_refused_in_time_and_resume_when_rows_are_deleted(clus
     assert sum(node.address in errors[0] for node in cluster) >= 2
     assert_nobody_suffered(cluster, "note", rows)
     cluster[2].call("lock")
+    assert_commands_work(cluster)
     for _ in range(10):
         rows -= cluster[1].call("delete_rows", rows=rows // 40)
     for node in cluster:
