@@ -169,7 +169,7 @@ def _of_certificate(status: NodeStatus, now: float) -> Iterator[Finding]:
 def _of_backup(last: BackupStatus | None, now: float) -> Iterator[Finding]:
     if last is None:
         yield Finding(
-            "No backup has been taken, as far as the members know. If raft serve should take one, its log says why."
+            "No backup has been taken, as far as the members know. If raft serve should have taken one, see its log."
         )
     elif now - last["time"] > BACKUP_AGE_SECONDS:
         yield Finding(f"The last backup is {seconds(now - last['time'])} old. Take one with `manage.py raft backup`.")
@@ -202,7 +202,7 @@ def _of_archive(archive: ArchiveStatus | None, backup: BackupStatus | None) -> I
             yield Finding(f"{str(problem)[:1].upper()}{str(problem)[1:]}")
     if archive["gap"] is not None:
         yield Finding(
-            f"The archive lacks what was committed before log index {archive['gap']}: take a backup, because "
+            f"The archive lacks the writes committed before log index {archive['gap']}: take a backup, because "
             "point-in-time recovery is incomplete until the next one."
         )
 
@@ -210,8 +210,8 @@ def _of_archive(archive: ArchiveStatus | None, backup: BackupStatus | None) -> I
 def _of_storage(archive: ArchiveStatus, leader: str | None) -> Iterator[Finding]:
     for address, problem in sorted((archive.get("unshared") or {}).items()):
         yield Finding(
-            f"{address} does not find what {leader or 'the leader'} has archived, so these machines do not share the "
-            f"storage for backups. Check its mount or its settings on both, then take a backup: {problem}"
+            f"{address} cannot find the files that {leader or 'the leader'} has archived, so these machines do not "
+            f"share the backup storage. Check the mount or the settings on both, then take a backup: {problem}"
         )
     if unset := archive.get("unset"):
         yield Finding(
@@ -226,8 +226,8 @@ def _of_drills(drills: Mapping[str, float], now: float) -> Iterator[Finding]:
         yield Finding(f"The last drill failed, {seconds(now - failed)} ago. `manage.py raft drill` says why.")
     elif skipped > passed and now - passed > DRILL_AGE:
         yield Finding(
-            "The weekly drill was skipped, because no machine has room for two more copies of the database. Free "
-            "some disk space, or run `manage.py raft drill` on another machine."
+            "The weekly drill was skipped, because no machine has disk space for two more copies of the database. "
+            "Free some space, or run `manage.py raft drill` on another machine."
         )
 
 
@@ -278,10 +278,11 @@ def _of_member(member: MemberStatus, *, own: bool) -> Iterator[Finding]:
         yield Finding(f"The clock of {address} is {seconds(abs(offset))} {'ahead' if offset > 0 else 'behind'}.")
     space = member.get("space") or {}
     if "room" in space and space["room"] < min(space["size"] // 4, LOW_ROOM_BYTES):
-        yield Finding(f"The disk of {address} is filling up: the database has room for {size(space['room'])} more.")
+        yield Finding(f"The disk of {address} is filling up: the database can grow by {size(space['room'])} more.")
     elif "free" in space and space["free"] < 2 * space["database"]:
         yield Finding(
-            f"The disk of {address} has {size(space['free'])} left; a copy needs {size(space['database'])}."
+            f"The disk of {address} has {size(space['free'])} left; a copy of the database needs "
+            f"{size(space['database'])}."
         )
     verified = member.get("verified")
     if verified and verified.get("problem"):

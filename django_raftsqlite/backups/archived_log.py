@@ -159,7 +159,7 @@ class Log:
                 entries, digests = self._decode(name, data), decode_digests(name, data)
             except BadSegment as error:
                 # Another one may hold the same entries: this one was begun by a leader that died.
-                broken = f"; of {name}: {error}"
+                broken = f"; segment {name} cannot be used: {error}"
                 continue
             parted = self._parted(entries, overlaps.get(name, ()))
             for entry in entries:

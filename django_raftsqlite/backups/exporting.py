@@ -49,7 +49,7 @@ def export(config: NodeConfig, get: Callable[[Path], T], target: Path, progress:
         fetched, prepared = Path(folder, "fetched.sqlite3"), Path(folder, "prepared.sqlite3")
         result = get(fetched)
         need_space(Path(folder), fetched.stat().st_size)
-        progress.say("checking it (PRAGMA integrity_check)")
+        progress.say("checking the database (PRAGMA integrity_check)")
         with closing(open_for_inspection(fetched)) as reader:
             layout = layout_of(reader)
         prepare(fetched, prepared, layout, config.registrars, MODE)

@@ -52,7 +52,7 @@ def find_backups(place: Place) -> list[Found]:
                     unfinished.append(Found(data, None, str(error)))
                 continue
             if manifest.file not in names:
-                unfinished.append(Found(manifest.file, None, "its data is gone"))
+                unfinished.append(Found(manifest.file, None, "its data file is missing"))
             else:
                 found.append(manifest)
         elif f"{name}{SUFFIX}" not in names and ".sqlite3" in name:

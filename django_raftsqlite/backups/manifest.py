@@ -102,15 +102,15 @@ def decode_manifest(data: bytes) -> Manifest:
             raise ManifestError(f"{name} is missing, or has the wrong type")
     manifest = Manifest(**{name: value[name] for name in _TYPES})
     if not manifest.file or not manifest.file.isprintable() or "/" in manifest.file or manifest.file.startswith("."):
-        raise ManifestError(f"its file is {manifest.file!r:.80}, which is not beside it")
+        raise ManifestError(f"its file name {manifest.file!r:.80} is invalid")
     if any(each is not None and not _ID.fullmatch(each) for each in (manifest.id, manifest.database)):
         raise ManifestError("its id, or that of its database, is invalid")
     if manifest.compression not in (None, "gzip"):
-        raise ManifestError(f"its compression is {manifest.compression!r:.40}")
+        raise ManifestError(f"its compression {manifest.compression!r:.40} is unknown")
     try:
         aware = manifest.moment.tzinfo is not None
     except ValueError as error:
-        raise ManifestError(f"its time is {manifest.time!r:.40}") from error
+        raise ManifestError(f"its time {manifest.time!r:.40} is invalid") from error
     if not aware or min(manifest.index, manifest.size, manifest.database_size) < 0:
         raise ManifestError("a number or the time is out of range")
     return manifest

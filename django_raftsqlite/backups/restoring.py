@@ -59,7 +59,7 @@ class Ready:
         seen = 0
         try:
             _check_space(node.status(), self.size)
-            with self.progress.step("sending it to the cluster", self.size) as told:
+            with self.progress.step("sending the database to the cluster", self.size) as told:
 
                 def sent(size: int) -> None:
                     nonlocal seen
@@ -151,7 +151,7 @@ def _prepared(
                 need_space(folder, 2 * fetched.stat().st_size)
             else:
                 fetched = source
-            progress.say("checking it (PRAGMA integrity_check)")
+            progress.say("checking the database (PRAGMA integrity_check)")
             prepare(fetched, folder / "prepared.sqlite3", layout, config.registrars, config.mode)
             if callable(source):
                 fetched.unlink()
@@ -168,7 +168,9 @@ def catch_up(config: NodeConfig, timeout: float) -> None:
     try:
         open_node(config).read_barrier(timeout=timeout)
     except Error as error:
-        raise RestoreFailed(f"{config.name.name} was not changed, since its content is not known: {error}") from error
+        raise RestoreFailed(
+            f"{config.name.name} was not changed, because this node could not catch up: {error}"
+        ) from error
 
 
 def is_empty(config: NodeConfig, timeout: float = TIMEOUT_SECONDS) -> bool:

@@ -219,7 +219,7 @@ class _Taking:
         with progress.step(f"writing {manifest.file} to {place}", manifest.size) as told, kept.open("rb") as file:
             place.write(manifest.file, file, told)
         try:
-            with progress.step("reading it again", manifest.size) as told:
+            with progress.step("verifying the stored backup", manifest.size) as told:
                 check_kept(place, manifest.file, manifest.sha256, manifest.size, told)
             encoded = manifest.encode()
             place.write(manifest.file + SUFFIX, io.BytesIO(encoded), lambda _: None)

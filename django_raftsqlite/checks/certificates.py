@@ -50,7 +50,7 @@ def of_certificate(alias: str, node: NodeConfig) -> Messages:
         if end < now + SOON:
             what = f"has expired ({end:%Y-%m-%d})" if end < now else f"expires on {end:%Y-%m-%d}"
             yield checks.Warning(
-                f"{where}: {path} {what}. Without it, this node cannot connect to the others.",
+                f"{where}: {path} {what}. Without a valid one, this node cannot connect to its peers.",
                 hint='Replace it on one node at a time: see the page "Security".',
                 id="raftsqlite.W014",
             )
@@ -104,6 +104,6 @@ def of_privacy(alias: str, node: NodeConfig, secret_files: Iterable[Path]) -> Me
             yield checks.Warning(
                 f'DATABASES["{alias}"]["OPTIONS"]: {path} has mode {mode:#o}: every user of this machine can read '
                 "it, and use it to join the cluster.",
-                hint=f"chmod 600 {path}, or 640 with a group of its own.",
+                hint=f"chmod 600 {path}, or 640 with a dedicated Unix group.",
                 id="raftsqlite.W013",
             )

@@ -42,7 +42,7 @@ def uncovered() -> Iterator[Gap]:
             yield Gap(
                 alias,
                 f"The database {alias} is standalone, so each machine has its own {serves}.",
-                'Give it the OPTIONS {"follows": "default"}, with a "port_offset" if another cluster follows, too.',
+                'Set its OPTIONS to {"follows": "default"}; add a "port_offset" if another database follows too.',
             )
         elif archived and config.archive is None and not only_caches(alias) and _has_data(alias, config):
             yield Gap(

@@ -64,13 +64,13 @@ def of_backups(alias: str, status: NodeStatus) -> Iterator[checks.CheckMessage]:
     """Warn if no member knows of a recent backup."""
     last = status.get("last_backup")
     if last is None:
-        text = "no backup has been taken, as far as its members know."
+        text = "no backup has been taken, as far as the members know."
     elif (age := time.time() - last["time"]) > BACKUP_AGE_SECONDS:
-        text = f"the last backup that its members know of is {age / 86400:.0f} days old."
+        text = f"the last backup that the members know of is {age / 86400:.0f} days old."
     else:
         return
     yield checks.Warning(
         f"{alias}: {text} Replication does not protect against an accidental DELETE.",
-        hint=f'Give it OPTIONS["archive"] and run raft serve, or run raft backup DIR --database {alias} every day.',
+        hint=f'Set OPTIONS["archive"] and run raft serve, or run raft backup DIR --database {alias} every day.',
         id="raftsqlite.W012",
     )

@@ -165,7 +165,7 @@ def _timeouts(alias: str, node: NodeConfig) -> Messages:
         yield checks.Warning(
             f'DATABASES["{alias}"]["OPTIONS"]["timeout"] is {node.timeout:g} s, less than three times the '
             f"election_timeout of {node.election_timeout:g} s: writes fail whenever the leader changes.",
-            hint=f"Write a timeout of at least {3 * node.election_timeout:g}.",
+            hint=f"Set the timeout to at least {3 * node.election_timeout:g}.",
             id="raftsqlite.W004",
         )
 
@@ -176,7 +176,7 @@ def _file_system(alias: str, node: NodeConfig) -> Messages:
         yield checks.Warning(
             f'DATABASES["{alias}"]["NAME"]: {node.name} is on a network file system ({kind}). SQLite needs reliable '
             "locks and shared memory, and the node needs a reliable fsync. Without them, data may be lost.",
-            hint="Write a path on a local disk. The cluster keeps the copies on other machines.",
+            hint="Use a path on a local disk. The cluster keeps the copies on other machines.",
             id="raftsqlite.W009",
         )
 
@@ -271,7 +271,7 @@ def _shared(first: str, second: str, one: NodeConfig, other: NodeConfig) -> Mess
         yield checks.Error(
             f'DATABASES["{first}"] and DATABASES["{second}"] have the same NAME, {other.name}, and different '
             "OPTIONS: they share one node, which takes the OPTIONS of whichever alias is used first.",
-            hint="Write different files for different databases. For one database with two read levels, keep all "
+            hint="Give different databases different NAMEs. For one database with two read levels, keep all "
             'other options equal ("reads", "max_staleness", "transaction_mode" and "init_command" may differ).',
             id="raftsqlite.E010",
         )
@@ -279,7 +279,7 @@ def _shared(first: str, second: str, one: NodeConfig, other: NodeConfig) -> Mess
         yield checks.Warning(
             f'DATABASES["{first}"] and DATABASES["{second}"] have the same NAME, {other.name}: they are one database '
             "with two names, and transactions of one wait for those of the other.",
-            hint="Write different files, or silence this check if you mean it.",
+            hint="Give them different NAMEs, or silence this check if this is intended.",
             id="raftsqlite.W006",
         )
 

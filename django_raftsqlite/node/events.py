@@ -74,7 +74,7 @@ class Events:
         if not self._observers or self._closed:
             return
         if self._queue.qsize() >= MAX_QUEUED:
-            logger.warning("the observers of %s are too slow: they are not told of %r", self._name, event)
+            logger.warning("the event observers of %s are too slow: dropped %r", self._name, event)
             return
         self._queue.put(event)
         if self._thread is None:

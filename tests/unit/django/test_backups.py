@@ -374,7 +374,7 @@ class TestKeeping:
             ("gone.sqlite3", None),
             ("half.sqlite3", None),
         ]
-        assert ["not JSON" in str(found[2].problem), found[3].problem] == [True, "its data is gone"]
+        assert ["not JSON" in str(found[2].problem), found[3].problem] == [True, "its data file is missing"]
         owner = owns(earlier, later)
         assert choose(found, place, owner, None) == later
         assert choose(found, place, owner, earlier.file) == earlier
@@ -583,7 +583,7 @@ def test_the_progress_of_a_backup_is_a_line_for_each_step(
     """Where there is no terminal."""
     lines: list[str] = []
     take_backup("default", config, Folder(tmp_path / "kept"), progress=Progress(lines.append, io.StringIO()))
-    assert [line.split()[0] for line in lines] == ["copying", "checking", "writing", "reading"]
+    assert [line.split()[0] for line in lines] == ["copying", "checking", "writing", "verifying"]
 
 
 def test_the_progress_on_a_terminal_is_a_bar(node: ProcessNode, config: NodeConfig, tmp_path: Path) -> None:
@@ -597,7 +597,7 @@ def test_the_progress_on_a_terminal_is_a_bar(node: ProcessNode, config: NodeConf
     terminal = Terminal()
     with restoring.from_file(config, config_copy(config, tmp_path), Progress(lambda _: None, terminal)) as ready:
         ready.restore()
-    assert "sending it to the cluster: 100%" in terminal.getvalue()
+    assert "sending the database to the cluster: 100%" in terminal.getvalue()
 
 
 def config_copy(config: NodeConfig, tmp_path: Path) -> Path:

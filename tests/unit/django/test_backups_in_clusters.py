@@ -55,7 +55,7 @@ def test_every_member_names_the_machine_that_does_not_share_the_storage(tmp_path
 
     def named():
         texts = [" ".join(each.text for each in findings_of(node.status(), time.time())) for node in trio.nodes]
-        return [[peer for peer in trio.peers if f"{peer} does not find what" in text] for text in texts]
+        return [[peer for peer in trio.peers if f"{peer} cannot find the files" in text] for text in texts]
 
     with closing(Cluster(tmp_path, 3, durable=False)) as trio:
         for number, config in enumerate(trio.configs):

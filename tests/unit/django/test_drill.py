@@ -220,7 +220,7 @@ def test_without_an_archive_a_drill_checks_the_newest_backup(site: Site) -> None
     [
         pytest.param(lambda site: flip(site.backups()[-1]), "is damaged", id="the newest backup"),
         pytest.param(lambda site: flip(site.backups()[0]), "is damaged", id="the backup before"),
-        pytest.param(lambda site: site.backups()[-1].unlink(), "its data is gone", id="a missing backup"),
+        pytest.param(lambda site: site.backups()[-1].unlink(), "its data file is missing", id="a missing backup"),
         pytest.param(lambda site: Path(f"{site.backups()[-1]}.json").write_text("{"), "not JSON", id="a manifest"),
         pytest.param(lambda site: flip(site.segments()[-1]), "the archive ends", id="the last segment"),
         pytest.param(lambda site: flip(site.segments()[-2]), "the archive lacks", id="another segment"),
