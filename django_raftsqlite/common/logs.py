@@ -1,8 +1,8 @@
-"""The package's loggers: a line that a node's own threads write waits for no handler that may need the node.
+"""The package's loggers, which keep a node's threads from waiting for a slow handler, or one that needs the node.
 
-A handler that keeps lines in the database, called by the thread that replicates what is written there, would wait for
-itself; one that sends mail keeps that thread from its heartbeats. So of such lines only streams and files have their
-part at once. All other handlers get them in a thread of their own, in order.
+A handler that writes to the database would deadlock the thread that replicates the write, and one that sends mail
+would delay heartbeats. The node's threads therefore call only stream and file handlers directly. All other handlers
+get those records in order, on a separate thread.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import threading
 from collections.abc import Iterator
 
 OWN_THREADS = "raftsqlite"
-"""What the names of the threads of this package begin with."""
+"""The prefix of the names of this package's threads."""
 NAMES = (
     "admin",
     "backups",
@@ -33,15 +33,18 @@ NAMES = (
     "storage",
     "worker",
 )
-"""Every logger of the package, below its own."""
+"""The children of the logger ``django_raftsqlite``."""
 AMID = "django_raftsqlite.statements"
-"""The logger whose lines are written amid somebody's transaction, to which a handler must add nothing."""
+"""The logger that is called inside the application's transactions, to which a handler must not add writes."""
 WAITING = 1000
-"""Lines that may wait for handlers; beyond it, the newest are left out."""
+"""The most records that may be queued for handlers. Further records are dropped and counted."""
 
 
 class Delivery:
-    """Hands lines to handlers, one after the other, in a thread that begins with the first one. Thread-safe."""
+    """A queue that passes records to handlers, in order, on a thread that starts with the first record.
+
+    Any thread may call :meth:`put` and :meth:`close`. Only the queue's thread calls the handlers.
+    """
 
     def __init__(self) -> None:
         self._waiting: queue.SimpleQueue[tuple[logging.Handler, logging.LogRecord] | None] = queue.SimpleQueue()
@@ -51,7 +54,7 @@ class Delivery:
         self._left_out = 0
 
     def put(self, handler: logging.Handler, record: logging.LogRecord) -> None:
-        """Have a handler called; never waits. What its own work makes the package say is not for it."""
+        """Queue a record without waiting. Records that a handler itself causes are dropped, to prevent a loop."""
         if self._closed or threading.current_thread() is self._thread:
             return
         if self._waiting.qsize() >= WAITING:
@@ -65,7 +68,7 @@ class Delivery:
                     self._thread.start()
 
     def close(self, timeout: float) -> None:
-        """Take no more lines, and wait (seconds) for those that are there; idempotent."""
+        """Accept no more records, and wait up to ``timeout`` seconds for the queued ones. Idempotent."""
         self._closed = True
         thread = self._thread
         if thread is not None and thread is not threading.current_thread():
@@ -90,10 +93,10 @@ _delivery = Delivery()
 
 
 class PackageLogger(logging.Logger):
-    """See the module."""
+    """A logger that queues the records of the node's threads for all handlers but streams and files."""
 
     def callHandlers(self, record: logging.LogRecord) -> None:  # noqa: N802, RUF100 - logging's name
-        """Call the handlers of this logger and of those above it, each where it may wait."""
+        """Pass the record to the handlers of this logger and its ancestors, directly or through the queue."""
         handlers = list(_handlers(self))
         if not handlers or not (self.name == AMID or threading.current_thread().name.startswith(OWN_THREADS)):
             super().callHandlers(record)
@@ -114,17 +117,17 @@ def _handlers(logger: logging.Logger | None) -> Iterator[logging.Handler]:
 
 
 def close(timeout: float = 2.0) -> None:
-    """Let handlers have what was said (seconds): the nodes that they may need are about to be closed."""
+    """Deliver queued records for up to ``timeout`` seconds. Call this while the nodes are still open."""
     _delivery.close(timeout)
 
 
 def _begin_anew() -> None:
-    global _delivery  # noqa: PLW0603 - its thread is the parent's
+    global _delivery  # noqa: PLW0603 - the thread does not survive a fork
     _delivery = Delivery()
 
 
 os.register_at_fork(after_in_child=_begin_anew)
 
 for _name in NAMES:
-    # Where settings.LOGGING names it, it is there already, and keeps what that says.
+    # A logger that settings.LOGGING names exists already, and keeps its configuration.
     logging.getLogger(f"django_raftsqlite.{_name}").__class__ = PackageLogger
