@@ -17,8 +17,7 @@ from ..node.api import NodeConfig
 from ..sqlite.determinism.connections import open_for_inspection
 from ..sqlite.file.copying import layout_of, need_space
 from ..sqlite.replay.restoring import prepare
-from ..sqlite.tables import PREFIX
-from ..sqlite.text import quoted
+from ..sqlite.tables import drop_internal_tables
 from .progress import SILENT, Progress
 from .restoring import RestoreFailed, restore_errors
 
@@ -54,9 +53,7 @@ def export(config: NodeConfig, get: Callable[[Path], T], target: Path, progress:
             layout = layout_of(reader)
         prepare(fetched, prepared, layout, config.registrars, MODE)
         with closing(UnhookedConnection(str(prepared))) as writer:  # it notes the lock tokens for a restore
-            for (name,) in writer.execute("SELECT name FROM sqlite_schema WHERE type = 'table'").fetchall():
-                if str(name).startswith(PREFIX):
-                    writer.execute(f"DROP TABLE {quoted(str(name))}")
+            drop_internal_tables(writer)
         os.close(files.create(target, MODE))  # fails if somebody has taken the name meanwhile
         prepared.replace(target)
         files.sync(target.parent)
