@@ -10,7 +10,7 @@ from django.core import checks
 
 from ..exceptions import Error
 from ..node.api import NodeConfig
-from ..node.registry import attach_node
+from ..node.registry import hosted_status
 from ..node.status_types import NodeStatus
 
 CLOCKS_APART_SECONDS = 5.0
@@ -24,13 +24,7 @@ def status_of(node: NodeConfig) -> NodeStatus | None:
     if not node.folder.is_dir():
         return None
     try:
-        attached = attach_node(replace(node, timeout=ASK_TIMEOUT_SECONDS))
-        if attached is None:
-            return None
-        try:
-            return attached.status()
-        finally:
-            attached.close()
+        return hosted_status(replace(node, timeout=ASK_TIMEOUT_SECONDS))
     except Error:
         return None
 
