@@ -18,7 +18,7 @@ from django.db.backends.sqlite3.creation import DatabaseCreation as SQLiteDataba
 from .common.unhooked import UnhookedConnection
 from .configuration import TEST
 from .node.registry import close_node
-from .sqlite.tables import PREFIX
+from .sqlite.tables import drop_internal_tables
 
 __all__ = ["DatabaseCreation"]
 
@@ -211,10 +211,7 @@ def _copy(source: Path, target: Path) -> None:
             with writer.backup("main", reader, "main") as backup:
                 backup.step()
             # The copy's log starts empty, so that it may not claim to have applied anything.
-            own = writer.execute("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall()
-            for (name,) in own:
-                if str(name).startswith(PREFIX):
-                    writer.execute(f'DROP TABLE "{name}"')
+            drop_internal_tables(writer)
         finally:
             writer.close()
     finally:

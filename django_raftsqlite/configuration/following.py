@@ -19,7 +19,7 @@ from django.db import connections
 from ..common.addresses import split_address
 from ..common.wording import listed
 from ..node.api import Named, NodeConfig
-from ..node.registry import attach_node, open_node
+from ..node.registry import hosted_status, open_node
 from ..node.status_types import NodeStatus
 from .environment import merge_environment
 from .given import Given
@@ -187,27 +187,17 @@ class FirstGroup:
 
     def look(self) -> Named:
         """Return whom to ask for admission, and whether they may found the group. Raises OperationalError."""
-        return founders_of(self._hosted_status() or open_node(self.config).status(), self.offset)
+        return founders_of(hosted_status(self.config) or open_node(self.config).status(), self.offset)
 
     def leader(self) -> str | None:
         """Return the follower's address on the machine that leads the first cluster, if this machine reaches it.
 
         Raises OperationalError.
         """
-        status = self._hosted_status()
+        status = hosted_status(self.config)
         if status is None or status["leader"] is None or not status["leader_reachable"]:
             return None
         return shifted(status["leader"], self.offset)
-
-    def _hosted_status(self) -> NodeStatus | None:
-        """Return the status of the first cluster's node, or None if no process hosts that node."""
-        node = attach_node(self.config)
-        if node is None:
-            return None
-        try:
-            return node.status()
-        finally:
-            node.close()
 
 
 def founders_of(first: NodeStatus, offset: int) -> Named:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import closing
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import cached_property
@@ -19,7 +18,7 @@ from ...backups.ownership import Owner, OwnerDescription
 from ...backups.places import Place
 from ...backups.restoring import TIMEOUT_SECONDS, fetch_backup
 from ...common.wording import seconds
-from ...node.registry import attach_node, open_node
+from ...node.registry import hosted_status, open_node
 from ...node.status_types import NodeStatus
 from ..context import Context
 from .backups import owner_for, progress_for
@@ -193,12 +192,7 @@ class States:
 
     def _status(self) -> NodeStatus | None:
         """Return the node's status. No node is started for a file, so this may be None. Raises the node's errors."""
-        if not self.for_file:
-            return open_node(self.cluster.config).status()
-        if (node := attach_node(self.cluster.config)) is None:
-            return None
-        with closing(node):
-            return node.status()
+        return hosted_status(self.cluster.config) if self.for_file else open_node(self.cluster.config).status()
 
     def _fetch_backup(self, manifest: Manifest, path: Path) -> State:
         fetch_backup(self.place, manifest, progress_for(self.cluster), path)

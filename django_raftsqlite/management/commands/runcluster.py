@@ -40,7 +40,7 @@ from django_raftsqlite.management.local.supervisor import Report, Supervisor
 from django_raftsqlite.management.processes.child import Program
 from django_raftsqlite.management.text import table
 from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.registry import attach_node
+from django_raftsqlite.node.registry import hosted_status
 from django_raftsqlite.status import aliases as our_aliases
 
 COLOURS = ("cyan", "green", "yellow", "magenta", "blue", "red")
@@ -149,13 +149,8 @@ class Command(BaseCommand):
         reports = []
         for config in self._configs[name].values():
             try:
-                node = attach_node(config)
-                if node is None:
+                if (status := hosted_status(config)) is None:
                     return None
-                try:
-                    status = node.status()
-                finally:
-                    node.close()
             except (OperationalError, OSError):
                 return None
             leader = self._members.get(status["leader"]) if status["leader"] else None
