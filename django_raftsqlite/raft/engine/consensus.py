@@ -35,9 +35,10 @@ FOLLOWER, CANDIDATE, LEADER = library._RAFT_STATE.FOLLOWER, library._RAFT_STATE.
 
 
 def payload_of(command: bytes) -> bytes:
-    """Return the bytes of a log command that the state machine receives.
+    """Return the part of a log entry's bytes (``command``) that is passed to the state machine.
 
-    Application entries and motions that carry an abort have a payload. For all other entries the result is empty.
+    Only application entries and the motions that make an abort final have such a payload. For all other entries the
+    result is empty.
     """
     if command[:1] == REGULAR:
         return command[1:]
@@ -59,15 +60,18 @@ def _place(index: int, term: int | None) -> bytes:
 
 
 _PHANTOM_VOTER = MemberNode("")
-"""A phantom voter that never answers, used while this member is not a voter itself.
+"""An imaginary voter that never answers, which corrects pysyncobj's majority while this member is not a voter.
 
-pysyncobj always counts the local member as a voter. :meth:`Consensus._follow_members` adds the phantom where
-pysyncobj's majority would otherwise differ from the real one.
+pysyncobj always counts the local member as a voter. :meth:`Consensus._follow_members` adds the phantom to offset that
+extra vote where necessary.
 """
 
 
 def find_mismatch(log: RaftLog, applied: int, applied_term: int | None) -> str | None:
-    """Return why a database that has applied the entry ``applied`` does not match the log; None if both match."""
+    """Return why the database and the log do not belong together, or None if they do.
+
+    ``applied`` and ``applied_term`` identify the last entry that the database has applied.
+    """
     if applied > log.last_index or (applied < log.first_index and (applied, log.first_index) != (0, 1)):
         return (
             f"the database has applied entries up to {applied}, but the Raft log {log.path} holds "
@@ -98,12 +102,12 @@ class Consensus(SyncObj):  # type: ignore[misc]
     ``on_commit(index, term, payload)``
         Receives every index; the payload is empty for Raft's internal entries. The callback must not raise. After an
         exception no more entries are delivered, ``apply_fault`` has the reason, and Raft continues.
-    ``room()``
+    ``accepts_entries()``
         Pauses the delivery of entries by returning False.
     ``may_campaign``
         Whether an election may begin when the election deadline has passed.
     ``applied``, ``applied_term``
-        The last entry that the state machine's file contains. If ``applied`` is None, the file is unreliable, and a
+        The last entry that the database file has applied. If ``applied`` is None, the file is unreliable, and a
         snapshot has to be installed first. The term is None if no snapshot was ever installed in the file.
     ``founders``
         The initial configuration, for a log that has none.
@@ -342,7 +346,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         self._follow_members()
 
     def forget_members(self) -> None:
-        """Discard the log's founding configuration, because this node was admitted to an existing cluster."""
+        """Discard the members that this log lists, because the node was admitted to an existing cluster instead."""
         self.log.forget_members()
         self._follow_members()
 
@@ -359,7 +363,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
             self._send_entries(peer)
 
     def link_down(self, peer: str) -> None:
-        """Handle the end of a session, whose messages in flight are lost."""
+        """Tell pysyncobj that the connection to ``peer`` has closed. Any messages in flight are lost."""
         self._outlet._onNodeDisconnected(self._node(peer))
 
     def heard(self, peer: str, moment: float) -> None:
@@ -407,7 +411,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         return self._append(CONFIGURATION + members.encode())
 
     def append_motion(self, step: Step, subject: int, payload: bytes) -> None:
-        """Append a motion, which proposes, carries or withdraws an abort of the log entry at index ``subject``.
+        """Append a motion, which proposes, finalizes or withdraws an abort of the log entry at index ``subject``.
 
         Nothing happens unless this member leads.
         """
@@ -423,9 +427,10 @@ class Consensus(SyncObj):  # type: ignore[misc]
         return index, term
 
     def awaited_by(self, peer: str) -> None:
-        """Send ``peer`` the current entries and their commit without delay, because a caller there is waiting.
+        """Stop delaying messages to ``peer`` until it knows that all entries now in the log are committed.
 
-        In a burst of writes the leader would otherwise delay those messages. Only a leader sends anything.
+        A caller on that peer is waiting for one of these entries. In a burst of writes the leader would otherwise
+        delay the messages. Only a leader sends anything.
         """
         progress = self._progress.get(peer)
         if progress is not None:
@@ -587,7 +592,10 @@ class Consensus(SyncObj):  # type: ignore[misc]
         self.log.sync()
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802, RUF100
-        """Send heartbeats. An idle cluster gets half as many, and only every second heartbeat requests a reply."""
+        """Send heartbeats to all peers.
+
+        In an idle cluster the interval is up to twice as long, and only every second heartbeat requests a reply.
+        """
         now = clock.now()
         idle = self._pace.idle(now) and all(map(self._is_current, self._progress))
         self._quiet_beat = idle and not self._quiet_beat

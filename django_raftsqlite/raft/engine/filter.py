@@ -139,8 +139,8 @@ def validated(message: Mapping[str, Any]) -> Message:
     """Return a validated copy of a received message, with the entries as tuples.
 
     Raises ProtocolViolation unless the type is known and the message has exactly that type's fields, with the right
-    types and sizes. This keeps out ``serialized``, ``transmission``, ``apply_command`` and all other input that
-    pysyncobj would act on (audit R1, R17, A6, T2).
+    types and sizes. This keeps a peer from triggering pysyncobj's unused features, for example with a ``serialized``
+    or ``transmission`` field or an ``apply_command`` message (audit R1, R17, A6, T2).
     """
     kind = message.get("type")
     fields = _FIELDS.get(kind) if isinstance(kind, str) else None
@@ -248,9 +248,10 @@ class Filter:
         return message
 
     def outgoing(self, message: Message, state: MemberState, *, transfer: bool) -> Message:
-        """Add this package's fields to an outgoing message from pysyncobj, and return the message.
+        """Add the fields that pysyncobj's outgoing message lacks, such as a reply's term, and return the message.
 
-        ``transfer`` means that the leader requested the current election.
+        ``transfer`` marks a vote request as part of a leadership transfer, so that voters accept the request although
+        a leader exists.
         """
         match message["type"]:
             case "next_node_idx":

@@ -11,15 +11,15 @@ from .peers import Peers
 
 
 class Outbox:
-    """The single exit for all of a member's Raft messages.
+    """Sends all of a member's Raft messages, and holds back those that must wait for a sync of the log.
 
-    No message that promises durability is sent before the log is synced: acknowledgements, votes and vote requests
-    are held until the next :meth:`settle` (audit R10), and dropped if the session ends. A leader's entries are sent
-    at once, so that all disks write in parallel. Requests are numbered by ``seq``, and sent only to recognised peers.
+    Acknowledgements, votes and vote requests promise durability. They are held until :meth:`settle` has synced the
+    log (audit R10), and dropped if the connection closes. A leader's entries are sent at once, so that all disks
+    write in parallel. Requests are numbered by ``seq``, and sent only to members that still have their original disk.
 
-    While an incoming request is handled, ``answering`` is the request's number, and ``quiet`` means that a reply is
-    needed only if the logs differ. ``transfer_term`` is the term of the election that the leader requested from this
-    member.
+    While handling an incoming request, the caller sets ``answering`` to the request's number, and sets ``quiet`` if a
+    reply is needed only when the logs differ. ``transfer_term`` is the term in which this member stands for election
+    because the leader is handing over to it.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""The record of which peers have a session with this member, and which count as members. This module does no I/O."""
+"""The record of which peers are connected to this member, and which count as members. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from ..members import Members
 
 
 class Peers:
-    """The state of one member's sessions with peers.
+    """The state of one member's sessions. A session is one connection to a peer, from handshake to close.
 
     ``sessions``
         For each connected peer, the first request number of the session. Numbers only grow, so a reply to a lower
@@ -16,12 +16,12 @@ class Peers:
     ``strangers``
         The connected peers that are not known to belong to this cluster.
     ``recognised``
-        The members that still have the disk they were admitted with, as of the latest :meth:`review`. Only replies
-        from such members count (Raft thesis section 4.1): a voter with an empty disk would elect a leader that lacks
-        committed entries. Requests are accepted in any session, since an election or an entry may come from a member
-        that is not yet in this member's configuration.
+        The connected members that still have the disk they were admitted with, as of the latest :meth:`review`. Only
+        their replies count (Raft thesis section 4.1): a voter with an empty disk would elect a leader that lacks
+        committed entries. Requests are accepted from unrecognised peers too, since a candidate or leader may not be
+        in this member's configuration yet.
     ``answered``
-        For each peer, the number of the last request answered in the current session.
+        For each peer, the number of the last request that the peer answered in the current session.
     ``refusals``
         For each peer whose session was refused, the reason.
     """
@@ -75,14 +75,14 @@ class Peers:
         return before - known, known - before
 
     def id_of(self, peer: str) -> bytes:
-        """Return the member id of a connected peer."""
+        """Return the id of a connected peer's log. The id changes when the peer's disk is replaced."""
         return self._ids[peer]
 
     @property
     def bindable(self) -> Mapping[str, bytes]:
-        """The log ids of the connected peers of this cluster, keyed by address.
+        """The ids of the connected peers' logs, keyed by address, without peers that may belong to another cluster.
 
-        The leader records missing ids in the configuration from here. A peer is included even if its id differs from
-        the recorded one.
+        An id identifies a member's disk. The leader uses this mapping to fill in the ids that the configuration
+        lacks. A peer is included even if the configuration has a different id for that peer.
         """
         return {peer: self._ids[peer] for peer in self.sessions if peer not in self.strangers}

@@ -90,7 +90,7 @@ class Pace:
             self.needed = self._voters[: self._enough]
 
     def appended(self, now: float) -> None:
-        """Record that an entry was appended, and whether the entry is part of a burst."""
+        """Record that an entry was appended. An entry within ``linger`` seconds of the last one indicates a burst."""
         self._burst, self._appended = now - self._appended < self._linger, now
 
     def idle(self, now: float) -> bool:

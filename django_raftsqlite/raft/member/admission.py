@@ -26,7 +26,7 @@ _ADMITTED = "admitted"
 """The metadata key for the index of the configuration that admitted this log to the cluster."""
 _CONTACTS = "contacts"
 _UNRECOGNIZED = "estranged"
-"""The metadata key that is set when this node learns that an existing cluster does not know this log.
+"""The metadata key that is set when this node learns that the cluster exists but has not admitted this disk.
 
 Either the node's disk was replaced, or the node was about to found a cluster that already exists. The value is the
 index of the cluster's configuration at that time, or 1 if unknown.
@@ -35,7 +35,7 @@ _REMOVED = "removed"
 
 
 def cluster_id(peers: Collection[str]) -> bytes:
-    """Return the 16-byte id of the cluster that ``peers`` found. The order of the addresses does not matter."""
+    """Return the 16-byte id of the cluster whose founders have the addresses ``peers``, in any order."""
     return hashlib.sha256("\n".join(sorted(peers)).encode()).digest()[:16]
 
 
@@ -59,9 +59,9 @@ class Admission:
     While ``waiting``, the node only requests admission. A waiting node neither votes nor accepts entries, since the
     node may have voted and acknowledged with a disk that is now gone.
 
-    ``reported_leader`` is the leader that other members have named. ``removed`` is the reason why this node no longer
-    belongs to the cluster, once the removal is final. ``named`` holds the addresses that a lookup returned at run
-    time, and ``search`` describes any problem with that result.
+    ``reported_leader`` is the leader's address according to other members. ``removed`` is the reason why this node no
+    longer belongs to the cluster, once the removal is final. ``named`` holds the peer addresses that a DNS lookup
+    returned, and ``search`` is a message about any problem with that lookup.
 
     Like the log, this object belongs to the loop thread.
     """
@@ -80,7 +80,7 @@ class Admission:
 
     @property
     def unrecognized(self) -> bool:
-        """Whether this node has learned that an existing cluster does not know this log, and awaits admission.
+        """Whether this node awaits admission after learning that the cluster exists but has not admitted this disk.
 
         Either the node's disk was replaced, or the node was about to found a cluster that already exists.
         """
@@ -93,9 +93,9 @@ class Admission:
 
     @property
     def begins(self) -> bool:
-        """Whether this node is still at the start of a cluster's life, as far as the log shows.
+        """Whether the log shows no sign yet that this node belongs to a running cluster.
 
-        The node has not been admitted to an existing cluster, and the configuration records no member's id yet.
+        No cluster has admitted the node, and no leader has recorded the members' log ids in the configuration.
         """
         return not self.admitted_at and self._log.members.founding
 
@@ -114,7 +114,12 @@ class Admission:
 
     @property
     def contacts(self) -> frozenset[str]:
-        """The addresses to connect to: the known members, or else the configured and reported addresses."""
+        """The addresses of the peers to connect to.
+
+        These are the members in the log or, if there are none, the addresses from the settings and from the admission
+        reply. A leader reported by another member is added, and so are the results of a DNS lookup while this node
+        awaits admission.
+        """
         known = {member.address for member in self._log.members}
         if not known:
             known = {
@@ -136,10 +141,10 @@ class Admission:
         self.reported_leader = "" if leader in self._log.members else leader
 
     def review_introduction(self, *, led_by_member: bool) -> None:
-        """Forget the leader that another member reported, once the log's own list of members is sufficient.
+        """Stop making an exception for the leader from :meth:`introduce`, once the exception is no longer needed.
 
-        That is the case when the log lists the reported leader, or a listed member leads (``led_by_member``).
-        Otherwise the reported leader would still get sessions after being removed from the cluster.
+        That is the case when the log lists that leader as a member, or a listed member leads (``led_by_member``). If
+        the exception stayed, that leader could still connect after being removed from the cluster.
         """
         if self.reported_leader and not self.waiting and (led_by_member or self.reported_leader in self._log.members):
             self.reported_leader = ""
@@ -167,9 +172,10 @@ class Admission:
     def on_not_member(self, peer: str, message: dict[str, Any]) -> None:
         """Handle a peer's notice that this node is not a member of the cluster.
 
-        The committed configuration at the message's ``index`` lacks this address, or lists the address with another
-        log ``id``. An outdated notice is ignored. Otherwise this node records its removal, except that a new node
-        requests admission if it has replaced a disk or discovers the members through DNS.
+        The notice says that the committed configuration at ``index`` lacks this address, or lists the address with
+        another disk's log ``id``. An outdated notice is ignored. Otherwise this node normally records its removal. A
+        node that has never been part of a running cluster requests admission instead, if the address is listed with
+        another disk or the node discovers its peers through DNS.
         """
         if message["id"] == self._log.member_id:
             return  # This node is a member. The session predates the admission, and is about to restart.

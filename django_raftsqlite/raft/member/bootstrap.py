@@ -13,7 +13,7 @@ from ..storage.log import CONFIGURATION, RaftLog
 from .admission import ADDRESS, CLUSTER, RENAMED, UNLOGGED, cluster_id, forget_admission
 
 _DECIDED = "decided"
-"""The metadata key for the index of an entry whose outcome an operator has decided with `raft recover`."""
+"""The metadata key for the index of the entry in which `raft recover` forces a request to fail."""
 
 
 def check_members(config: RaftConfig, log: RaftLog) -> None:
@@ -69,7 +69,7 @@ def leads_to_all(log: RaftLog) -> bool:
 
 
 def note_decision(log: RaftLog, index: int) -> None:
-    """Record that `raft recover` is about to decide the outcome of entry ``index`` on the operator's behalf.
+    """Record that `raft recover` is about to force a request in entry ``index`` to fail instead of being applied.
 
     The database will then differ from that of a member which applies the entry as written. So the node must not run
     until :func:`reset_to_single_voter` has started a new cluster.
@@ -79,19 +79,19 @@ def note_decision(log: RaftLog, index: int) -> None:
 
 
 def decided(log: RaftLog, applied: int) -> int:
-    """Return the index of the entry whose outcome `raft recover` has decided, or 0 if there is none.
+    """Return the index of the entry in which `raft recover` has forced a request to fail, or 0 if there is none.
 
-    A decision counts only once the database has applied the entry, which ``applied`` shows.
+    Also return 0 if the database, whose last applied index is ``applied``, has not reached that entry.
     """
     index = int(log.get_meta(_DECIDED) or b"0")
     return index if applied >= index else 0
 
 
 def check_decision(log: RaftLog, applied: int | None) -> None:
-    """Raise ValueError if `raft recover` was interrupted after deciding the outcome of a log entry.
+    """Raise ValueError if `raft recover` was interrupted after forcing a request in the log to fail.
 
     The database may then differ from the other members', so the node must not start before the recovery is finished.
-    A decision that never reached the database is discarded instead.
+    If the interruption came before the database was changed, delete the record of the attempt instead.
     """
     if not log.get_meta(_DECIDED):
         return
@@ -134,14 +134,15 @@ def readdress(log: RaftLog, addresses: Mapping[str, str], address: str) -> Membe
 def reset_to_single_voter(
     log: RaftLog, address: str, others: Collection[str], payload: bytes, *, behind: int = 0
 ) -> Members:
-    """Start a new cluster in this log, with this member as the only voter and ``others`` as newcomers.
+    """Start a new cluster in this log, with this member as the only voter, and return the new configuration.
 
-    This is for a cluster that has permanently lost its quorum. The node must be stopped.
+    This is for a cluster that has permanently lost its quorum. The node must be stopped. ``others`` become learners
+    that are promoted once they have caught up. ``payload`` is the new cluster's first application entry.
 
-    All entries are kept and count as committed once this member leads, including entries whose fate is unknown. Only
-    the entries up to ``behind`` are truncated, so that the other members get a copy of this node's state after that
-    index. ``payload`` is the new cluster's first entry. The cluster gets a new id, so returning members of the old
-    cluster are treated as strangers. The change is durable on return.
+    All existing entries count as committed once this member leads, even those that the old cluster may not have
+    committed. The entries before index ``behind`` are truncated, so that the other members copy this node's database
+    instead of replaying those entries. The cluster gets a new id, so returning members of the old cluster are treated
+    as nodes of another cluster. The change is durable on return.
     """
     log.setRaftCommitIndex(behind)
     while log.first_index < behind:

@@ -112,12 +112,14 @@ class Elections:
         return self._raft.log.members.quorum(self._raft.heard_since(moment))
 
     def note_peer_commit(self, peer: str, index: int, term: int) -> tuple[int, int] | None:
-        """Record that another member of this cluster has committed entry ``index`` of ``term``.
+        """Record that ``peer`` has committed entry ``index`` of ``term``, so that no member with a shorter log leads.
 
-        From now on, a member with a shorter log must not lead. Raft would never elect such a member, but operators
-        restore disks from old images, and a majority that has lost entries would erase the entries on the other
-        members. If this member already leads with a shorter log, the two logs have diverged. In that case, return the
-        range of the divergence like :func:`~..net.history.parting`, and otherwise None.
+        Raft alone would never elect such a member. But operators restore disks from old images, and a majority that
+        has lost entries that way would erase the entries on the other members too.
+
+        If this member already leads with a shorter log, the two logs have diverged. Then return this member's commit
+        index and last index as the bounds of the divergence (see :func:`~..net.history.parting`). Otherwise return
+        None.
         """
         raft = self._raft
         if raft.is_leader and raft.last_index < index and 0 < term <= raft.term:
@@ -127,10 +129,11 @@ class Elections:
         return None
 
     def forgot(self) -> bool:
-        """Return whether the cluster has continued without entries that a peer reported as committed.
+        """Detect that the cluster has lost entries which a peer reported as committed, and return whether it has.
 
-        This shows when an entry of a later term is committed at a lower index. The peer's history has then diverged,
-        so the peer's report is discarded and no longer keeps this member from leading.
+        The evidence is that this member has committed an entry with a later term but a lower index than the peer's.
+        The peer's log has then diverged, so the peer's report is discarded and no longer keeps this member from
+        leading.
         """
         raft = self._raft
         commit = raft.commit_index
@@ -171,10 +174,9 @@ class Elections:
         self._reluctance.led()
 
     def answered(self) -> None:
-        """Record that a follower has replied to this leader.
+        """Record that a follower has replied to this leader, so that :meth:`allow_for_stall` may extend again.
 
-        A leader whose loop stalls gets extra time to hear from a quorum, but only once. A reply allows that extension
-        again.
+        A leader whose event loop stalls gets extra time to hear from a quorum, but only once between two replies.
         """
         self._grace_given = False
 
@@ -200,7 +202,7 @@ class Elections:
         return True
 
     def disconnected(self, peer: str) -> None:
-        """Bring the election deadline forward if the session that ended was the leader's."""
+        """Handle a closed connection to ``peer``. If the peer is the leader, start an election sooner."""
         raft = self._raft
         if peer == raft.leader:
             # Usually the leader's process has ended. PreVote and leader stickiness protect a leader that is alive.
@@ -208,9 +210,10 @@ class Elections:
             raft.election_deadline = min(raft.election_deadline, soon)
 
     def allow_for_stall(self, now: float) -> None:
-        """Extend the deadlines by one heartbeat, so that the loop can read the messages that arrived during a stall.
+        """Postpone an election or step-down by one heartbeat interval, because the event loop has stalled.
 
-        The extension is granted once per period of silence: a machine that is always late must still hold elections
+        The loop can then read the messages that arrived during the stall. No further extension is granted until the
+        leader (or, on a leader, a follower) is heard again: a machine that is always late must still hold elections
         and step down (audit R15).
         """
         raft, grace = self._raft, self._config.heartbeat

@@ -42,8 +42,8 @@ class Founding:
         """Return the founders that are not connected yet. A new cluster elects no leader until all are connected.
 
         Otherwise a majority of nodes with new disks would found an empty cluster beside the old one, whose data the
-        other members still have. Also, founders that were discovered by a lookup may have received different lists of
-        names. Each founder stores one list permanently, so two overlapping lists cannot both become a cluster.
+        other members still have. The rule also protects founders whose DNS lookups returned different lists of
+        founders. A node commits to one list permanently, so two lists that share a node cannot both become a cluster.
         """
         return self._others - self._peers.recognised if self.in_progress else frozenset()
 
@@ -52,10 +52,9 @@ class Founding:
         return self._config.founding_delay > 0 and self.in_progress and not self._others
 
     def callers(self) -> frozenset[str]:
-        """Return the nodes that have contacted this node while it waits to found a cluster of one.
+        """Return the nodes that have tried to connect while this node waits to found a single-node cluster.
 
-        Such a node has this address on record as a member's. A cluster therefore exists already, and this node must
-        not found another.
+        Such a node lists this address as a member. So a cluster exists already, and this node must not found another.
         """
         return frozenset({*self._peers.strangers, *self._peers.refusals} if self._listens_first else ())
 
@@ -67,20 +66,20 @@ class Founding:
         return not self.missing()
 
     def note_peer_log_end(self, peer: str, term: int, index: int) -> None:
-        """Record the last log entry that a peer named in the handshake."""
+        """Record the term and index of a peer's last log entry, as sent in the handshake, for :meth:`may_vote`."""
         self._log_ends[peer] = (term, index)
 
     def met(self, peer: str) -> None:
-        """Record a session with a member. If the handshake named no last entry, the member's log counts as empty."""
+        """Record that a member has connected. Its log counts as empty unless the handshake gave a last entry."""
         self._log_ends.setdefault(peer, (0, 0))
 
     def may_vote(self, request: Message) -> bool:
         """Return whether this member may vote for a candidate, given that an empty log may mean a lost disk.
 
-        With an earlier disk, this founder may have acknowledged entries that the candidate lacks. A candidate that
-        has not stored the founders' ids yet cannot detect the new disk, and would count the vote. Every committed
-        entry is on another founder too. So a founder with an empty log votes only if the candidate's log is as up to
-        date as that of each other founder.
+        A founder with an empty log votes only if the candidate's log is at least as up to date as every other
+        founder's. With an earlier disk, this founder may have acknowledged entries that the candidate lacks, and any
+        of those that were committed are on another founder too. The candidate cannot be relied on to reject the vote,
+        because it detects a new disk only after the founders' log ids are recorded.
         """
         if not self.in_progress or request["last_log_index"] <= 1:  # an empty candidate needs all founders anyway
             return True

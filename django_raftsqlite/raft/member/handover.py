@@ -26,8 +26,8 @@ RETRY_TIMEOUTS = 10.0
 class Reluctance:
     """The rules by which a reluctant member, one that prefers not to lead, delays elections and hands over.
 
-    A member is reluctant if the settings say so (for a short-lived process, say), or while ``idle``, which means that
-    the state machine is not applying entries. Other members never delay an election or start a handover of this kind.
+    A member is reluctant if the settings say so (for a short-lived process, say), or while ``idle`` is set because
+    the state machine cannot apply entries. The rules have no effect on a member that is not reluctant.
 
     ``timeout`` is the shortest election timeout, which may change. Times are monotonic seconds. ``willing`` holds the
     peers that are known not to be reluctant; an unknown peer is not included.
@@ -51,10 +51,10 @@ class Reluctance:
         self._stands_at = None
 
     def holds_back(self, now: float, drawn: float) -> bool:
-        """Return whether this member should still leave the election to other members.
+        """Return whether this member is reluctant and should still wait for another member to be elected.
 
-        ``drawn`` is a random election timeout. The delay starts with the first call, which comes when the usual
-        timeout has passed and a peer is connected.
+        The first call comes when the election deadline has passed and a peer is connected. The wait then lasts until
+        HOLD_BACK_TIMEOUTS election timeouts have passed in all. ``drawn`` is the randomized length of one timeout.
         """
         if not self.reluctant:
             return False
@@ -95,7 +95,7 @@ class Handover:
     """Transfers this member's leadership, at an operator's request or because the member is reluctant.
 
     Only a member with the whole log can take over, so a transfer may need several attempts while new entries arrive.
-    :attr:`yielding` signals that proposals should pause. The view shows whether another member has taken over.
+    :attr:`yielding` signals that proposals should pause. Success is not reported: callers watch for a new leader.
     """
 
     def __init__(self, raft: Consensus, peers: Peers, reluctance: Reluctance) -> None:

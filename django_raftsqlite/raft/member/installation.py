@@ -12,16 +12,18 @@ if TYPE_CHECKING:
     from .replica import Replica
 
 REPLACED = "replaced"
-"""The metadata key for the log's last index at the time when an unreliable database file was last replaced."""
+"""The metadata key for the highest index that a discarded, unreliable database file may have applied.
+
+The value is the log's last index at the time when a snapshot last replaced such a file.
+"""
 
 
 class Installation:
-    """Tracks whether the state machine's file is reliable, and whether committed entries may be delivered.
+    """Tracks whether the database file is reliable, and whether committed entries may go to the state machine.
 
-    ``halted`` means that the entries delivered last may not have been applied, so no more are delivered until a
-    snapshot is installed. A halted member still stores entries, votes and acknowledges, but leaves leadership to
-    other members. The same holds while the state machine cannot apply an entry (:meth:`set_stuck`), except that the
-    delivered entries then wait.
+    ``halted`` means that the file is unreliable: it may lack entries that were already delivered. No more entries are
+    delivered until a snapshot is installed. A halted member still stores entries, votes and acknowledges, but avoids
+    leading. A stuck member (:meth:`set_stuck`) also avoids leading, but its delivered entries wait to be applied.
 
     ``in_progress`` means that a snapshot is being installed. No entries are delivered meanwhile.
     """

@@ -31,7 +31,10 @@ logger = logging.getLogger("django_raftsqlite.raft")
 JOIN_INTERVAL_SECONDS = 0.2
 """The interval between two requests for admission."""
 INTRODUCE_SECONDS = 2.0
-"""The interval at which a follower sends the other followers the leader's address, if there is no secret."""
+"""The interval at which a follower sends the other followers the leader's address.
+
+Only clusters that authenticate with certificates and have no shared secret need these messages.
+"""
 REQUESTS_KEPT = 64
 """The number of an operator's membership requests that the leader remembers, in order to recognize retries.
 
@@ -48,7 +51,7 @@ _NO_ADMISSION: Message = {
 
 
 class CatchUp:
-    """Decides when a newcomer has caught up with the log (Raft thesis section 4.2.1).
+    """Decides when a newcomer (a learner that is to become a voter) has caught up (Raft thesis section 4.2.1).
 
     A newcomer receives the log in rounds. A round ends when the newcomer has all entries that the leader had at the
     start of the round. The newcomer has caught up when a round took less than an election timeout, not counting the
@@ -60,10 +63,10 @@ class CatchUp:
         self._rounds: dict[str, tuple[int, float]] = {}
 
     def caught_up(self, peer: str, match: int, last_index: int, now: float, *, distance: float = 0.0) -> bool:
-        """Return whether the newcomer ``peer`` has caught up. The leader calls this repeatedly.
+        """Return whether ``peer`` has caught up enough to become a voter. The leader calls this repeatedly.
 
-        ``match`` is the last index on the newcomer's disk, and ``distance`` is the round trip in seconds. A round may
-        take two round trips, because flow control can hold entries back.
+        ``match`` is the last index on the peer's disk, and ``last_index`` is the leader's. ``distance`` is the
+        round-trip time in seconds. The time limit allows for two round trips, as flow control can hold entries back.
         """
         target, began = self._rounds.setdefault(peer, (last_index, now))
         if match < target:
@@ -72,16 +75,16 @@ class CatchUp:
         return now - began < self._timeout + 2 * distance
 
     def keep(self, peers: Set[str]) -> None:
-        """Forget the rounds of all newcomers except ``peers``."""
+        """Stop tracking the progress of all peers except ``peers``."""
         self._rounds = {peer: known for peer, known in self._rounds.items() if peer in peers}
 
 
 def check(members: Members, changed: Members, *, commit_index: int, established: bool, heard: Set[str]) -> None:
-    """Raise ChangeRefused unless the leader may write the configuration ``changed`` now.
+    """Raise ChangeRefused unless the leader may replace the configuration ``members`` with ``changed`` now.
 
-    ``heard`` holds the leader and the members that have replied recently. Only one change may be pending, and only
-    after an entry of the leader's own term is committed. The second rule fixes the fault in the first description of
-    single-server changes (Raft thesis section 4.1).
+    A majority of the new voters must be in ``heard``, which holds the leader and the members that replied recently.
+    No earlier change may be pending. The leader must have committed an entry of its own term (``established``), which
+    fixes a known bug in the original algorithm for single-server changes (Raft thesis section 4.1).
     """
     if not established:
         raise ChangeRefused("the leader has just been elected; try again", passing=True)
@@ -103,11 +106,11 @@ def check(members: Members, changed: Members, *, commit_index: int, established:
 
 
 def unbound(members: Members, ids: Mapping[str, bytes]) -> dict[str, bytes]:
-    """Return the log ids of the connected members whose ids the configuration does not record yet.
+    """Return the log ids, by address, that the leader should add to the configuration now.
 
-    While no id is recorded, return the ids of all members or of none. The reason is that voters without an id stop
-    counting as soon as one id is recorded. After a partial recording, one more failure could leave too few voters to
-    elect a leader.
+    A log id identifies a member's disk, and ``ids`` has those of the connected members. The founders' ids are
+    recorded all at once or not at all, because voters without an id stop counting as soon as any id is recorded. With
+    only some ids recorded, one more failure could leave too few voters to elect a leader.
     """
     missing = [member.address for member in members if not member.id]
     if members.founding and not all(ids.get(address) for address in missing):
@@ -116,7 +119,10 @@ def unbound(members: Members, ids: Mapping[str, bytes]) -> dict[str, bytes]:
 
 
 def admitted(members: Members, address: str, member_id: bytes, *, learner: bool, again: bool) -> Members | None:
-    """Return the configuration that admits a node, or None if the node is already a member. Raises ChangeRefused."""
+    """Return the configuration that admits a node, or None if the node is already a member. Raises ChangeRefused.
+
+    ``again`` means that the node claims to be a member with a new disk, so an unlisted address is refused.
+    """
     member: Member | None = members.get(address)
     if member is None:
         if again:
@@ -134,9 +140,10 @@ def admitted(members: Members, address: str, member_id: bytes, *, learner: bool,
 class Membership:
     """Changes the members one at a time (Raft thesis chapter 4), and handles the messages about membership.
 
-    A configuration is in force as soon as the entry is written. ``sessions_stale`` means that all sessions must
-    restart, usually because this node has just become part of a cluster. ``closed_in`` is a term in which this leader
-    admits no members for now, because the leader is raising the protocol version and cannot yet refuse older nodes.
+    A configuration is in force as soon as the entry is written. ``sessions_stale`` asks the driver to reconnect to
+    all peers, usually because this node has just become part of a cluster. While the current term equals
+    ``closed_in``, this leader admits no members, because it is raising the protocol version and cannot yet refuse
+    older nodes.
     """
 
     def __init__(
@@ -176,8 +183,9 @@ class Membership:
     def change(self, make: Callable[[Members], Members], *, request: bytes | None = None) -> int:
         """Append the configuration that ``make`` derives from the current one, and return the entry's index.
 
-        The new configuration is in force at once. ``request`` identifies an operator's request, which is repeated
-        while the refusal is temporary. Raises ChangeRefused, also if this member is not the leader.
+        The new configuration is in force at once. Raises ChangeRefused, also if this member is not the leader.
+        ``request`` is the id of an operator's request. Such a request is refused until a majority of the new voters
+        has replied since the first attempt, so the caller must retry with the same id.
         """
         raft = self._raft
         if not raft.is_leader:
@@ -250,7 +258,11 @@ class Membership:
                 self._outbox.send(peer, dict(request))
 
     def _lead(self, now: float) -> None:
-        """As the leader, record missing log ids, promote newcomers that have caught up, and resign if removed."""
+        """Do the leader's periodic work on the configuration.
+
+        Resign if no longer a voter. Otherwise record the members' missing log ids, or promote a learner that has
+        joined as a future voter and has caught up.
+        """
         members, raft = self._log.members, self._raft
         if not raft.established or members.index > raft.commit_index:
             return
@@ -279,7 +291,7 @@ class Membership:
             pass  # A later tick tries again.
 
     def allow_promotion(self, peers: frozenset[str]) -> None:
-        """Promote only ``peers`` from now on. Before the first call, every newcomer may be promoted."""
+        """Allow only ``peers`` to be promoted to voters from now on. Until the first call there is no such limit."""
         self._promotable = peers
 
     @property
@@ -299,8 +311,8 @@ class Membership:
     def on_not_member(self, peer: str, index: int) -> None:
         """Handle a peer's refusal to connect on the grounds that this node is not a member.
 
-        ``index`` is the committed configuration that lacks this node. The refusal is treated as a ``not_member``
-        message.
+        ``index`` is the log index of the committed configuration that lacks this node. The refusal is treated as a
+        ``not_member`` message.
         """
         self.receive(peer, "not_member", {"index": index, "id": b""})
 
@@ -327,10 +339,10 @@ class Membership:
             self._outbox.send(peer, {"type": "not_member", "index": members.index, "id": known_as})
 
     def _introduce_leader(self, now: float) -> None:
-        """Periodically send the leader's address to the other followers, if the cluster has no secret.
+        """Periodically send the leader's address to the other followers, in a cluster without a shared secret.
 
-        A member that was offline may not have the leader in its configuration. Such a member would refuse the
-        leader's sessions, and so never receive the entry that adds the leader.
+        With certificates alone, a member refuses connections from addresses that it does not know. A member that was
+        offline may not know the leader, and would otherwise never receive the entry that adds the leader.
         """
         leader = self._raft.leader
         due = self._certificates_only and now - self._introduced >= INTRODUCE_SECONDS
@@ -355,10 +367,10 @@ class Membership:
             self._log.sync()
 
     def meet(self, named: frozenset[str], *, found: bool, search: str | None) -> None:
-        """Set the addresses that this node contacts while waiting for admission.
+        """Take the peer addresses from a DNS lookup (``named``), which this node contacts while awaiting admission.
 
-        ``search`` describes any problem with the lookup. With ``found``, a node whose log has no cluster founds one
-        with the ``named`` addresses. Founding is permanent: later calls with other addresses do not change the
+        ``search`` is a message about any problem with the lookup. If ``found`` is true and the log belongs to no
+        cluster yet, create a cluster whose founders are this node and ``named``. Later calls cannot change the
         founders.
         """
         admission, log = self._admission, self._log

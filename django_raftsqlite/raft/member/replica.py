@@ -1,4 +1,4 @@
-"""One member of a Raft cluster, without threads, sockets or asyncio, which the transport and the driver provide.
+"""One member of a Raft cluster. Threads, sockets and asyncio are left to the transport and the driver.
 
 :class:`MemberCondition` describes the member's state to the driver and the other parts of the node.
 """
@@ -28,32 +28,32 @@ from .reads import Done, ReadIndex, ReadRounds
 from .roundtrips import Pings, RoundTrips
 
 IDLE_TICK_HEARTBEATS = 4
-"""The number of heartbeats between two ticks of an idle member."""
+"""The longest interval between two ticks of an idle member, measured in heartbeat intervals."""
 _DEADLINE_MARGIN_SECONDS = 0.0001
-"""The delay of a tick after a deadline, which ensures that the deadline has passed."""
+"""The margin by which a tick is scheduled after a deadline, so that the tick finds the deadline expired."""
 NOTE_INTERVAL_SECONDS = 1.0
-"""The interval at which the commit index is stored in the log. A power failure may lose that much progress."""
+"""The interval at which the commit index is saved to disk. After a power failure the saved index may be that old."""
 
 
 class Replica:
     """A Raft member as a state machine: messages and ticks go in, and messages and committed entries come out.
 
     ``send(peer, message)`` takes a dict of built-in types that msgpack can encode, and returns whether a session with
-    the peer accepted the message. ``send`` must not call back. The messages of one session arrive in order and at
-    most once, and no message of an earlier session arrives after a later session has begun (audit T1).
+    the peer accepted the message. ``send`` must not call back. A session is one connection. Its messages arrive in
+    order and at most once, and never after a later session with that peer has begun (audit T1).
 
     ``on_commit(index, term, payload)`` receives every index once and in order, from ``applied + 1`` on, except for
     the indexes that an installed snapshot covers. An empty payload marks an internal Raft entry, which only advances
-    the applied index. ``on_commit`` must not raise or call back. While ``room()`` returns False, committed entries
-    are held back. ``receiving(peer)`` returns the seconds since bytes of an incomplete message arrived.
+    the applied index. ``on_commit`` must not raise or call back. While ``accepts_entries()`` returns False, committed
+    entries are held back. ``receiving(peer)`` returns the seconds since bytes of an incomplete message arrived.
 
     The public parts are ``admission``, ``founding`` and ``membership`` (the cluster's members), ``handover``
     (leadership transfer), ``installation`` (snapshots) and ``condition`` (the member's visible state). Sessions, the
     outbox, elections, reads and pings are private. A message that promises durability is only sent after
     :meth:`flush` or :meth:`tick` has synced the log.
 
-    ``eventful`` becomes true after a message, a tick or a change of the sessions, since each may change the member's
-    place in the cluster. Proposals and reads do not set the flag. The driver resets the flag.
+    ``eventful`` becomes true after a message, a tick or a change of the sessions, since each may change the current
+    role, term, leader or members. Proposals and reads do not set the flag. The driver resets the flag.
 
     Every method may raise LogFault. The member has then stopped, and gives no further guarantees.
 
@@ -224,7 +224,8 @@ class Replica:
     def has_quorum_contact(self) -> bool:
         """Whether this member leads and has heard from a quorum within the configured election timeout.
 
-        No member has a shorter timeout, provided that all members have the same settings.
+        Slow links can lengthen a member's timeout. With equal settings, no member's is shorter than the configured
+        one.
         """
         return self.is_leader and self._elections.heard_quorum(self.config.election_timeout)
 
@@ -247,10 +248,10 @@ class Replica:
     # Sessions
 
     def connected(self, peer: str, member_id: bytes, *, same_cluster: bool = True) -> None:
-        """Begin a session with ``peer``, and end any earlier session.
+        """Record a new connection (a session) to ``peer``, and end any earlier session with that peer.
 
-        ``member_id`` is the id of the peer's log. Unless ``same_cluster`` is true, only messages about membership
-        pass.
+        ``member_id`` is the id of the peer's log. Unless ``same_cluster`` is true, only messages about membership are
+        accepted from the peer.
         """
         if peer in self._peers.sessions:
             self.disconnected(peer)
@@ -272,7 +273,7 @@ class Replica:
         self._after()
 
     def note_peer_commit(self, peer: str, index: int, term: int) -> tuple[int, int] | None:
-        """Record that ``peer`` has committed entry ``index`` of ``term``, so that a shorter log must not lead.
+        """Record that ``peer`` has committed entry ``index`` of ``term``, so that no member with a shorter log leads.
 
         If this member already leads with a shorter log, the two logs have diverged. In that case, return the range of
         indexes in which they diverge, and otherwise None.
@@ -287,7 +288,7 @@ class Replica:
             self._peers.refusals[peer] = why
 
     def review(self) -> None:
-        """Check again which connected peers match the members in the current configuration."""
+        """Recompute which connected peers count as members, and start or stop replication to them accordingly."""
         self._seen = members = self.log.members
         lost, gained = self._peers.review(members, waiting=self.admission.waiting)
         for peer in lost:
@@ -451,7 +452,8 @@ class Replica:
     def flush(self) -> None:
         """Sync the log, send the messages that waited for the sync, and run any pending Raft work. Cheap when idle.
 
-        The caller passes the committed entries on, and then calls :meth:`announce`.
+        This may deliver entries to ``on_commit``. The caller should hand those to the state machine first, and then
+        call :meth:`announce` to send the followers the new commit index.
         """
         self._outbox.settle()
         if self._work or self._raft.commit_may_advance() or self._can_apply():
@@ -479,17 +481,17 @@ class Replica:
         self._raft.awaited_by(peer)
 
     def request_flush(self) -> None:
-        """Make the next :meth:`flush` check for work, such as entries that were held back."""
+        """Make the next :meth:`flush` run pysyncobj, for example to deliver committed entries that were held back."""
         self._work = True
 
     def _can_apply(self) -> bool:
         return self._raft.applied < self._raft.commit_index and self._raft.apply_fault is None
 
     def compact(self, index: int) -> None:
-        """Truncate the start of the log by one limited step towards ``index``, but not past the last delivered entry.
+        """Drop a limited number of the log's entries before ``index``. Repeated calls drop the rest.
 
-        ``index`` may be beyond that entry during the installation of a snapshot, when the database file is briefly
-        ahead. :meth:`RaftLog.compact` has the preconditions.
+        The last entry delivered to the state machine is always kept. ``index`` can be higher than that entry while a
+        snapshot is being installed, when the database file is briefly ahead. Preconditions: :meth:`RaftLog.compact`.
         """
         self.log.compact(min(index, self._raft.applied))
 
@@ -513,8 +515,8 @@ class Replica:
         """Call ``done`` with a log index that covers every entry committed before this call.
 
         ``done`` receives None at once if this member does not lead, or later if the leadership turns out to be lost
-        (ReadIndex, Raft thesis section 6.4). In a cluster of one, the index comes as soon as the leader is
-        established.
+        (ReadIndex, Raft thesis section 6.4). In a cluster of one, the index comes as soon as the leader has committed
+        an entry of its term.
         """
         if not self.is_leader:
             done(None)
@@ -550,10 +552,10 @@ class Replica:
 
 
 Place = tuple[str, int, str | None, frozenset[str], bool, Members, bool, str | None]
-"""The fields of a member's view whose changes the driver reports to the node.
+"""A summary of a member's state, which the driver compares to detect changes that the node must learn of.
 
-These are the role, the term, the leader, the connected peers, whether this leader has committed an entry of its term,
-the members, whether the node awaits admission, and a description of any problem.
+The fields are the role, the term, the leader, the connected peers, whether this leader has committed an entry of its
+term, the members, whether the node awaits admission, and a description of any problem.
 """
 
 
@@ -583,7 +585,7 @@ class MemberCondition:
 
     @property
     def place(self) -> Place:
-        """The role, term, leader, members and other fields of the view whose changes are reported to the node.
+        """The member's role, term, leader and similar fields, as a tuple. The node is notified when they change.
 
         The driver compares this tuple after every event, so computing the tuple must be cheap.
         """

@@ -52,8 +52,8 @@ class RoundTrips:
     def due(self, peer: str, now: float) -> bool:
         """Return whether a connected peer is due for a ping.
 
-        Only one ping is outstanding at a time. An unanswered ping is eventually replaced, since a peer that has not
-        learned of being admitted does not reply.
+        Only one ping is outstanding at a time. After a timeout an unanswered ping is sent again, because a new member
+        ignores pings until it has learned of its admission.
         """
         if peer not in self._pending:
             return True
@@ -102,7 +102,11 @@ class RoundTrips:
         return known[needed - 1] if 0 < needed <= len(known) else None
 
     def election_timeout(self, others: Collection[str], least: float) -> float:
-        """Return the shortest election timeout: ``least``, or more if the nearest majority is far away."""
+        """Return the minimum election timeout for a member whose fellow voters are ``others``.
+
+        The timeout is ROUND_TRIP_FACTOR round trips to the nearest majority, up to MAX_TIMEOUT_SECONDS, but never
+        below ``least``.
+        """
         trip = self.to_majority(others) or 0.0
         return max(least, min(ROUND_TRIP_FACTOR * trip, MAX_TIMEOUT_SECONDS))
 
