@@ -25,7 +25,10 @@ VOTE_TIMEOUT_SECONDS = 2.0
 
 
 class Digests:
-    """The state's digest after each recent log entry. The applying thread adds digests; any thread may read them."""
+    """A cache of the database's digest (a running hash of all changes) after each recent log entry.
+
+    The apply thread adds digests; any thread may read them.
+    """
 
     def __init__(self) -> None:
         self._kept: OrderedDict[int, bytes] = OrderedDict()
@@ -55,7 +58,7 @@ def majority(votes: Mapping[str, bytes], voters: Set[str]) -> bytes | None:
 
 @dataclass(slots=True)
 class Vote:
-    """A vote in progress, with the members' digests after the entry ``index``."""
+    """The leader's poll of the members' digests after the entry ``index``, to find out which member has diverged."""
 
     index: int
     began: float
@@ -91,7 +94,7 @@ class Divergence:
 
     @property
     def differs(self) -> dict[str, str]:
-        """The members that differ from this node with no majority to decide which is wrong, with the reasons."""
+        """A description for each member whose digest differs from this node's while no majority can decide."""
         return {peer: reason for peer, (_, reason) in self._differing.items()}
 
     def tick(self, view: RaftView, heard: Mapping[str, Message], *, suspect: bool) -> None:
@@ -129,7 +132,7 @@ class Divergence:
                     self._vote.answers[peer] = bytes(message["digest"])
                     self._vote.requested = min(self._vote.requested, monotonic() - REQUEST_INTERVAL_SECONDS)
             case "accuse":
-                # Check the digest again: the accusation may predate a resync.
+                # Check the digest again: this node may have replaced its database since the leader sent the message.
                 mine = self._digests.get(index)
                 if peer == view.leader and mine is not None and mine != message["digest"]:
                     self._host.distrust(str(message["reason"]), index)

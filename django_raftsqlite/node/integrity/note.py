@@ -31,20 +31,22 @@ FORMER = "stopped.json"
 
 
 class FileNote:
-    """The note on the database file: read from the previous hosting process, and kept current while this one runs.
+    """The record (``file.json``) of the database file's state, which each hosting process leaves for the next one.
 
-    - ``complete`` means that the file contains every write that was ever read from it. The operating system keeps the
-      writes of a killed process, but a power failure loses unsynced writes.
-    - ``left`` is the identity of the file after a clean stop. The identity is based on content, since times and
-      inodes change when a folder is moved.
+    With the note, a starting node detects lost writes, and changes that other programs made in the meantime.
+
+    - ``complete`` means that the file still has every write that a reader has seen. Unsynced writes survive a killed
+      process, but not a power failure.
+    - ``left`` is the identity of the file after the last clean stop. The identity is based on content, since times
+      and inodes change when a folder is moved.
     - ``changed`` describes how the file was changed, replaced or removed while no process hosted the node.
     - ``touched`` is set, to a description, if another program opened the file after the hosting process was killed.
       There is no way to tell whether that program wrote to the file.
     - ``new`` means that the node began with an empty file, and has not caught up with the cluster since.
 
     A killed process leaves a -wal file, which SQLite applies to any database file of the matching name. So the note
-    also records the state of the main file without the WAL, ``_written``. A main file with an older state is a
-    different file, such as a backup.
+    also records the identity of the main file without the WAL. If the main file is older than that at the next start,
+    it was swapped for another file, such as a backup.
 
     One thread uses the note, except that the apply thread calls :meth:`written_back`.
     """
@@ -72,8 +74,7 @@ class FileNote:
     def _read(self) -> dict[str, Any] | None:
         with suppress(OSError, ValueError, KeyError, TypeError):
             stored = json.loads((self._path.with_name(FORMER)).read_text())
-            # A note in the old format precedes an upgrade or follows a downgrade. Either way, that note is the newer
-            # one.
+            # If a note in the old format exists, the old release ran last, so that note takes precedence.
             kept = {"boot": stored["boot"], "complete": True, "synced": "files" in stored}
             return {**kept, "touched": None, "whole": None, "written": None}
         with suppress(OSError, ValueError, KeyError, TypeError):
@@ -105,7 +106,7 @@ class FileNote:
         return None
 
     def _is_another(self) -> bool:
-        """Return whether the main database file was swapped, so that the -wal file beside it belongs to another."""
+        """Return whether the main database file was swapped, so that the -wal file belongs to the former file."""
         database = self._config.name
         main_file = identify_without_wal(database)
         if main_file is None:
@@ -150,7 +151,7 @@ class FileNote:
             self._put(durable=self._config.durable)
 
     def written_back(self, written: FileIdentity) -> None:
-        """Record the state that was checkpointed into the main file. Called on the apply thread; never raises."""
+        """Record the main file's identity after a WAL checkpoint. Called on the apply thread; never raises."""
         self._written = written
         with suppress(OSError):  # the note then keeps the older state
             self._put(durable=False)
@@ -164,9 +165,9 @@ class FileNote:
         self._put(durable=False)
 
     def replaced(self) -> None:
-        """Record that the database file was replaced while the node was running. Raises OSError.
+        """Record that the database file was swapped for another while the node was running. Raises OSError.
 
-        The next hosting process continues with the replacement.
+        The next start then treats the file like one that was replaced while the node was stopped.
         """
         self._replaced = True
         self._put(durable=self._config.durable)

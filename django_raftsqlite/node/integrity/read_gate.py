@@ -1,4 +1,4 @@
-"""The gate that prevents reads from a database file that is older than a state read or acknowledged earlier."""
+"""The gate that keeps reads from going back in time after a power failure has lost writes to the database file."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from .note import FileNote
 
 
 class ReadGate:
-    """A gate that blocks readers after a start until the database file is as new as it has ever been.
+    """A gate that blocks readers after a start until the database file has regained any writes that it lost.
 
     The log is synced with every entry, but the database file only occasionally. After a power failure, or in a copy
     of a running machine's disk, the file may therefore lack recent writes that readers have already seen. Those
@@ -19,8 +19,8 @@ class ReadGate:
     committed. So readers wait until the node has applied either the whole log as of the start, or the cluster's
     commit index at that time, whichever is less.
 
-    If the note says that the file is complete, readers do not wait, except on a sole voter, which can apply the whole
-    log without other members.
+    If ``note`` shows that no write was lost, readers do not wait. The exception is a sole voter: its readers always
+    wait, since it can apply the whole log without other members.
     """
 
     def __init__(self, note: FileNote, applied: Applied) -> None:

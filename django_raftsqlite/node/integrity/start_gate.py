@@ -31,19 +31,22 @@ def election_seconds(view: RaftView) -> float:
 
 
 def is_receiving(raft: RaftPort, view: RaftView) -> bool:
-    """Return whether a long message is arriving. On a slow link, that may be a leader's first message."""
+    """Return whether a long message from a peer is still arriving.
+
+    On a slow link, that may be a leader's first message, so a starting node should keep waiting for a leader.
+    """
     return any(raft.receiving(peer) < view.election_timeout for peer in view.connected)
 
 
 class StartGate:
-    """A gate that blocks readers until the member has applied the commit index of the first leader it meets.
+    """A gate that blocks readers after a start until the node has applied the first known leader's commit index.
 
     Otherwise the first query after a reboot would act on old rows. The gate also opens if no leader can be reached,
-    since local reads need no quorum. The lack of a leader never opens :class:`~.read_gate.ReadGate`, nor the gate of
-    a node that the note marks as ``new``, whose file says nothing about the cluster's content.
+    since local reads need no quorum. The exception is a node that began empty and has never caught up, since it has
+    no data to read. (:class:`~.read_gate.ReadGate` is separate, and never opens for lack of a leader.)
 
-    A process that ``takes_over`` from another host has already been reading, so the gate starts open. Any thread may
-    call :meth:`wait`; the other methods are for the loop thread.
+    ``takes_over`` means that this process was attached to the previous host, and has already been reading. The gate
+    then starts open. Any thread may call :meth:`wait`; the other methods are for the loop thread.
     """
 
     def __init__(
@@ -59,7 +62,7 @@ class StartGate:
         self._listeners: list[Callable[[int | None], None]] = []
         self._leaderless: float | None = monotonic()  # since when no leader has been known
         self.gave_up = False
-        """Whether the node has looked for a leader for the whole time allowed, and has still found none."""
+        """Whether the starting node has been without a leader for longer than :func:`election_seconds`."""
 
     @property
     def open(self) -> bool:
@@ -124,11 +127,10 @@ class StartGate:
             self._listeners.pop()(self._committed)
 
     def wait(self, left: Callable[[], float], *, unless: Callable[[], bool]) -> bool:
-        """Wait until the starting node may serve reads, and return whether it may.
+        """Wait until the gate is open, ``unless()`` is true, or ``left()``, the remaining seconds, reaches 0.
 
-        The wait also ends when ``unless()`` is true, or when ``left()``, the remaining seconds, reaches 0. Reading is
-        then still allowed if ``unless()`` was true or no leader is known. The exception is a node that began empty
-        and has never caught up, since it has no data to read.
+        Return whether the node may serve reads. It may if the gate is open. It also may if ``unless()`` was true or
+        no leader is known, except on a node that began empty and has never caught up, which has no data to read.
         """
         ended = self._applied.wait_for(lambda: self.open or unless(), left)
         return self.open or (not self._note.new and (ended or self._leaderless is not None))

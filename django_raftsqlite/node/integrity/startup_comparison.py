@@ -18,17 +18,17 @@ logger = logging.getLogger("django_raftsqlite.node")
 ORDER_INTERVAL_SECONDS = 60.0
 """The time, in seconds, after which a verification that has not begun is requested again."""
 RESULT_TIMEOUT_SECONDS = 5.0
-"""The time, in seconds, to wait for more results when this node differs from a member but no majority exists yet."""
+"""The time to wait for the remaining voters' hashes when this node's hash differs and no majority agrees yet."""
 
 
 class StartupComparison:
-    """A comparison of the members' content after another program opened this node's file (see :class:`FileNote`).
+    """A check, by comparison with the other members, whether another program changed a killed node's database file.
 
-    A program that reads the file of a killed node removes the -wal file, just as a program that writes does. Most
-    such programs only read, so the node keeps serving and requests a verification. The node becomes suspect if its
-    content differs from the majority's, or from that of a member whose file was not touched. If every member's file
-    was touched and no majority agrees, the correct content is unknown, and the difference is only reported. Owned by
-    the loop thread.
+    A missing -wal file shows that a program opened the file, but not whether the program wrote. Most such programs
+    only read, so the node keeps serving, and requests a :class:`Verification` of all members' content. The node
+    becomes suspect if its content differs from the majority's, or from that of a member whose file no program opened.
+    If every member's file was opened and no majority agrees, the correct content is unknown, and the difference is
+    only reported. Owned by the loop thread.
     """
 
     def __init__(

@@ -75,8 +75,8 @@ class SuspectMarker:
     def permit(self) -> int:
         """Check that the database may be read, and raise Unavailable if it is suspect or the node was removed.
 
-        Return the file's generation, a number that grows whenever the marker is cleared, as after the file has been
-        replaced by a healthy copy.
+        Return the generation, a counter that grows each time reads are allowed anew. A changed generation tells the
+        caller that the database file may have been replaced.
         """
         now = monotonic()
         if now >= self._next:
@@ -173,13 +173,13 @@ class FileHealth:
 
     @property
     def noted(self) -> str | None:
-        """The reason why the database is suspect, or None, from ``suspect.json``, which survives restarts."""
+        """The reason for suspicion that is stored in ``suspect.json``, possibly by an earlier run, or None."""
         return self._mark.suspect
 
     def belongs(self, removed: str | None) -> None:
-        """Record whether this node is still a member: ``removed`` is None if so, or else the reason for its removal.
+        """Forbid reads if this node was removed from the cluster, or allow reads again once it is a member again.
 
-        A removed node's content is no longer updated, so the marker forbids reads.
+        ``removed`` is the reason for the removal, or None for a member. A removed node's content becomes outdated.
         """
         if removed is not None:
             self._mark.set(removed, removed=True)
@@ -187,10 +187,10 @@ class FileHealth:
             self._mark.set(None)
 
     def distrust(self, reason: str, index: int | None = None, *, applied: int = 0) -> None:
-        """Mark the file as suspect, because the content differs, or may differ, from the log's result. Any thread.
+        """Mark the database file as suspect, because it may not contain what the log's entries produced. Any thread.
 
-        ``index`` is the log entry at which the difference was found. ``applied`` is the index up to which this
-        process has applied the log, or 0 if only the file records that index.
+        ``index`` is the log entry at which the difference was found. ``applied`` is the last index that this process
+        has applied, or 0 if unknown. A replacement copy must be at least that new.
         """
         config = self._config
         if self._host.alone():

@@ -30,15 +30,15 @@ NICENESS = 10
 
 
 class Verification:
-    """A background hash of the content at one log entry, whose results the leader compares.
+    """The check that all members have the same rows: each member hashes its database, and the leader compares.
 
     A log entry starts the verification, so that all members hash the same state. :meth:`begin` is called on the apply
-    thread between two entries and only pins a snapshot; a low-priority thread does the hashing. The result
-    (:attr:`latest`) becomes part of the member's report. If more than half of all voters have the same content, the
-    members that differ become suspect.
+    thread between two entries and only opens a SQLite read snapshot; a low-priority thread does the hashing. The
+    result (:attr:`latest`) becomes part of the member's report. If more than half of all voters have the same
+    content, the members that differ become suspect.
 
-    The digest of all changes detects writes that had different results on different members. A verification detects
-    content that changed without a write, such as a damaged page.
+    The continuous comparison in :mod:`.divergence` detects writes that had different results on different members. A
+    verification also detects content that changed without a write, such as a damaged page.
     """
 
     def __init__(self, address: str, host: Host, driver: RaftDriver, machine: StateMachine, *, name: str) -> None:
@@ -141,11 +141,11 @@ class Verification:
             self._host.distrust(str(message["reason"]), mine["index"])
 
     def forget(self) -> None:
-        """Discard the latest result and cancel a running verification, because the content has been replaced."""
+        """Discard the latest result and cancel a running verification, because the database has been replaced."""
         self._newest, self.latest = b"", None
 
     def close(self) -> None:
-        """Stop the worker thread and close the pinned connections."""
+        """Stop the worker thread, and close the connections that hold read snapshots for hashing."""
         self._worker.close()
         for connection in self._pinned:  # the connections of jobs that never started
             connection.close(True)

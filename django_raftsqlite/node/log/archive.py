@@ -39,15 +39,15 @@ logger = logging.getLogger("django_raftsqlite.node")
 SEGMENT_BYTES = 2 * 1024 * 1024
 """The maximum size of the entries in one segment, before compression. A segment holds at least one entry."""
 MOTION_BYTES = LARGEST // 2
-"""The size limit for a segment that has to grow beyond SEGMENT_BYTES because a request in it was aborted.
+"""The size limit for a segment (a file of the archive) that contains an aborted request.
 
-The abort is a later log entry, and is stored in the same segment as the request.
+Such a segment may exceed SEGMENT_BYTES, because it must also contain the later entry that records the abort.
 """
 RECENT = 500
-"""The number of the newest known segments that are listed again before each upload.
+"""How far back, in segments, the storage is listed before each upload.
 
-The listing looks for segments that another database has written, which would appear in that range. The limit keeps
-the listing to a single request, even in a folder with tens of thousands of segments.
+The listing detects segments that a copy of this database, running elsewhere, has added to the archive. The limit
+keeps the listing to a single request, even in a folder with tens of thousands of segments.
 """
 MAX_RETRY_SECONDS = 60.0
 LOG_READ_TIMEOUT_SECONDS = 2.0
@@ -57,17 +57,18 @@ CLOSE_TIMEOUT_SECONDS = 2.0
 
 
 class Archiver:
-    """The part of a node that uploads committed entries while the node leads, and reports the archived index.
+    """The part of a node that, while the node leads, uploads committed entries in files called segments.
 
-    The storage is authoritative: a new leader lists the segments, rereads the newest one, and continues after that
-    segment. So no entry is left out. No entry is uploaded twice either, unless a deposed leader's last upload ends
-    after the listing; both segments then hold the same committed entries. ``archived`` is the newest index known to
-    be in the storage (on other members, as reported by the leader), or None while unknown. Entries that this node's
-    log no longer has are fetched from other members through ``missing``. ``gap`` is the first index after a range
-    that the archive lacks, because all reachable logs were truncated before the upload.
+    A new leader lists the segments in the storage, rereads the newest one, and continues after that segment. So no
+    entry is left out. No entry is uploaded twice either, unless a deposed leader's last upload ends after the
+    listing; both segments then hold the same committed entries.
 
-    A segment (one file of the archive) also stores the database's digest after each entry, if this node still has
-    that digest in memory. No upload waits for a digest.
+    ``archived`` is the newest index known to be in the storage (on followers, as reported by the leader), or None
+    while unknown. ``missing`` fetches entries that this node's log no longer has from other members. If no reachable
+    member has them either, the archive skips them, and ``gap`` is the index at which the archive resumes.
+
+    A segment also stores the database's digest after each entry, if this node still has that digest in memory. No
+    upload waits for a digest.
 
     The name of the cluster's archive is set by a log entry, and changes after ``raft recover``. To be sure of the
     name, a new leader uploads nothing until it has applied all entries that were committed when it began to lead.
@@ -106,8 +107,8 @@ class Archiver:
         self._digests: dict[int, bytes] = {}  # the digests after _sending's entries, which affect the segment's name
         self._sure = False
         self._given_up: int | None = None
-        self._parted: tuple[bytes, int] | None = None  # the archive into which another database writes
-        self._doubted = b""  # an archive that is suspected of the same
+        self._parted: tuple[bytes, int] | None = None  # an archive with foreign entries, and the last common index
+        self._doubted = b""  # an archive in which foreign entries were seen only once so far
         self._known: set[SegmentName] = set()  # segments that were recently compared or written; worker thread only
         self._first = 0
         self._written: str | None = None  # the path of the newest segment, while this node leads
@@ -123,7 +124,7 @@ class Archiver:
         self._worker.start()
 
     def close(self) -> None:
-        """End the worker thread, or leave the thread to finish a slow upload. Not on the loop thread."""
+        """End the worker thread, waiting at most CLOSE_TIMEOUT_SECONDS for an upload. Not on the loop thread."""
         self._worker.close(CLOSE_TIMEOUT_SECONDS)
 
     def status(self, view: RaftView) -> dict[str, Any]:
@@ -211,7 +212,7 @@ class Archiver:
             self._check.follow(view.leader, report.get("written"))
 
     def _touch(self, path: str) -> None:
-        """Read the first byte of a file in the storage. Worker thread."""
+        """Check that a file in the storage is readable, by reading the first byte. Worker thread."""
         with self._opened().open(path) as file:
             file.read(1)
 
@@ -221,7 +222,7 @@ class Archiver:
         term, committed = view.term, view.commit_index
 
         def look() -> tuple[int, int | None]:
-            # One shared listing: segments that another leader adds meanwhile are neither skipped nor compared here.
+            # Use one listing for all three steps, so that they agree even if another leader adds segments meanwhile.
             listed, compared, known = tee(self._backwards(archive), 3)
             newest = self._newest(archive, listed)
             if newest is None:
@@ -371,8 +372,9 @@ class Archiver:
     def _decided(self, first: int, view: RaftView) -> Sequence[LogEntry]:
         """Return the entries for the next segment, from index ``first`` on.
 
-        Only entries that this node has applied are returned, because an unapplied request may still be aborted. If a
-        request was aborted, the result extends to the entry with the abort, and is empty until that entry is applied.
+        Only entries that this node has applied are returned, because an unapplied request may still be aborted. An
+        aborted request must share a segment with the later entry that records the abort. The result then extends to
+        that entry, or is empty if that entry is not applied yet.
         """
         applied = min(self._applier.applied.index, view.commit_index)
         entries = self._driver.entries(first, applied, SEGMENT_BYTES)

@@ -19,7 +19,7 @@ PIECE = 512 * 1024
 ANSWER_TIMEOUT_SECONDS = 2.0
 """The time after which an unanswered request is repeated, to another member if possible. A late answer counts too."""
 FETCH_TIMEOUT_SECONDS = 30.0
-"""The time without any received entry after which a fetch is abandoned. A restarted member is back by then."""
+"""The time without any received entry after which a fetch is abandoned. This allows for a member's restart."""
 
 
 class EntryFetcher:

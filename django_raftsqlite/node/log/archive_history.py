@@ -20,12 +20,13 @@ def parting(
     committed: int,
     since: int = 0,
 ) -> int | None:
-    """Return the last index that an archive has in common with this node's log, or None if no entry differs.
+    """Return the index after which an archive diverges from this node's log, or None if no entry differs.
 
-    ``names`` lists the segments, the newest first. All segments that end at or after ``since`` are compared. After a
-    difference, older segments are compared until one matches. ``own`` returns the log's entries between two indexes;
-    entries that the log no longer has count as equal. An archive holds only committed entries, so any entry after
-    ``committed`` belongs to another database.
+    ``names`` lists the segments, the newest first, and ``read`` returns a segment's entries. ``own`` returns the
+    log's entries between two indexes; entries that the log no longer has count as equal. An archive holds only
+    committed entries, so an entry after the commit index ``committed`` counts as different.
+
+    Segments that end before ``since`` are compared only to trace a difference back to its beginning.
     """
     parted = None
     for name in names:

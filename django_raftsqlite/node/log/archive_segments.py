@@ -23,9 +23,9 @@ SUFFIX = ".entries.gz"
 LARGEST = 64 * 1024 * 1024
 """The maximum size in bytes of a decompressed segment. A larger file is rejected."""
 BLOCK_BITS = 16
-"""The number of low bits of a segment's first index that are ignored to choose the segment's folder.
+"""The number of log indexes that one folder of segments covers, as a power of two: 65,536.
 
-Each folder thus covers 65,536 log indexes.
+A segment is stored in the folder that covers its first entry.
 """
 DIGEST_BYTES = 4
 """The number of bytes of each digest that a segment stores.

@@ -1,4 +1,4 @@
-"""Two checks that each member reports to the others: access to the archive, and the outcomes of restore drills."""
+"""Two facts that each member reports: whether it can read the archive, and how its restore tests (drills) ended."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from ..threads import Stopped, Worker
 CHECK_INTERVAL_SECONDS = 60.0
 """The interval at which a follower checks that the leader's newest segment is visible in the storage."""
 RETRY_SECONDS = 2.0
-"""The delay before a failed check of the storage is repeated. The segment may merely have been pruned just then."""
+"""The first delay before a failed check is repeated. A check may fail just because the segment was pruned."""
 READ_INTERVAL_SECONDS = 5.0
 """The time for which the drills' outcomes are cached before the files are read again."""
 
 
 class StorageCheck:
-    """A check that this machine's storage has the segment that the leader wrote last.
+    """A follower's check that it sees the same archive storage as the leader, by reading the leader's newest segment.
 
-    A directory whose mount is missing accepts writes like any other, so only another machine can notice that the
-    directory is not shared. ``problem`` is the last error after two or more failures in a row, otherwise None. All
-    state belongs to the loop thread; ``read`` runs on the ``worker``.
+    If a shared directory is not mounted, writes to it still succeed on the local disk, so only another machine can
+    notice the mistake. ``problem`` is the last error after two or more failures in a row, otherwise None. All state
+    belongs to the loop thread; ``read`` runs on the ``worker``.
     """
 
     def __init__(self, worker: Worker, read: Callable[[str], object]) -> None:
@@ -61,7 +61,7 @@ class StorageCheck:
 
 
 class Drills:
-    """The times of this machine's last restore drills, by outcome. Loop thread."""
+    """The times at which a drill (a test restore of a backup) last passed, failed or was skipped. Loop thread."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -69,13 +69,13 @@ class Drills:
         self._known: dict[str, float] = {}
 
     def own(self) -> dict[str, float]:
-        """Return the time of this machine's last drill with each outcome, as recorded in the node's folder."""
+        """Map each outcome, such as "passed", to the time of this machine's last drill with that outcome."""
         if monotonic() >= self._due:
             self._due, self._known = monotonic() + READ_INTERVAL_SECONDS, read_drills(self._folder)
         return self._known
 
     def newest(self, reports: Iterable[Mapping[str, Any]]) -> dict[str, float]:
-        """Return the newest time of each outcome, on this machine or in the other members' reports."""
+        """Map each outcome, such as "passed", to the time of the last such drill on this or any reporting member."""
         found: dict[str, float] = {}
         for drills in (self.own(), *(report.get("drills") or {} for report in reports)):
             for outcome, time in drills.items():

@@ -20,9 +20,9 @@ logger = logging.getLogger("django_raftsqlite.node")
 
 CHECK_INTERVAL_SECONDS = 1.0
 TIGHT_TICK_SECONDS = 0.1
-"""The interval between checks when the disk has no space for a log of the configured size."""
+"""The shorter interval between checks of the log's size, used while the disk is too full for the configured size."""
 SLACK_FACTOR = 1.25
-"""The factor by which the log must exceed a limit before being truncated, so that not every entry causes that."""
+"""The factor by which the log must exceed a limit before being truncated. The slack keeps truncations infrequent."""
 TRUNCATE_INTERVAL_SECONDS = 600.0
 """The time without a truncation after which the log is truncated even if only slightly above a limit."""
 RETRY_AFTER_SECONDS = 10.0
@@ -53,10 +53,10 @@ class LogPort(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """A request not to truncate the log entries after ``index``, which a member or the archive still needs.
+    """A request to keep the log entries after ``index``, which a member or the archive still needs.
 
-    ``worth`` is the number of extra bytes by which the log may grow for this purpose, such as the size of a snapshot
-    that would otherwise have to be sent again.
+    A hold is ignored once the log is too large, and ``worth`` raises that limit by a number of bytes. For a member
+    that is receiving a snapshot, ``worth`` is the size of the snapshot, which would otherwise have to be sent again.
     """
 
     index: int
@@ -67,8 +67,8 @@ class Hold:
 class Truncation:
     """The result of a requested truncation.
 
-    The database file is durable up to the log index ``synced``. The log will begin at ``first_index``, which is lower
-    if other members or the archive still need the entries in between.
+    The database file is durable up to the log index ``synced``. The log will begin at ``first_index``, which is below
+    ``synced`` if other members or the archive still need older entries.
     """
 
     synced: int

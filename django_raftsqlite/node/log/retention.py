@@ -192,7 +192,7 @@ class Upkeep:
 
     @property
     def useful_from(self) -> int:
-        """The lowest log index of a copy that this node can use."""
+        """The lowest log index that a snapshot must have reached for this node to install it."""
         return max(self._driver.installable_from, self._file_health.min_index)
 
     def install(

@@ -44,7 +44,7 @@ OFFER_DELAY_SECONDS = 0.5
 The delay lets Raft first probe for a matching entry, which may make the snapshot unnecessary.
 """
 KEEP_SECONDS = 120.0
-"""The time for which an unrequested copy is kept, so that a transfer can resume after a broken connection."""
+"""The time for which a copy is kept after the last request for a piece, so that a broken transfer can resume."""
 KEEP_TAKEN_SECONDS = 3.0
 """The time for which a copy is kept once all members that requested the copy have received all pieces."""
 RETRY_SECONDS, MAX_RETRY_SECONDS = 30.0, 3600.0
@@ -90,15 +90,15 @@ class SnapshotSource:
 
     Two kinds of members get a copy:
 
-    - Members that need truncated entries are served as soon as this node leads, because the leader may need such
-      members to commit the first entry of the term. That is safe: a copy holds only applied entries, which stay
+    - A member that needs truncated entries is served as soon as this node leads, because the leader may need that
+      member to commit the first entry of the term. That is safe: a copy holds only applied entries, which stay
       committed in every later term (Raft paper section 7 requires no more).
-    - A member that still has the log may request a copy that includes a certain index. No commit depends on such a
-      copy, and the leader may not know yet that the index is committed. So the member is served only after the leader
-      has committed an entry of its own term.
+    - A suspect or stuck member requests a copy that includes a certain index. No commit depends on such a copy, and a
+      new leader may not know yet that the index is committed. So the member is served only after the leader has
+      committed an entry of its own term.
 
-    A copy's log index is the one stored in the database file, and Raft's internal entries do not advance that index.
-    If the index is too low for a member, the leader therefore proposes an ordinary entry.
+    A copy has the log index that is stored in the database file, which Raft's internal entries do not advance. If
+    that index is too low for a member, the leader proposes an ordinary entry just to advance the index.
 
     Loop thread; ``worker`` does the slow work.
     """
@@ -228,7 +228,10 @@ class SnapshotSource:
     # Helpers ----------------------------------------------------------------------------------------------
 
     def _begin(self, least: int, due: Iterable[str], reports: Mapping[str, Message]) -> None:
-        """Make a copy, unless all members in ``due`` are already receiving a usable copy from another member."""
+        """Start making a copy for the members ``due``, which need a snapshot at the log index ``least`` or later.
+
+        Do nothing if their reports show that all of them are already receiving such a snapshot from another member.
+        """
         in_progress = (reports.get(peer, {}).get("receiving") or {} for peer in due)
         if all(receiving.get("index", 0) >= least for receiving in in_progress):
             return

@@ -32,13 +32,16 @@ This window starts at FIRST_WINDOW_BYTES bytes, and grows while the pieces arriv
 """
 FIRST_WINDOW_BYTES = 4 * PART
 QUEUEING_SECONDS = 0.1
-"""The delay that indicates a congested link, measured against the fastest piece of the transfer.
+"""The extra delay of a snapshot's piece, compared with the transfer's fastest piece, that indicates congestion.
 
-If a piece arrives later than that, the receiver halves the amount of data that is requested at a time.
+After a longer delay, the receiver halves the amount of data that is requested at a time.
 """
 STALL_SECONDS = 2.0
 SOURCE_TIMEOUT_SECONDS = 10.0
-"""The time without a piece after which a transfer ends, so that another copy can be taken. The partial file stays."""
+"""The time without a received piece after which a snapshot transfer is abandoned, to allow for another offer.
+
+The partly received file is kept.
+"""
 SYNC_BYTES = 4 * 1024 * 1024
 """The amount written between two fsyncs, small enough that an fsync of the Raft log never waits long."""
 FILES = "snapshot-*.part"
@@ -81,8 +84,8 @@ class SnapshotTarget:
     a transfer resumes from that file. A window limits the bytes that are requested and not yet written. The window
     adapts to the pieces' queueing delay, so that other messages are not delayed (as in LEDBAT, RFC 6817).
 
-    A copy must have the ``layout`` of the state machine's file, unless that file is to be replaced as a whole. A copy
-    with another layout makes the node suspect, which leads to such a replacement.
+    A copy is normally written into the existing database, which requires the same ``layout`` (page size and
+    encoding). An offer with another layout makes the node suspect, so that the file is replaced as a whole instead.
 
     Loop thread; ``worker`` does the slow work.
     """

@@ -43,8 +43,8 @@ def is_alone(config: NodeConfig) -> bool:
 def begins_from_log(config: NodeConfig) -> bool:
     """Return whether the database file is missing and will be rebuilt from the log.
 
-    Raises OperationalError if the log is insufficient and no other member has a copy, since the file may have been
-    deleted by accident.
+    Raises OperationalError if the log cannot rebuild the file and there is no other member to copy from. The file may
+    have been deleted by accident, so the node must not silently start empty.
     """
     if (config.name.exists() and config.name.stat().st_size) or not _path(config).exists():
         return False
@@ -99,13 +99,13 @@ def adopt(config: NodeConfig, note: FileNote, machine: StateMachine) -> None:
 
 
 def adopt_copy(config: NodeConfig, machine: StateMachine) -> bool:
-    """Start a new log for a node's file that was copied without the log, and return whether that was the case.
+    """Adopt a database file that was copied from a node without its log. Return whether the file is such a copy.
 
-    The original node may still be running, and the two databases will then diverge. So the copy gets a new lineage,
-    and does not count the original's backups as its own.
+    The copy starts a new log. The original node may still be running, and the two databases will then diverge. So the
+    copy gets a new lineage, and does not count the original's backups as its own.
 
-    A node that listens on a port never adopts such a file. Its cluster may have other members, and only the missing
-    log could tell. Raises OperationalError.
+    A node that listens on a port never adopts such a file, because without the log there is no way to know whether
+    the cluster has other members. Raises OperationalError.
     """
     if machine.applied_index == 0 or not config.closed:
         return False
@@ -121,9 +121,9 @@ def adopt_copy(config: NodeConfig, machine: StateMachine) -> bool:
 
 
 def accept(config: NodeConfig, note: FileNote, machine: StateMachine) -> None:
-    """Accept a database file that another program may have edited, because no other member has a file to compare.
+    """Trust a database file that another program opened, since a single-node cluster has no file to compare with.
 
-    Raises OperationalError.
+    The program may have written, so members that join later will get a snapshot. Raises OperationalError.
     """
     if _path(config).exists():
         with _log(config) as log:

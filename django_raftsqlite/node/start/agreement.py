@@ -1,4 +1,7 @@
-"""The decision whether two members may work together, based on the facts that both send in the handshake."""
+"""The decision whether two members may work together, based on the software versions and settings of both.
+
+Each member sends these *facts* in the handshake; see :mod:`.facts`.
+"""
 
 from __future__ import annotations
 
@@ -32,11 +35,11 @@ _SHOWN = 3
 
 
 class Agreement:
-    """The record of which C library functions the cluster uses, and of the members that compute different results.
+    """A record of the C library functions that the cluster uses, and of the members that compute them differently.
 
-    Once a write has used such a function (``sin()``, for example), the function counts as used forever, since similar
-    writes will follow. The names are stored in a file, to survive a restart in the middle of an upgrade. Loop thread,
-    except for :meth:`uses` and :meth:`differing`.
+    Such a function, ``sin()`` for example, can give other results on another machine. Once a write has used a
+    function, it counts as used forever, since similar writes will follow. The names are stored in a file, to survive
+    a restart in the middle of an upgrade. Loop thread, except for :meth:`uses` and :meth:`differing`.
     """
 
     def __init__(self, config: NodeConfig, machine: StateMachine) -> None:
@@ -51,7 +54,7 @@ class Agreement:
         return self._noted | self._machine.c_functions | self._machine.c_functions_of_writes
 
     def tick(self) -> None:
-        """Store the C library functions that writes have newly used."""
+        """Save to disk the names of any C library functions that writes have used for the first time."""
         writes = self._machine.c_functions_of_writes
         if writes <= self._noted:
             return
@@ -84,21 +87,22 @@ def _read(path: Path) -> frozenset[str]:
 
 
 def _computes(side: Hello) -> dict[str, str]:
-    """Return a digest of a member's results for each C library function, including the local time."""
+    """Map each C library function, and the local time conversion, to a digest of its results on the given member."""
     found = dict(_pairs(side.facts.get("mathematics", "")))
     return found | ({LOCAL_TIME: side.facts["local time"]} if "local time" in side.facts else {})
 
 
 def differences(here: Hello, there: Hello) -> Iterator[Difference]:
-    """Yield all differences between two members, the fatal ones first. Each text gives the remedy, then the reason.
+    """Yield the differences between two members' handshake facts. Each text gives the remedy, then the reason.
 
-    A different SQLite may plan or compute any statement differently, or refuse a statement that other members accept,
-    so that difference is fatal. A difference in the C library functions (sines, the local time) is fatal only if the
-    schema or a write has used the function: another write will do so too, and produce different rows. Few
-    applications use such functions, and refusing in every case would turn each new base image with another last digit
-    of `sin()` into an outage. So a difference in an unused function is a warning. While such members are connected,
-    the first write that uses the function fails at the author (:meth:`Agreement.differing`), so no statement can
-    split a cluster. Both sides reach the same verdict, since each side sends the uses that it has seen.
+    Fatal differences, which keep the members from connecting, come first. A different SQLite is fatal, since it may
+    plan or compute any statement differently, or refuse a statement that other members accept.
+
+    A C library function (``sin()``, the local time) with different results is fatal only if the schema or a write has
+    used the function, because the next such write would produce different rows. Both sides reach the same verdict,
+    since each sends the functions that it has seen in use. An unused function only causes a warning, or else any new
+    base image could cause an outage. While such members are connected, a write that uses the function fails on the
+    node that issues it (:meth:`Agreement.differing`), so no statement can split a cluster.
 
     Only facts that both sides send are compared, since older and newer versions send other facts. Extensions are the
     exception: a member that names no extensions has none.
@@ -166,7 +170,7 @@ def _of_builds(here: Hello, there: Hello) -> Iterator[Difference]:
 
 
 def _of_extensions(here: Hello, there: Hello) -> Iterator[Difference]:
-    """Compare the extensions. The order counts, since a later extension may replace a function of an earlier one."""
+    """Yield the differences in SQLite extensions. Order counts, since a later one may override an earlier one."""
     for name in (EXTENSIONS, READ_EXTENSIONS):
         ours, theirs = here.facts.get(name, "").split(), there.facts.get(name, "").split()
         if ours != theirs:
@@ -182,7 +186,7 @@ def _of_extensions(here: Hello, there: Hello) -> Iterator[Difference]:
 
 
 def _only(words: list[str], others: list[str]) -> str:
-    """Return, for a message, the first few of ``words`` that are missing from ``others``.
+    """Return the first few of ``words`` that ``others`` lacks, as text for a message about two SQLite builds.
 
     A word of the form `NAME=value` is listed only if ``others`` has the same NAME with another value.
     """

@@ -30,9 +30,10 @@ Attached processes learn of the jump by reading the file.
 
 
 class Reading(NamedTuple):
-    """The content of the clock file: the log ``time`` at a given ``uptime`` of the machine, in the given ``boot``.
+    """The content of the clock file: the log ``time`` at a given ``uptime`` of the machine, and the ``boot`` id.
 
-    ``ceiling`` is an upper bound on the log time. The hosting process raises the bound before the clock gets there.
+    ``ceiling`` is a log time that the host has not passed, since the host raises it in advance. After a reboot, the
+    next host continues from the ceiling, so that the log time never goes back.
     """
 
     time: int

@@ -23,25 +23,25 @@ from ...sqlite.determinism import capabilities
 from ...sqlite.determinism.functions import Registrar
 
 _OUR_REGISTRAR = "django_raftsqlite.configuration.sql.register_django_functions"
-"""The fixed name under which the handshake lists this package's function that registers Django's SQL functions.
+"""The name by which the handshake identifies this package's own function for registering Django's SQL functions.
 
-Members compare the name, so the name is part of the protocol and must not change. It is not used as an import path.
+Members compare the name, so it must not change even if the function moves. It is not used as an import path.
 """
 
 EXTENSIONS, READ_EXTENSIONS = "extensions", "extensions for reads"
-"""The names of the facts about extensions that writes may use, and about extensions for reads only.
+"""The handshake keys that list the SQLite extensions that writes may use, and those for reads only.
 
-A node without such extensions omits the fact.
+A node without such extensions omits the key.
 """
 
 
 def handshake_facts(registrars: Sequence[Registrar]) -> dict[str, str]:
-    """Return this node's facts, such as ``{"sqlite": "3.50", "python": "3.11", "architecture": ...}``.
+    """Return the facts about this node that the handshake compares, such as ``{"sqlite": "3.50", ...}``.
 
-    A different SQLite or architecture may plan, compute or print differently. SQLite's patch releases only fix bugs,
-    but each can be built with other options and limits. A different C library or processor may compute other last
-    digits. A different Python, Django (whose functions SQL may call), time zone or time zone data can change the
-    results of user functions and of ``'localtime'``.
+    Each fact can affect the results of SQL. Another SQLite version or architecture may plan queries, compute or
+    format numbers differently. SQLite's patch releases only fix bugs, but each can be built with other options and
+    limits. Another C library or processor may change the last digits of a result. Python, Django (whose functions SQL
+    may call), the time zone and the time zone data affect user functions and ``'localtime'``.
     """
     return {
         "sqlite": ".".join(apsw.sqlite_lib_version().split(".")[:2]),
@@ -78,7 +78,7 @@ def _functions(registrars: Sequence[Registrar]) -> str:
 
 
 def _fitting(words: str) -> str:
-    """Return as many of the words as fit into a hello message, followed by a digest of any remaining words."""
+    """Shorten a space-separated list to fit into the handshake, replacing the excess words by their digest."""
     if len(words) <= MAX_FACT_LENGTH:
         return words
     kept = words[: MAX_FACT_LENGTH - 32].rpartition(" ")[0]

@@ -1,4 +1,4 @@
-"""A file beside the log that lists the members, for code that may not open the log: checks, and the next start."""
+"""A file that lists the cluster's members, so that system checks and a starting node need not open the Raft log."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def read(folder: Path) -> Roster | None:
 
 
 def is_alone(config: NodeConfig) -> bool:
-    """Return whether the node was the cluster's only member at the last run or, if unknown, is configured so."""
+    """Return whether the node was the cluster's only member at its last run. Without a record, go by the settings."""
     known = read(config.folder)
     if known is None or not known.roles:
         return config.peers == (config.address,) and not config.join and config.discovery is None

@@ -194,9 +194,9 @@ def _failing(config: NodeConfig, request: StuckRequest, later: LaterWrites, *, a
 
 
 def refusal(config: NodeConfig, effects: str, cure: str) -> str:
-    """Return the error message for a request that cannot be failed, because later writes were based on the request.
+    """Return the message that refuses to mark a stuck request as failed, because later writes were based on it.
 
-    The message includes the ``effects`` on those writes, and the ``cure`` that would lose nothing.
+    ``effects`` describes what would happen to those writes, and ``cure`` is an alternative that loses nothing.
     """
     files = f"{shlex.quote(str(config.name))}*"
     return f"""\
@@ -267,7 +267,10 @@ def _stuck_request(folder: Path, log: RaftLog, applied: int) -> StuckRequest | N
 
 
 def _later_writes(log: RaftLog, request: StuckRequest, state: State) -> LaterWrites:
-    """Count the writes that follow a request in the log. A recovery treats the whole log as committed."""
+    """Return a tally of the writes after a stuck request in the log, including those that were based on the request.
+
+    Uncommitted entries count too, because a recovery treats the whole log as committed.
+    """
     later = LaterWrites(request.index, request.position, state)
     while later.index < log.last_index:
         for command, index, term in log.batch(later.index + 1, READ_BYTES, READ_ENTRIES):

@@ -30,8 +30,9 @@ def open_machine(
 ) -> tuple[StateMachine, str | None]:
     """Open the database file, and return the state machine and the reason why the file is suspect, or None.
 
-    ``suspect`` is a reason that the caller already knows. Otherwise ``note``, the previous process's record of the
-    file, shows whether the file has changed since. ``has_log`` means that the caller has the file's Raft log open.
+    ``suspect`` is such a reason, if the caller already has one. Otherwise ``note``, the previous process's record of
+    the file, shows whether the file has changed since. ``has_log`` means that the caller has the file's Raft log
+    open, so the file cannot be a copy that came without a log.
 
     Raises OperationalError if the file has tables that did not come through the cluster's log, or if the cluster uses
     a newer protocol than this version supports.

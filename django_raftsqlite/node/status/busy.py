@@ -8,9 +8,9 @@ from ..messages import Host
 
 
 class Busy:
-    """A view of the slow operation that delays writes: applying a long entry, or sending a large transaction.
+    """A helper that finds the long operation, if any, that currently delays writes.
 
-    Any thread may use this object.
+    Such an operation is applying a slow entry, or sending a large transaction. Any thread may use this object.
     """
 
     def __init__(self, host: Host, applier: Applier, leader_client: LeaderClient) -> None:

@@ -177,7 +177,7 @@ class Report:
         return turn
 
     def _queue(self) -> list[str]:
-        """Describe the local transactions that wait for the write lease and, on the leader, other nodes' claims."""
+        """Describe the transactions that wait for the write lease: this node's and, on the leader, other nodes'."""
         others = [
             claim.who
             for claim in self._leader_client.leader.sequencer.waiting()
@@ -262,9 +262,9 @@ class Report:
         }
 
     def _wanted_copy(self) -> int | None:
-        """Return None unless this node is suspect or has long been stuck, and needs another member's database.
+        """Return the lowest acceptable log index of the snapshot that this node requests, or None if it needs none.
 
-        In that case, return the log index that the copy must at least have reached.
+        A node requests a snapshot when it is suspect, or has been stuck for COPY_AFTER_SECONDS.
         """
         if self._file_health.wants_copy() and self._driver.halted:
             return self._upkeep.useful_from

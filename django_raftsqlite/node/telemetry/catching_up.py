@@ -20,10 +20,10 @@ MIN_OBSERVED_SECONDS = 3.0
 
 
 class Point(NamedTuple):
-    """A member's progress at one moment.
+    """One sample of a lagging member's progress.
 
-    ``what`` identifies the current task, and ``left`` is the remaining work in bytes or entries. ``copy`` describes
-    the copy of the database that the member is receiving.
+    ``what`` is the activity: "log" while replaying entries, or else a snapshot's index and phase. ``left`` is the
+    remaining work, in entries or bytes respectively. ``copy`` is the status of the incoming snapshot, if any.
     """
 
     at: float

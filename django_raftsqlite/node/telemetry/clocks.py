@@ -17,7 +17,7 @@ from ..messages import Message
 LATEST_SHARE = 0.2
 """The weight of the latest measurement in the moving averages of offsets and round trips."""
 EXPIRY_SECONDS = 10.0
-"""The age, in seconds, at which a member's last timestamp is too old to send back for measuring the round trip."""
+"""The age at which a peer's last timestamp is too old to echo back, which the peer needs to time a round trip."""
 
 
 class Clocks:
@@ -63,7 +63,7 @@ class Clocks:
         self.offsets[peer] = offset * share + self.offsets.get(peer, 0.0) * (1.0 - share)
 
     def forget(self, peer: str) -> None:
-        """Forget the measurements of a peer whose session has ended, which do not apply to the next session."""
+        """Discard the clock measurements of a peer that has disconnected, so that a new connection starts afresh."""
         for known in (self._heard, self.round_trips, self.offsets):
             known.pop(peer, None)
 
@@ -74,16 +74,16 @@ def uptime() -> int:
 
 
 def is_log_time(value: object) -> TypeGuard[int]:
-    """Return whether a value from a file or from another member can be a log time."""
+    """Return whether a value from a file or from another member is a plausible log time in milliseconds."""
     return type(value) is int and 0 <= value < 2**50
 
 
 class LogTime:
-    """The time in log entries, by which keys, cache entries, unused origins and parts of transactions expire.
+    """This process's clock for the log time, by which keys, cache entries, unused origins and parts expire.
 
-    The log time is in milliseconds, and continues from the newest entry's time at the rate of this machine's
-    monotonic clock. The wall clock is not used, because a leader whose clock is an hour ahead would make every origin
-    seem idle for an hour. ``applied`` returns the time of the newest applied entry. Any thread may use this object.
+    The clock counts milliseconds. It starts from the timestamp of the newest applied entry, which ``applied``
+    returns, and runs at the rate of this machine's monotonic clock. The wall clock is not used, because a leader
+    whose clock is an hour ahead would make every origin seem idle for an hour. Any thread may use this object.
     """
 
     def __init__(self, applied: Callable[[], int]) -> None:
@@ -96,7 +96,7 @@ class LogTime:
         return self.advance(self._applied())
 
     def advance(self, reached: int) -> int:
-        """Move this clock, if it is behind, to the log time that another host has ``reached``. Return the time."""
+        """Move this clock forward to the log time ``reached`` if the clock is behind. Return the current log time."""
         with self._lock:
             elapsed = uptime()
             self._ahead = max(self._ahead, reached - elapsed)

@@ -119,7 +119,7 @@ class Figures:
             self.read_barrier.observe(seconds)
 
     def note(self, counts: Mapping[str, int]) -> None:
-        """Add the counts that a process of this node has reported to the totals. Unknown counters are ignored."""
+        """Add a local process's counts, such as cache hits, to the totals. Ignore names not in NOTES."""
         with self._mutex:
             self._notes.update({name: int(counts[name]) for name in NOTES if name in counts})
 
@@ -173,10 +173,10 @@ def end_of(result: Outcome | BaseException) -> str | None:
 
 
 class Recent:
-    """A time series of the node's activity in the last minutes, with a sample every POINT_INTERVAL_SECONDS.
+    """A time series of write rates and commit latencies in the last minutes, sampled every POINT_INTERVAL_SECONDS.
 
-    ``commit`` is the histogram of this node's own transactions. :meth:`tick` belongs to the loop thread; any thread
-    may call :meth:`to_builtins`.
+    ``commit`` is the histogram of the commit latencies of this node's own writes. :meth:`tick` belongs to the loop
+    thread; any thread may call :meth:`to_builtins`.
     """
 
     def __init__(self, commit: Histogram) -> None:

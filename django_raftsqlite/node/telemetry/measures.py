@@ -28,7 +28,7 @@ from .figures import Figures, Recent
 logger = logging.getLogger("django_raftsqlite.node")
 
 DISK_CHECK_INTERVAL_SECONDS = 5.0
-"""The least interval between two reads of the last backup's record, which happen on the loop thread."""
+"""The time for which the content of ``last-backup.json`` is cached, since the loop thread reads that file."""
 
 LAST_BACKUP = "last-backup.json"
 """The file in the node's folder in which a backup records its manifest and destination."""
@@ -214,5 +214,5 @@ class Measures:
         }
 
     def to_builtins(self) -> dict[str, Any]:
-        """Return the node's figures. Any thread may call this."""
+        """Return the node's counters, histograms and time series as built-in types. Any thread may call this."""
         return {**self.figures.to_builtins(), "recent": self.recent.to_builtins()}
