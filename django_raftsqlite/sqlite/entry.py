@@ -62,9 +62,9 @@ class Statement(NamedTuple):
     """One statement, with all the inputs needed to replay it exactly.
 
     ``clock`` is the wall clock in milliseconds since the Unix epoch, and ``seed`` is 63 random bits. ``expect`` is
-    the digest (8 bytes, :func:`result_digest`) of the result that the author saw, or None if the author has seen no
-    result yet. ``counts`` holds the counters of the author's connection before the statement, if the statement reads
-    a counter. The log has carried ``counts`` since :data:`COUNTS_SINCE`.
+    the :func:`result_digest` (8 bytes) of the result that the application saw, or None if it has seen no result yet.
+    If the statement calls `changes()` or a related function, ``counts`` holds their values on the issuing connection
+    before the statement (from protocol version :data:`COUNTS_SINCE` on).
     """
 
     sql: str
@@ -116,8 +116,8 @@ class Status(enum.IntEnum):
 class Outcome:
     """The status and result of a request. ``code`` is SQLite's extended code for ERROR and ABORTED, otherwise 0.
 
-    For a transaction with statement groups, ``groups`` holds the answers of each group. The answers of a failed group
-    end with the error.
+    If the request carries several independent writes (``Transaction.groups``), ``groups`` holds one list per write,
+    with the result of each statement. The list of a failed write ends with the error.
     """
 
     status: Status
@@ -128,16 +128,17 @@ class Outcome:
 
 
 class ChangeFormat(enum.IntEnum):
-    """The format of the digest that describes which rows a transaction changed during its trial run."""
+    """The format of the digest of the rows that a transaction changed in its trial on the scratch connection."""
 
     COUNTED = 0
     """No digest: only the number of rows is used, because the changes were too large to record."""
     RECORDED = 1
     """A digest of the changes in the order of SQLite's session extension."""
     BY_ROW = 2
-    """A digest of the changed rows in sorted order.
+    """A digest of the changed rows in sorted order, for a trial in which some changes were rolled back.
 
-    SQLite's own order depends on changes that were rolled back. Those are not in the log, so replay could differ.
+    Such changes affect the order of SQLite's session extension but are not in the log, so replay's order could
+    differ.
     """
 
 
@@ -155,7 +156,7 @@ SEEN_BYTES = 16
 
 
 class Fence(NamedTuple):
-    """The name of a lock that guards a write, and the fencing token with which the author holds the lock."""
+    """A cluster-wide lock that must still be held for a write to apply: its name and the writer's fencing token."""
 
     name: str
     token: int
@@ -174,14 +175,14 @@ class Transaction:
     """The unit that is applied atomically: one autocommit statement, or the net writes of an ``atomic()`` block.
 
     - ``base`` is the state that the transaction was written against, or None for an autocommit statement.
-    - ``definitions`` is for a statement that skipped the trial run. It is the count of schema changes (see
-      :class:`~.tables.State`) at the time when skipping was found to be safe.
+    - ``definitions`` is set for a direct write: the count of schema changes (see :class:`~.tables.State`) when the
+      write was judged safe without a trial. The write is not applied if the count has changed since.
     - ``pragmas`` holds the connection's pragmas that differ from their defaults, such as ``{"foreign_keys": 0}``.
     - ``low_water`` is the lowest sequence number whose outcome the sending process may still request. Older outcomes
       are discarded.
     - ``solo`` means that the transaction needs a log entry to itself.
-    - ``groups`` holds the size of each statement group when one request carries several autocommit writes. A failed
-      group is rolled back, and the other groups are kept. The log has carried groups since :data:`GROUPS_SINCE`.
+    - ``groups`` is set if the request carries several independent autocommit writes, and holds the number of
+      statements in each. A failed write is rolled back, and the others are kept (since :data:`GROUPS_SINCE`).
     - ``fences`` lists the locks that must be held when the transaction is applied (since :data:`LOCKS_SINCE`).
     """
 
@@ -322,9 +323,9 @@ def without_seen(item: Item) -> tuple[Item, SeenChanges | None]:
 class Entry:
     """A log entry. ``time`` is the leader's log time in ms, which never decreases.
 
-    ``clock`` is the leader's wall clock in ms since the Unix epoch. The clock serves to find the state at a past
-    moment, and as the starting point of lock tokens after a restore. ``clock`` is 0 before the cluster uses
-    :data:`CLOCK_SINCE`, and in an entry that no leader wrote.
+    ``clock`` is the leader's wall clock in ms since the Unix epoch. It is used for point-in-time restores, and as the
+    starting value of fencing tokens after a restore. ``clock`` is 0 before protocol version :data:`CLOCK_SINCE`, and
+    in an entry that no leader wrote.
     """
 
     time: int

@@ -10,7 +10,7 @@ from .free_space import described
 
 
 class StatementError(Exception):
-    """An error of a statement, which is reported to the statement's author.
+    """An error of a statement, which is reported to the code that issued the statement.
 
     ``code`` is SQLite's extended result code, or 0 if the error is not SQLite's, as when a parameter cannot be bound.
     ``kind`` then selects the PEP 249 class that the driver raises. The kinds are ``"sqlite"``, ``"binding"``,
@@ -25,16 +25,16 @@ class StatementError(Exception):
 
     @property
     def applied_code(self) -> int:
-        """The error code to record when the statement is applied. SQLITE_RANGE stands in for 0."""
+        """The code to record in outcomes and digests: ``code``, or SQLITE_RANGE if SQLite gave no code."""
         return self.code or apsw.SQLITE_RANGE
 
     @property
     def keeps(self) -> bool:
         """Whether the failed statement may have left changes behind, which the transaction can still commit.
 
-        OR FAIL and RAISE(FAIL) keep the rows before the failing row. Invalid text is detected only when a row is
-        returned, after the write. A wrong True is harmless, because the statement then fails in the same way on every
-        node.
+        OR FAIL and RAISE(FAIL) keep the rows before the failing row. Invalid UTF-8 is detected only when a row is
+        returned, after the write. A false positive is harmless: the statement is replicated, and fails in the same
+        way on every node.
         """
         return self.kind == "unicode" or self.code & 0xFF == apsw.SQLITE_CONSTRAINT
 
@@ -42,8 +42,8 @@ class StatementError(Exception):
 class NodeFault(Exception):
     """A failure of this node's disk, memory or database file, which stops the node from applying entries.
 
-    ``retry`` is true if the same entry may be tried again at once (BUSY, INTERRUPT). Only the error codes on an
-    allow-list count as results of a statement. All other codes are faults of the node.
+    While an entry is applied, any SQLite error that is not on an allow-list of statement errors becomes a NodeFault.
+    ``retry`` is true if the same entry may be tried again at once (BUSY, INTERRUPT).
     """
 
     def __init__(self, message: str, *, retry: bool = False) -> None:
@@ -52,7 +52,7 @@ class NodeFault(Exception):
 
 
 class NotBatchable(Exception):
-    """An entry needs its own SQLite transaction. The entry was not applied, and the open batch may be committed."""
+    """The entry was not applied, because it needs its own SQLite transaction. The open batch can be committed."""
 
 
 class MalformedEntry(NodeFault):
@@ -88,13 +88,13 @@ MISSING_COLLATION = "no such collation sequence: "
 MISSING = ("no such function: ", MISSING_COLLATION, "no such module: ")
 """The prefixes of SQLite's messages about a missing function, collation or module.
 
-Each node's configuration provides those names, so the error may not occur on other nodes. Only the prefix is
-reliable. The rest of a message may quote user input, such as a search text or a JSON path.
+Each node's settings provide these, so the error may not occur on other nodes. Match only the start of a message,
+because the rest may quote user input, such as a search text or a JSON path.
 """
 
 
 def convert_error(exc: BaseException) -> StatementError:
-    """Convert an exception that APSW raised while running a statement into the error for the statement's author.
+    """Convert an exception that APSW raised while running a statement into a StatementError.
 
     MemoryError and exceptions outside the Exception hierarchy, such as KeyboardInterrupt, are not results of the
     statement and are raised again.

@@ -46,7 +46,7 @@ _thread = threading.local()
 def inherited() -> bool:
     """Return whether this process is a forked child whose fork hooks have not run yet.
 
-    Before running the hooks, the interpreter destroys the thread-local objects of the parent's other threads.
+    Finalizers can run in that interval, because the interpreter first destroys other threads' thread-local objects.
     """
     return os.getpid() != _process
 
@@ -68,13 +68,12 @@ def notice() -> None:
 
 
 def check() -> None:
-    """Prepare a forked child for using SQLite. Call this function before SQLite is used.
+    """Check that a forked child can use SQLite, and discard SQLite's inherited file state. Call before using SQLite.
 
-    A statement on an in-memory database takes the mutexes that another thread's statement may have held at the fork:
-    the mutexes of the page cache statistics and of the random number generator. The statement runs in a separate
-    thread, which is abandoned if it hangs.
+    A mutex that another thread held at the fork stays locked. To detect that, a test statement takes the mutexes of
+    the page cache statistics and of the random number generator, in a thread that is abandoned if it hangs.
 
-    Raises OperationalError if a mutex was held at the fork, or if SQLite's inherited records cannot be invalidated.
+    Raises OperationalError if a mutex was held at the fork, or if the inherited state cannot be discarded.
     """
     global _checked  # noqa: PLW0603 - once in each process
     done = threading.Event()
@@ -120,12 +119,12 @@ def _without_statistics() -> None:
 
 
 def remember(path: Path) -> None:
-    """Record the path of a database that is about to be opened, so that a forked child can find SQLite's record."""
+    """Record a database's path before opening it, so that a forked child can discard SQLite's state for that file."""
     _paths.add(str(path.absolute()))
 
 
 def _forget_records() -> None:
-    """Invalidate the file records that SQLite inherited from the parent process.
+    """Invalidate SQLite's inherited record of each open file, which lists locks that only the parent process holds.
 
     A file handle of the default VFS points to the record, which begins with the device and the inode. Both values are
     verified before the record is changed.

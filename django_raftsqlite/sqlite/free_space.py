@@ -23,7 +23,7 @@ from . import forking
 logger = logging.getLogger("django_raftsqlite.sqlite")
 
 MIN_TEMPORARY_BYTES = 64 * 1024 * 1024
-"""The minimum number of bytes that temporary files should have available. A larger database needs its own size."""
+"""The least free space that SQLite's temporary files should have. For a larger database, its size is the minimum."""
 
 NO_FOLDER = "SQLite has no writable directory for its temporary files: set SQLITE_TMPDIR to one"
 
@@ -85,10 +85,9 @@ def temporary_space_warning(database: Path) -> str | None:
 
 
 def use_best_temporary_folder(database: Path) -> bool:
-    """Make SQLite put temporary files beside the database if the usual folder has too little space.
+    """Make SQLite put temporary files in the database's folder if the usual folder has too little space.
 
-    The database's folder must have more space. The setting applies to the whole process. Return whether the folder
-    changed.
+    Do so only if the database's folder has more. The setting is process-wide. Return whether the folder changed.
     """
     try:
         place, before = best_place(database), temporary_folder()
@@ -109,7 +108,7 @@ def use_best_temporary_folder(database: Path) -> bool:
 
 
 def explain(error: BaseException, database: Path) -> str:
-    """Return the message of a fault, with the state of the disks or a note on memory if either may be the cause."""
+    """Return an error's message, adding the free disk space or a note on memory if a shortage may be the cause."""
     causes = (error, error.__cause__)
     if any(map(of_disks, causes)):
         return f"{error} ({_free(database.parent)} in {database.parent}; {described()})"

@@ -30,7 +30,7 @@ from .tables import State
 from .text import tokens, traits
 
 REMEMBERED = 10_000
-"""The number of recent requests among which a resent one is recognized."""
+"""The number of recent request ids that are remembered, so that a resent request is not counted twice."""
 
 
 @dataclass(slots=True)
@@ -48,21 +48,21 @@ class Tally:
             self.first, self.last = min(self.first or clock, clock), max(self.last, clock)
 
     def describe(self, noun: str) -> str:
-        """Return the number and the time span in words."""
+        """Return a phrase for a message, such as "3 later writes, from ... to ... UTC,"."""
         text = f"{self.count} later {noun}{'' if self.count == 1 else 's'}"
         return f"{text}, from {_moment(self.first)} to {_moment(self.last)} UTC," if self.first else text
 
 
 class LaterWrites:
-    """The counts of the writes that follow one request in the log.
+    """The counts of the writes that follow one request in the log, by how aborting that request would affect them.
 
     The request is item ``position`` of the log entry ``entry``. ``state`` is the state before that entry.
 
-    - ``lost`` counts writes based on a state or schema that will never exist, which would end as conflicts.
-    - ``renumbered`` counts autocommit inserts that returned rows, in a table whose ids the request changes.
-    - ``rerun`` counts all other writes, which would see different data than on a member that applied the request.
+    - ``lost`` counts writes that would fail as conflicts, because their base or schema would never exist.
+    - ``renumbered`` counts autocommit inserts that could get other ids than they returned to the application.
+    - ``rerun`` counts all other writes, which would run without the request's changes and could get other results.
 
-    Pass the entries from ``entry`` on to :meth:`add`, in order. ``index`` and ``term`` identify the last entry added.
+    Call :meth:`add` for each entry in order, starting at ``entry``. ``index`` and ``term`` are those of the last one.
     """
 
     def __init__(self, entry: int, position: int, state: State) -> None:

@@ -15,7 +15,7 @@ FOUND, MISSING, INVALID = b"1", b"0", b"e"
 
 
 def main() -> None:
-    """Answer each request with one byte."""
+    """Run each search requested on stdin, and write one byte to stdout: FOUND, MISSING or INVALID."""
     sys.setrecursionlimit(1_000_000)  # allow deeply nested patterns
     read, write = sys.stdin.buffer.read, sys.stdout.buffer
     while len(head := read(REQUEST.size)) == REQUEST.size:

@@ -70,11 +70,11 @@ CREATE TABLE IF NOT EXISTS _raftsqlite_protocol(
 class State:
     """The state machine's position and counters, mostly stored in the single row of `_raftsqlite_state`.
 
-    ``time`` is the log time in ms since the cluster began, and never decreases. ``digest`` (32 bytes) covers every
-    decided request, in order. ``protocol`` is the cluster's protocol version, which never decreases either, and has a
-    separate table because changes are rare. ``definitions`` counts the schema-changing transactions and restores
-    since the cluster began to use :data:`~.entry.DEFINITIONS_SINCE`. Unlike SQLite's `schema_version`, that count is
-    the same on all nodes.
+    - ``time`` is the log time in ms since the cluster began, and never decreases.
+    - ``digest`` (32 bytes) is a running hash of all applied requests, in order.
+    - ``protocol`` is the cluster's protocol version, which never decreases. It changes rarely and has its own table.
+    - ``definitions`` counts schema-changing transactions and restores, from protocol version
+      :data:`~.entry.DEFINITIONS_SINCE` on. Unlike SQLite's `schema_version`, it is the same on all nodes.
     """
 
     applied_index: int = 0
@@ -107,11 +107,11 @@ class State:
 
 
 class Archive(NamedTuple):
-    """The archive in which the cluster's log entries are kept, for restores to a past moment.
+    """The archive in which the cluster's log entries are kept, for point-in-time restores.
 
-    The archive has a 16-byte ``name``, and holds every entry from a given index on. Another cluster's log, or a log
-    that was started anew, has a different archive. ``left`` names the previous archive, if the cluster stopped using
-    that one because another database writes there.
+    The archive has a 16-byte ``name``, and holds every entry from the index ``begun`` on. Another cluster's log, or a
+    log that was started anew, has a different archive. ``left`` names the previous archive, if the cluster stopped
+    using that one because another database writes there.
     """
 
     name: bytes
@@ -123,9 +123,9 @@ class Archive(NamedTuple):
 class Origin:
     """The record of a process that may send requests.
 
-    ``low_water`` is the lowest sequence number whose outcome is kept. ``version`` and ``time`` are from the origin's
-    latest transaction. ``highest``, which is not stored, is the highest decided sequence number; no outcome exists
-    above that number.
+    ``low_water`` is the lowest sequence number whose outcome is kept. ``version`` and ``time`` are the database
+    version and log time of the process's latest activity, by which idle records expire. ``highest``, which is not
+    stored, is the highest sequence number that has had an outcome.
     """
 
     low_water: int
@@ -283,18 +283,21 @@ def forget_log(connection: apsw.Connection) -> None:
 
 
 def load_unlogged(connection: apsw.Connection) -> int:
-    """Return the log index up to which the content has changes that the log lacks, or 0 if there are none."""
+    """Return the log index of the latest change that bypassed the log, such as replacing the content, or 0 if none.
+
+    The content up to that index cannot be rebuilt by replaying the log.
+    """
     rows: Any = connection.execute("SELECT value FROM _raftsqlite_meta WHERE key = 'unlogged'").fetchall()
     return int.from_bytes(rows[0][0], "big") if rows else 0
 
 
 def save_unlogged(connection: apsw.Connection, index: int) -> None:
-    """Record the log index up to which the content has unlogged changes, within the caller's transaction."""
+    """Record the log index of the latest change that bypassed the log, within the caller's transaction."""
     connection.execute("INSERT OR REPLACE INTO _raftsqlite_meta VALUES ('unlogged', ?)", (index.to_bytes(8, "big"),))
 
 
 def load_last_abort(connection: apsw.Connection) -> int:
-    """Return the log index of the newest abort that the content reflects, or 0 if there is none."""
+    """Return the log index of the newest abort that has been applied to this database, or 0 if there is none."""
     rows: Any = connection.execute("SELECT value FROM _raftsqlite_meta WHERE key = 'abort'").fetchall()
     return int.from_bytes(rows[0][0], "big") if rows else 0
 
@@ -325,7 +328,7 @@ def has_backup(connection: apsw.Connection, name: bytes) -> bool:
 
 
 def save_backup(connection: apsw.Connection, name: bytes, index: int) -> None:
-    """Record that the log entry ``index`` claimed a backup for this database, within the caller's transaction.
+    """Record that the backup ``name`` belongs to this database, as of entry ``index``, in the caller's transaction.
 
     Only the newest :data:`BACKUPS_KNOWN` backups are remembered.
     """
@@ -339,7 +342,7 @@ def save_backup(connection: apsw.Connection, name: bytes, index: int) -> None:
 
 
 def forget_backups(connection: apsw.Connection) -> None:
-    """Delete the database id and backup ids of a file from another database, within the caller's transaction."""
+    """Delete the database id and backup ids that were copied from another database, in the caller's transaction."""
     connection.execute("DELETE FROM _raftsqlite_meta WHERE key = 'database' OR key GLOB 'backup *'")
 
 

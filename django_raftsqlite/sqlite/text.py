@@ -96,7 +96,7 @@ def without_comments(sql: str) -> str:
 
 
 def renamed(sql: str, names: Mapping[str, str]) -> str:
-    """Return the text with identifiers replaced according to ``names`` (lower-case keys), except after a dot."""
+    """Return the SQL with identifiers renamed by ``names`` (lower-case keys). An identifier after a dot is kept."""
     parts, before = [], ""
     for match in _TOKEN.finditer(sql):
         kind, text = str(match.lastgroup), match.group()

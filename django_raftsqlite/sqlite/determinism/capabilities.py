@@ -1,4 +1,4 @@
-"""Descriptions of the factors besides the log that affect results: this machine's SQLite build and C library.
+"""Descriptions of this machine's SQLite build and C library, which can make a statement's results differ by node.
 
 SQLite uses the C library for local time, and for sines and logarithms, whose last digit may differ between releases
 or processors. The members of a cluster compare the descriptions that this module returns.
@@ -44,11 +44,11 @@ sinh 1268 13447 25731 26064 27302 28046 40584 46161 49862 51698 60208 61970 6277
 tan 11928 24873 27386 32036 32334 41431 49279 50620 51309 52392 72816 80821 85865 87798 89616 97065
 tanh 2133 3564 3567 3688 3752 6397 7347 8214 9098 10491 11810 12487 13049 13267 14829 15243
 """
-"""Test arguments (see :data:`_ARGUMENTS`) whose results lie almost halfway between two floating-point numbers.
+"""For each math function, 16 test arguments (see :data:`_ARGUMENTS`) that reveal differences between C libraries.
 
-Each list has the 16 closest cases among 60,000 that were computed to 200 bits. Few libraries are precise enough to
-round such results correctly, so two different implementations hardly ever agree on all 16. Only one random argument
-in a thousand would reveal a difference. All arguments are exact in binary.
+The exact results lie almost halfway between two floating-point numbers: they are the closest cases among 60,000 that
+were computed to 200 bits. Few libraries round such results correctly, so two libraries hardly ever agree on all 16.
+Of random arguments, only one in a thousand would reveal a difference. All arguments are exact in binary.
 """
 
 _ARGUMENTS: Final = {
@@ -79,11 +79,11 @@ ENABLE_MATH_FUNCTIONS ENABLE_OFFSET_SQL_FUNC ENABLE_ORDERED_SET_AGGREGATES ENABL
 ENABLE_SORTER_REFERENCES ENABLE_STAT4 ENABLE_UNKNOWN_SQL_FUNCTION ENABLE_UPDATE_DELETE_LIMIT INT64_TYPE
 LIKE_DOESNT_MATCH_BLOBS MIXED_ENDIAN_64BIT_FLOAT RTREE_INT_ONLY SOUNDEX STRICT_SUBTYPE SUBSTR_COMPATIBILITY
 """
-"""The compile options that affect functions, modules, syntax, results or plans (https://sqlite.org/compile.html).
+"""The compile options that affect results or plans, which members compare (https://sqlite.org/compile.html).
 
-Options that omit a part of SQL count too. Options for speed, memory, threads, files and the C interface are left out,
-to avoid separating members that compute the same results. Adding a name here would also separate such members,
-because older releases do not report the name. A new option therefore needs a separate handshake fact.
+Members also compare the options that omit a part of SQL. Options for speed, memory, threads, files and the C
+interface are left out, so that members with the same results do not appear to differ. Do not add a name here: older
+releases would not report it, and would appear to differ. Compare a new option in a new field of the handshake.
 """
 
 _OMITTED: Final = """
@@ -110,9 +110,9 @@ _PRAGMAS: Final = (
     "query_only",
     "short_column_names",
 )
-"""The pragmas that may affect statements, and that members therefore compare.
+"""The pragmas that may affect statements, and whose values members therefore compare.
 
-A transaction does not carry values for these pragmas, as it does for those in :data:`~..sql.pragmas.STATE`.
+The pragmas in :data:`~..sql.pragmas.STATE` need no comparison, because each transaction carries their values.
 """
 
 _NO_LIMITS_OF_STATEMENTS: Final = frozenset({"ATTACHED", "WORKER_THREADS"})
@@ -146,7 +146,7 @@ def _answers(connection: apsw.Connection, name: str, arguments: list[int]) -> st
 
 @cache
 def build() -> str:
-    """Return the parts of SQLite's build and configuration that may affect results or plans, as sorted words."""
+    """Return SQLite's build options and behavior that may affect results or plans, sorted and space-separated."""
     with _connection() as connection:
         options = (option for (option,) in connection.execute("PRAGMA compile_options"))
         words = {option for option in options if _affects_results(option.partition("=")[0])}
@@ -165,7 +165,7 @@ def _affects_results(option: str) -> bool:
 
 
 def _numbers(connection: apsw.Connection) -> str:
-    """Return a digest of how numbers are read, printed and added up, which depends on SQLite's compiler."""
+    """Return a digest of how SQLite parses, prints and sums floats, which depends on the compiler that built it."""
     drawn = hashlib.shake_256(b"numbers").digest(8 * 200)
     answers = [str(connection.execute(f"SELECT {_PRINTED}", (number,)).fetchall()) for number in _doubles(drawn)]
     rows = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 300)"
@@ -174,7 +174,7 @@ def _numbers(connection: apsw.Connection) -> str:
 
 
 def _doubles(drawn: bytes) -> Iterator[float]:
-    """Yield numbers of all magnitudes, alternating with numbers of everyday size."""
+    """Yield test floats made from the random bytes ``drawn``: alternately one of any magnitude and one below 1e6."""
     for whole, real in zip(struct.iter_unpack("<q", drawn), struct.iter_unpack("<d", drawn), strict=True):
         yield real[0]
         yield whole[0] % 10**9 / 1000
@@ -194,9 +194,9 @@ def settings(registrars: Iterable[Registrar]) -> str:
 
 
 def limits(registrars: Iterable[Registrar]) -> str:
-    """Return a connection's limits as sorted words (https://sqlite.org/limits.html).
+    """Return a connection's limits as sorted `name=value` words for members to compare.
 
-    A statement that exceeds a limit fails.
+    A statement that exceeds a limit fails (https://sqlite.org/limits.html).
     """
     prefix = "SQLITE_LIMIT_"
     names = {name.removeprefix(prefix) for name in dir(apsw) if name.startswith(prefix)} - _NO_LIMITS_OF_STATEMENTS
@@ -205,7 +205,7 @@ def limits(registrars: Iterable[Registrar]) -> str:
 
 
 def extensions_of(registrars: Iterable[Registrar]) -> list[Extension]:
-    """Return the extensions that the ``registrars``, the callables that set up each connection, load.
+    """Return the SQLite extensions that are loaded by ``registrars``, the callables that set up each connection.
 
     Raises OperationalError if an extension cannot be loaded.
     """
@@ -227,14 +227,14 @@ def local_time() -> str:
 
 
 DEFINITIONS_KEPT: Final = 16_384
-"""The number of CREATE statements whose analysis is cached.
+"""The number of CREATE statements for which :func:`c_functions_of_schema` caches the functions that they use.
 
 After each schema change, the whole schema is scanned again. The cache only helps if the whole schema fits.
 """
 
 
 def c_functions_of_schema(connection: apsw.Connection) -> frozenset[str]:
-    """Return the C library functions that the schema uses: names as in :func:`mathematics`, and :data:`LOCAL_TIME`.
+    """Return the C library functions that the schema uses, such as `sin`, or :data:`LOCAL_TIME` for the time zone.
 
     The search covers columns, defaults, constraints, indexes, triggers and views.
     """
@@ -273,9 +273,9 @@ _WRITTEN: Final = [f"{name}{space}(" for name in _FUNCTIONS for space in ("", " 
 
 @lru_cache(maxsize=2048)
 def _calls(sql: str) -> frozenset[str]:
-    """Return the C library functions that a text calls.
+    """Return the C library functions that the SQL calls.
 
-    :data:`_DATE` stands for any date function, whose use of the time zone may depend on the parameters.
+    The result includes :data:`_DATE` if any date function is called, since a parameter could make it use local time.
     """
     folded = sql.lower()
     if not any(call in folded for call in _WRITTEN):  # the usual case, and much faster than tokenizing

@@ -32,7 +32,7 @@ _STATEMENT_CACHE = 256
 
 
 class Snapshot(NamedTuple):
-    """A read snapshot that is being held: the start time (`monotonic()`), and the text of the reading statement."""
+    """A snapshot that an open read holds: when the read began (`monotonic()`), and the SQL of the statement."""
 
     since: float
     reader: str
@@ -41,10 +41,11 @@ class Snapshot(NamedTuple):
 class Connection(UnhookedConnection):
     """An APSW connection with this package's per-connection state.
 
-    ``registry`` lists the registered functions, and ``counters`` controls `total_changes()` and related functions.
-    ``private`` becomes true when the connection has temporary or attached tables, which no other connection sees. The
-    borrower of a reader maintains ``snapshot``. ``generation`` distinguishes the files at one path before and after a
-    resync. ``log_time`` is the time of the entry being applied, for `raftsqlite_time()`.
+    - ``registry`` lists the registered functions, and ``counters`` controls `total_changes()` and related functions.
+    - ``private`` becomes true when the connection has temporary or attached tables, which no other connection sees.
+    - ``snapshot`` describes the open read of a pooled connection, and is set by the code that borrowed it.
+    - ``generation`` identifies the file that was opened. The number changes when a copy replaces the database file.
+    - ``log_time`` is the time of the entry being applied, for `raftsqlite_time()`.
     """
 
     registry: FunctionRegistry

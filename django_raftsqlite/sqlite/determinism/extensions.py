@@ -42,7 +42,10 @@ class Library(NamedTuple):
         return next((os.path.realpath(path) for path in paths if Path(path).is_file()), self.path)
 
     def load(self, connection: apsw.Connection) -> frozenset[Registration]:
-        """Load the extension, and return the registrations that were added or replaced. Raises apsw.Error."""
+        """Load the extension, and return the functions, collations and modules that it added or replaced.
+
+        Raises apsw.Error.
+        """
         before = registrations(connection)
         connection.load_extension(self.path, self.entrypoint)
         return (registrations(connection) - before) | _registered_alone(self)
@@ -53,8 +56,8 @@ def _registered_alone(library: Library) -> frozenset[Registration]:
     """Load an extension on an empty connection, and return the functions, collations and modules that it registers.
 
     On a normal connection, SQLite's lists would not show that the extension replaced a collation or one of Django's
-    functions. The empty connection has no Django functions, so those appear as new. Its built-in collations are
-    stand-ins that record each call: a stand-in that is no longer called was replaced.
+    functions. The empty connection has no Django functions, so a replacement appears as a new function. Each built-in
+    collation is overridden by a stub that records calls. If a stub is no longer called, the extension replaced it.
     """
     collations, called = {"binary", "nocase", "rtrim"}, set()
 
@@ -87,10 +90,11 @@ class SetupResult(NamedTuple):
 class Extension:
     """An extension that is loaded on every connection of a node.
 
-    ``names`` holds all names that the extension and its setup registered. ``setup`` maps the :func:`wording` of each
-    setup statement to the result. The ``impure`` functions may register further names. The ``direct_only`` functions
-    are declared to have side effects (https://sqlite.org/c3ref/c_deterministic.html). If ``writes`` is true, writes
-    may use the extension's functions and collations.
+    - ``names`` holds the functions, collations and modules that the extension and its setup SQL registered.
+    - ``setup`` maps each setup statement, normalized by :func:`wording`, to its result.
+    - ``impure`` holds the nondeterministic functions. Calling one may register more functions, collations or modules.
+    - ``direct_only`` holds the functions with declared side effects (https://sqlite.org/c3ref/c_deterministic.html).
+    - ``writes`` is true if statements that write may use the extension's functions and collations.
     """
 
     library: Library
@@ -103,17 +107,17 @@ class Extension:
 
     @property
     def unwritable(self) -> Names:
-        """The extension's functions, collations and modules that writes must not use.
+        """The extension's functions, collations and modules that statements which write must not use.
 
-        Without ``writes``, these are all of them. Otherwise they are the functions with side effects, and the virtual
-        table modules, whose internal state cannot be compared between nodes.
+        If ``writes`` is false, all are forbidden. If it is true, only the functions with side effects are, and the
+        virtual table modules, whose internal state cannot be compared between nodes.
         """
         modules = {name for name in self.names if name == module(without_kind(name))}
         return self.direct_only | modules if self.writes else self.names
 
     @property
     def description(self) -> str:
-        """The extension's name, version and digest as one word, which is equal on members with the same extension."""
+        """The text `name=version+digest`, by which members check that they have loaded the same extension."""
         digest = hashlib.sha256("\n".join([*sorted(self.names), *self.setup]).encode()).hexdigest()[:8]
         return "_".join(f"{self.library.name}={self.version or ''}+{digest}".split())
 
@@ -162,7 +166,10 @@ def install(
 
 
 def _set_up(connection: apsw.Connection, sql: str) -> SetupResult:
-    """Run one statement of a setup. Raises apsw.Error, also for a write, which would bypass the log."""
+    """Run one statement of an extension's setup SQL, and return the result.
+
+    Raises apsw.Error if the statement fails, or if it writes, since the write would bypass the log.
+    """
     columns: tuple[tuple[str, str], ...] = ()
 
     def reads_only(cursor: apsw.Cursor, _sql: str, _bindings: object) -> bool:

@@ -22,7 +22,7 @@ from .patterns import APPLY_TIMEOUT_SECONDS, TIMEOUT_SECONDS, limited
 Registrar = Callable[["FunctionRegistry"], None]
 
 COLLATION: Final = -2
-"""The value that marks a collation, in place of a function's number of arguments."""
+"""The number of arguments under which :class:`FunctionRegistry` records a collation, to tell it from a function."""
 
 _MAX_INTEGER = (1 << 63) - 1
 _MAX_LENGTH = 1_000_000_000  # SQLITE_MAX_LENGTH
@@ -35,10 +35,10 @@ class FunctionRegistry:
     """A wrapper with :mod:`sqlite3`'s method signatures, through which functions are added to an APSW connection.
 
     Each registrar, a callable that sets up new connections, receives this object. ``names`` holds the (lower-case
-    name, number of arguments) of each registration, with -2 as the number for a collation. Every node must have the
-    same set. ``extensions`` lists the loaded extensions. Among the extensions' names (see :mod:`.names`), ``impure``
-    functions may register further names, ``direct_only`` functions have side effects, and ``unwritable`` names are
-    forbidden in writes.
+    name, number of arguments) of each function, or (name, -2) for a collation. Every node must have the same set.
+
+    ``extensions`` lists the loaded extensions. ``impure``, ``direct_only`` and ``unwritable`` are the unions of the
+    attributes of those names in each :class:`~.extensions.Extension`.
 
     A registry changes only while the connection is being opened, and only on the opening thread.
     """
@@ -57,7 +57,7 @@ class FunctionRegistry:
 
     @property
     def foreign(self) -> frozenset[str]:
-        """The names that were registered by code other than Django, including extensions."""
+        """The names of the functions, collations and modules that the project or an extension added, not Django."""
         loaded = frozenset(without_kind(name) for extension in self.extensions for name in extension.names)
         return loaded.union(
             name for (name, _), registered in self._names.items() if name not in _OURS and not _is_djangos(registered)
@@ -130,9 +130,9 @@ class FunctionRegistry:
         return any(library.is_same(each.library) for each in self.extensions)
 
     def setup_result(self, wording: str) -> SetupResult | None:
-        """Return the saved result of a statement that ran when an extension was loaded, or None for other statements.
+        """Return the saved result of a statement in an extension's setup SQL, or None for any other statement.
 
-        ``wording`` is the normalized text of the statement.
+        ``wording`` is the statement's text, as normalized by :func:`~.extensions.wording`.
         """
         return next((each.setup[wording] for each in self.extensions if wording in each.setup), None)
 
@@ -153,7 +153,10 @@ class FunctionRegistry:
         return cursor
 
     def may_register(self, sql: str) -> bool:
-        """Return whether a statement calls an extension function that may register further names."""
+        """Return whether a statement calls a nondeterministic function of an extension.
+
+        Such a call might register more functions, collations or modules.
+        """
         return bool(self.impure) and not self.impure.isdisjoint(scan(sql).names)
 
     def registered(self, name: str, narg: int) -> Callable[..., Any] | None:
@@ -171,10 +174,10 @@ _NO_ROW = -(1 << 63)
 class StatementCounters:
     """The values of `changes()`, `total_changes()` and `last_insert_rowid()` on one connection.
 
-    The results must not depend on the connection's history, which differs between nodes (after restarts) and between
-    scratch and apply. So every transaction begins with all counters at 0 (:meth:`restart`), and a statement that
-    reads a counter carries the values from its author's connection (:meth:`continue_from`). This class implements
-    `changes()` and `total_changes()`. `last_insert_rowid()` remains SQLite's function, whose value can be set.
+    The values must not depend on the connection's history, which differs between nodes (after restarts) and between
+    the scratch and apply connections. So every transaction begins with all counters at 0 (:meth:`restart`). A
+    statement that reads a counter carries the values from the connection that issued it (:meth:`continue_from`). This
+    class replaces the first two SQL functions. For `last_insert_rowid()`, it sets SQLite's own value.
     """
 
     def __init__(self, connection: apsw.Connection) -> None:
@@ -191,7 +194,8 @@ class StatementCounters:
         """Reset all counters to 0 at the start of a transaction.
 
         With ``marked``, `last_insert_rowid()` is set to a sentinel instead, so that :meth:`inserted` can detect
-        whether a row was inserted. From :data:`~..entry.COUNTS_SINCE` on, no statement sees the sentinel.
+        whether a row was inserted. Pass ``marked`` only from protocol version :data:`~..entry.COUNTS_SINCE` on, where
+        a statement that reads the rowid carries its own value and so never sees the sentinel.
         """
         connection = self._connection()
         assert connection is not None
@@ -222,7 +226,7 @@ class StatementCounters:
         self._changes_baseline = None
 
     def inserted(self) -> int | None:
-        """Return the rowid of the last inserted row, or None if the sentinel shows that no row was inserted."""
+        """Return the rowid of the last inserted row, or None if none was inserted since ``restart(marked=True)``."""
         connection = self._connection()
         assert connection is not None
         rowid = connection.last_insert_rowid()
@@ -346,7 +350,7 @@ def _rand() -> float:
 
 
 def _uuid_function(version: int, *, dashes: bool) -> Callable[[], str]:
-    """Build a function that derives UUIDs from the statement's clock and seed, in the original function's format."""
+    """Build Django's SQL function for UUIDs of ``version`` 4 or 7, using the statement's clock and random seed."""
 
     def make() -> str:
         draw = clock.generator()

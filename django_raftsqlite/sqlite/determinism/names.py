@@ -54,7 +54,10 @@ def without_kind(name: str) -> str:
 
 
 class Registration(NamedTuple):
-    """A function, collation or module registered on a connection. Only functions have ``flags`` and ``variant``."""
+    """A function, collation or module registered on a connection.
+
+    For a function, ``flags`` and ``variant`` hold the other columns of `PRAGMA function_list`.
+    """
 
     name: str
     flags: int = apsw.SQLITE_DETERMINISTIC
@@ -91,7 +94,7 @@ def names_of(found: Iterable[Registration]) -> Names:
 
 
 def impure(found: Iterable[Registration]) -> Names:
-    """Return the functions that are not declared deterministic. Such a function may register further names."""
+    """Return the functions not declared deterministic. Calling one might register more functions or collations."""
     return names_of(each for each in found if not each.flags & apsw.SQLITE_DETERMINISTIC)
 
 
@@ -139,10 +142,11 @@ _kept_scan = lru_cache(maxsize=1024)(_scan)
 
 @dataclass(frozen=True, slots=True)
 class SchemaUses:
-    """For each table or view, the functions, collations and modules that a statement uses by accessing it.
+    """The functions, collations and modules that a statement uses implicitly through each table or view.
 
-    ``reading`` holds the names used by views and columns. ``writing`` adds the names used by indexes, triggers and
-    foreign key actions. ``indexed`` holds the names that may determine the order of a table's indexes.
+    ``reading`` maps a table or view to those that a read uses, through the definitions of views and columns.
+    ``writing`` maps it to those that a write uses, also through indexes, triggers and foreign key actions.
+    ``indexed`` maps it to those that may determine the order of its indexes.
     """
 
     reading: Mapping[str, Names]
@@ -151,7 +155,7 @@ class SchemaUses:
 
 
 def schema_uses(connection: apsw.Connection, wanted: Names) -> SchemaUses:
-    """Return where the schema uses the ``wanted`` names, judging by the text of the definitions."""
+    """Return which tables and views use the functions, collations and modules in ``wanted``, judging by their SQL."""
     rows: Any = connection.execute("SELECT type, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL").fetchall()
     reading, writing, indexed, viewed, written = (defaultdict[str, set[str]](set) for _ in range(5))
     tables = {stored.lower() for _, stored, _ in rows}

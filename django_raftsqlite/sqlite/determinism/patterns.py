@@ -45,9 +45,9 @@ Search = Callable[[Any, Any], Any]
 def limited(search: Search, limit: float) -> Search:
     """Wrap Django's ``search(pattern, value)`` so that a search ends within ``limit`` seconds or raises TimeoutError.
 
-    A search that may be slow runs in a helper process. If none can be started, the wrapper raises OSError. The
-    exception is a ``limit`` of :data:`APPLY_TIMEOUT_SECONDS`: a committed write must be applied, so the search then
-    runs in this process without a limit.
+    A search that may be slow runs in a helper process. If none can be started, the wrapper raises OSError, unless
+    ``limit`` is at least :data:`APPLY_TIMEOUT_SECONDS`. In that case a committed write is being applied and must not
+    fail, so the search runs in this process without a limit.
     """
 
     def regexp(pattern: Any, value: Any) -> Any:
@@ -71,10 +71,10 @@ def limited(search: Search, limit: float) -> Search:
 
 
 class PatternCost(NamedTuple):
-    """An upper bound on the cost of a pattern.
+    """An upper bound on the work of searching with a regular expression: ``steps * ways * len(text) ** loops``.
 
-    The cost is ``steps`` (for one way to match at one position), times the number of ``ways``, times the length of
-    the text to the power of ``loops``.
+    ``steps`` is the cost of one attempt to match, and ``ways`` is the number of alternatives that backtracking may
+    try. ``loops`` counts the parts whose work grows with the text, such as unbounded repeats.
     """
 
     steps: float = 1.0

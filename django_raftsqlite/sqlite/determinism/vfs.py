@@ -97,9 +97,9 @@ _current_time = _CurrentTime(_report_time)
 
 
 def _in_c() -> bool:
-    """Make this module's VFS a copy of the default VFS, except for the clock. Return whether that succeeded.
+    """Replace APSW's methods in this module's VFS, except the clock, with the default VFS's C functions.
 
-    APSW's shim takes the interpreter lock for each read, write and file control, which costs a switch interval
+    Return whether that succeeded. APSW's methods take the GIL for each read, write and file control, and so wait
     whenever another thread is computing. A read of 12 MiB next to such a thread took 35 times as long. The clock
     callback is cheap: SQLite reads the time at most once per step, and only if the statement needs the time.
     """

@@ -1,4 +1,4 @@
-"""The clean stop, which merges the WAL into the database file, and the identity by which that file is recognised."""
+"""Merging the WAL into the database file when a node stops, and recognizing that file when the node starts again."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ _COUNTED = Struct(">24x I 12x I")  # the file change counter and the schema cook
 
 
 class FileIdentity(NamedTuple):
-    """The identity of a complete database file, which survives copying the file.
+    """A fingerprint that shows whether a database file has changed. A copy of the file has the same fingerprint.
 
-    In the ``header``, SQLite counts every change that any program makes to a file that is not in WAL mode
-    (https://sqlite.org/fileformat.html#file_change_counter). Reading changes nothing. ``applied`` and ``digest`` come
-    from the package's own state in the file, and are -1 and empty if the file has no such state.
+    ``header`` is SQLite's file header. Outside of WAL mode, it counts every change by any program, but no reads
+    (https://sqlite.org/fileformat.html#file_change_counter). ``applied`` and ``digest`` are the applied index and the
+    digest of all applied requests, or -1 and empty if the file has no internal tables.
     """
 
     header: bytes
@@ -31,7 +31,10 @@ class FileIdentity(NamedTuple):
 
     @property
     def in_wal_mode(self) -> bool:
-        """Whether the file is in use, or was copied while in use (https://sqlite.org/fileformat.html)."""
+        """Whether the header says WAL mode, which means that the file was not left by a clean stop of a node.
+
+        The file is then in use, or was copied while in use, for example (https://sqlite.org/fileformat.html).
+        """
         return self.header[18:20] == IN_WAL_MODE
 
     def may_succeed(self, earlier: FileIdentity) -> bool:

@@ -30,7 +30,7 @@ _STEPS = 100_000
 
 
 class Content(NamedTuple):
-    """The hash (32 bytes) and size of the content after the log entry ``at``.
+    """The hash (32 bytes) of a database's schema and rows at log index ``at``, and the number of bytes hashed.
 
     ``problem`` is the finding of SQLite's integrity check, or the reason why some content could not be read.
     """
@@ -57,8 +57,8 @@ def hash_content(connection: Connection, check_cancelled: Callable[[], object]) 
     """Hash the schema and all rows of all tables, as the connection's transaction sees the database.
 
     The hash resembles https://sqlite.org/dbhash.html, but includes rowids, the package's tables and SQLite's tables.
-    Error messages are left out, and so are the shadow tables of virtual tables, whose content depends on the time of
-    flushing. SQLite's integrity check compares the indexes with the tables, and the verdict is part of the hash.
+    It leaves out data that may differ between healthy nodes: the error messages in stored outcomes, and the shadow
+    tables of virtual tables. Indexes are covered by hashing whether SQLite's integrity check passes.
 
     ``check_cancelled`` is called often, and may raise to cancel. One row is in memory at a time, however large.
     """

@@ -42,7 +42,7 @@ class Layout:
 
 @dataclass(frozen=True, slots=True)
 class Copied:
-    """A description of a copy: the state after the log entry ``index`` of ``term``. ``size`` is in bytes."""
+    """A database copy's description: the index and term of its last applied entry, and its ``size`` in bytes."""
 
     index: int
     term: int
@@ -119,7 +119,7 @@ def _copy(
 
 
 def pace(sync: Callable[[], object]) -> None:
-    """Call ``sync``, then pause equally long (:data:`MAX_PAUSE_SECONDS` at most) to share the disk."""
+    """Call ``sync``, then sleep as long as that took, up to :data:`MAX_PAUSE_SECONDS`, to let others use the disk."""
     began = monotonic()
     sync()
     time.sleep(min(monotonic() - began, MAX_PAUSE_SECONDS))
@@ -129,8 +129,8 @@ def put_in_place(copy: Path, path: Path, mode: int, check_cancelled: Callable[[]
     """Duplicate ``copy`` durably beside ``path``, and return a function that moves the duplicate to ``path``.
 
     That function also removes the old WAL, and must be called only when this process has no connection to ``path``.
-    ``copy`` remains a separate file, so closing a descriptor of ``copy`` drops none of SQLite's locks on the new
-    file. Raises NoSpace and OSError.
+    ``copy`` itself is not moved, because closing a descriptor that is still open on it would then drop SQLite's POSIX
+    locks on the new database. Raises NoSpace and OSError.
     """
     size = copy.stat().st_size
     need_space(path.parent, size)

@@ -74,9 +74,9 @@ class DatabaseFile:
                 self._written_back(known_by(self.connection))
 
     def accept(self) -> None:
-        """Record the present files as this node's own work, after this connection has replaced the whole content.
+        """Reset the detection of writes by other programs, after this connection has replaced the whole content.
 
-        Otherwise the replacement would be mistaken for another program's write.
+        Otherwise the replacement would be mistaken for such a write.
         """
         self.watch.reset()
         self.wal.own_frames = self.wal.frames()[0]
@@ -93,7 +93,10 @@ class DatabaseFile:
         return max(self.watch.wal_bytes, self.wal.committed_bytes)
 
     def page_bytes(self) -> tuple[int, int]:
-        """Return the size in bytes of all pages, including the WAL's, and of the free pages. Raises apsw.Error."""
+        """Return the database's size in bytes, including pages still in the WAL, and the bytes in free pages.
+
+        Raises apsw.Error.
+        """
         pages, free = self.connection.pragma("page_count"), self.connection.pragma("freelist_count")
         return pages * self.layout.page_size, free * self.layout.page_size
 
@@ -116,7 +119,7 @@ class DatabaseFile:
         return self.wal.empty(keep_waiting)
 
     def trim_wal(self) -> None:
-        """Truncate the WAL after the last commit. Unlike a checkpoint, this needs no disk space for the main file.
+        """Truncate the -wal file to its committed frames. Unlike a checkpoint, this needs no extra disk space.
 
         The scratch connection must be rolled back first. Raises ForeignWrite, OSError and apsw.Error.
         """
@@ -130,7 +133,7 @@ class DatabaseFile:
             self.connection.execute("ROLLBACK")
 
     def merge_wal(self) -> FileIdentity | None:
-        """Leave one complete file that can be read, copied and moved, and return the file's identity.
+        """Merge the WAL into the database file, so that the file alone is complete, and return the file's identity.
 
         Return None if another connection has the file open. The WAL then stays, and is checkpointed as far as
         possible. The scratch connection must be closed first, and no entry may be applied afterwards. Raises

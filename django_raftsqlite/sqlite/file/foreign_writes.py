@@ -33,7 +33,7 @@ class Watch:
         self._written_back = self._count_written_back()
 
     def reset(self) -> None:
-        """Accept the present state of the files as this connection's own work."""
+        """Take the present files and `data_version` as the baseline for detecting other programs' writes."""
         self.note()
         self._data_version = self._read_data_version()
 
@@ -45,10 +45,11 @@ class Watch:
                 self._written_back = self._count_written_back()
 
     def excuse(self, only_own_commits: Callable[[], bool]) -> None:
-        """Accept the present ``data_version`` if the WAL holds only this connection's commits. Raises apsw.Error.
+        """After a failed write, take the present ``data_version`` as the baseline if ``only_own_commits()`` is true.
 
-        A failed write makes SQLite drop this connection's page cache, which changes ``data_version`` just as another
-        program's commit does. The WAL is examined after the version is read, so that no commit can go unnoticed.
+        A failed write changes ``data_version`` just as another program's commit does, because SQLite drops this
+        connection's page cache. ``only_own_commits`` must say whether the WAL holds only this connection's commits.
+        It is called after the version is read, so that no commit can go unnoticed. Raises apsw.Error.
         """
         version = self._read_data_version()
         if version != self._data_version and only_own_commits():
@@ -63,7 +64,7 @@ class Watch:
         return self._read_data_version() != self._data_version
 
     def check(self) -> None:
-        """Verify that the file is still the same, and that only this connection has written to the file.
+        """Verify that the database file has not been replaced, and that only this connection has written to it.
 
         The scratch connection must be rolled back first. Raises ForeignWrite and apsw.Error.
         """
@@ -89,8 +90,9 @@ class Watch:
     def check_data_version(self, *, thorough: bool = True) -> None:
         """Raise ForeignWrite if another connection has committed through SQLite.
 
-        Call this method within a transaction of this connection, so that no commit can intervene. Unless
-        ``thorough`` is true, ForeignWrite is also raised when only reading the WAL could rule out a foreign commit.
+        Call this method within a transaction of this connection, so that no commit can intervene. A large rollback on
+        the scratch connection can look like such a commit. With ``thorough``, the WAL is read to tell the two apart.
+        Without it, both raise ForeignWrite.
         """
         # This connection's commits do not change data_version, nor do the rolled-back transactions of the scratch
         # connection (https://sqlite.org/pragma.html#pragma_data_version). The exception is a large scratch

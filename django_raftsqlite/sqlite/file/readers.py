@@ -20,9 +20,9 @@ class Borrower(Protocol):
     """A user of pooled connections, which may leave SELECTs partly read."""
 
     def free_snapshots(self, *, drain_before: float, end_before: float, far_above: bool) -> list[Snapshot]:
-        """Finish or end this borrower's old, partly read SELECTs, whose snapshots block checkpoints.
+        """Free the snapshots of this borrower's old, partly read SELECTs, which block checkpoints.
 
-        :meth:`ReaderPool.free_snapshots` explains the arguments.
+        :meth:`ReaderPool.free_snapshots` explains the arguments and the result.
         """
 
     def release_idle_reader(self) -> None:
@@ -32,7 +32,7 @@ class Borrower(Protocol):
 class ReaderPool:
     """A pool of read-only connections to one file, each of which is lent to one thread at a time.
 
-    ``schema`` is the schema as the connections last saw the database. The pool is thread-safe, and a connection may
+    ``schema`` is a cache of the database's schema, which may be stale. The pool is thread-safe, and a connection may
     be used by a thread other than the opening thread. At most ``maximum_idle`` connections are kept idle. The most
     recently used connection is lent first, because that page cache is warm. The pool must not be used after a fork:
     the child creates a new pool.
@@ -102,12 +102,12 @@ class ReaderPool:
             return min((snapshot for each in self._opened if (snapshot := each.snapshot) is not None), default=None)
 
     def free_snapshots(self, *, drain_before: float, end_before: float, far_above: bool = False) -> list[Snapshot]:
-        """Free the snapshots of partly read SELECTs in autocommit mode, and return the snapshots that were ended.
+        """Free the snapshots of old reads, which block checkpoints. Return the snapshots of the aborted reads.
 
-        A SELECT that began before ``drain_before`` (a `monotonic()` time) is read to completion at the next fetch. A
-        SELECT that began before ``end_before`` is ended, and the next fetch fails. ``far_above`` means that the WAL
-        is far above the size limit. Equally old transactions that have not written are then ended too, and fail at
-        the next read.
+        In autocommit mode, a partly read SELECT that began before ``drain_before`` (a `monotonic()` time) is read to
+        completion at the next fetch. One that began before ``end_before`` is aborted, and the next fetch fails. If
+        the WAL is ``far_above`` its size limit, transactions that began before ``end_before`` and have not written
+        are aborted too, and fail at the next read.
 
         Any thread may call this method, which never waits for another thread.
         """
@@ -122,7 +122,7 @@ class ReaderPool:
         ]
 
     def release(self, connection: apsw.Connection, *, reuse: bool = True) -> None:
-        """Return a connection to the pool, or close the connection if ``reuse`` is false or it has private tables."""
+        """Return a connection to the pool. Close it if ``reuse`` is false or it has temporary or attached tables."""
         if isinstance(connection, Connection):
             connection.snapshot = None
         if reuse and isinstance(connection, Connection) and not connection.private:

@@ -35,7 +35,7 @@ _SUMS = Struct(">2I")
 
 
 def was_restarted(path: Path) -> bool:
-    """Return whether the WAL was restarted without a commit since.
+    """Return whether SQLite has started to overwrite the WAL from the beginning, and nothing was committed since.
 
     This happens when the first transaction after a complete checkpoint outgrows the page cache and is rolled back.
     The caller must hold SQLite's write lock.
@@ -112,15 +112,14 @@ def _checksum(words: tuple[int, ...], first: int, second: int) -> tuple[int, int
 class WriteAheadLog:
     """The apply connection's WAL, with the operations that sync, checkpoint and repair the WAL.
 
-    The operating system reports a failed fsync only once, and then treats the unwritten pages as written. The next
-    fsync therefore succeeds and proves nothing. A checkpoint would write pages to the main file while the only
-    complete version, in the WAL, is not on disk, and the Raft log would drop entries that a power failure can still
-    undo. So ``lost`` keeps the system's error message, and checkpoints and :meth:`sync` fail until :meth:`repair` has
-    rewritten the whole WAL.
+    The operating system reports a failed fsync only once, and then treats the unwritten pages as written, so a later
+    successful fsync proves nothing. It is then unsafe to checkpoint, since a crash could leave neither file complete,
+    and unsafe to truncate the Raft log, since a power failure could still undo applied entries. So ``lost`` keeps the
+    error message, and checkpoints and :meth:`sync` fail until :meth:`repair` has rewritten the whole WAL.
 
     SQLite's automatic checkpoints discard errors, so :meth:`committed` runs the checkpoints instead. ``written`` is
-    called whenever the main file may have changed. ``own_frames`` is the length at which this connection left the
-    WAL.
+    called whenever the main file may have changed. ``own_frames`` is the number of frames in the WAL after this
+    connection's latest commit.
 
     Any thread may use :meth:`sync` and ``size``. Everything else belongs to the connection's thread.
     """
@@ -170,9 +169,7 @@ class WriteAheadLog:
         return self.lost is not None or self._pages >= CHECKPOINT_PAGES
 
     def committed(self) -> None:
-        """Checkpoint the WAL after a commit if the WAL has grown long. Errors are left for a later operation to
-        report.
-        """
+        """Run a checkpoint after a commit if the WAL has grown long. Errors are left for a later call to report."""
         if self._pages >= CHECKPOINT_PAGES:
             with suppress(apsw.Error, LostWrite):
                 self.write_back()
