@@ -16,9 +16,9 @@ CONNECT_TIMEOUT_SECONDS: Final = 2.0
 """The time that a process waits for the members to connect before first comparing their C library functions."""
 _POLL_SECONDS: Final = 0.05
 _VALID_SECONDS: Final = 1.0
-"""The time for which a check that all members compute the same results is cached.
+"""Seconds for which a successful comparison of the members' C library functions is cached.
 
-The cache only serves writes that use a C library function through the schema, not in the statement's text.
+The cache is used only if a write calls such a function indirectly, for example through a trigger or an index.
 """
 
 # Any thread may use this mapping. A race for an entry only causes one more comparison.
@@ -29,8 +29,8 @@ def refuse_if_members_differ(node: Node, names: frozenset[str], timeout: float, 
     """Raise NotSupportedError if a member computes one of the functions in ``names`` differently than this node.
 
     ``in_schema`` means that the names occur in the definitions of the statement's tables, not in the statement's
-    text. Members compare their results when they connect, so the first check in a process waits for the connections.
-    A differing member that connects only after the write is refused by the other members.
+    text. Members exchange sample results when they connect, so the first check in a process waits for the
+    connections. If a differing member connects only after the write, the other members refuse that member.
     """
     if not names:
         return

@@ -107,7 +107,7 @@ class ConcurrentTransaction(Transaction):
             session.rollback()
 
     def _pins(self) -> dict[Step, Pin] | None:
-        """Return each INSERT that has returned new ids, rewritten to name those ids explicitly.
+        """Return the script's INSERTs that returned new ids, each mapped to a version that names those ids.
 
         Return None if the transaction must keep its turn, for example because the ids cannot be reserved.
         """

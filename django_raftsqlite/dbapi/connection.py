@@ -188,8 +188,8 @@ class Connection:
     def lost(self) -> bool:
         """Whether the open transaction was already rolled back because of a failure.
 
-        Every statement except ROLLBACK then raises TransactionConflict, or another OperationalError if the
-        transaction was ended from outside.
+        Every statement except ROLLBACK then raises TransactionConflict, or another OperationalError if an operator or
+        a time limit ended the transaction.
         """
         transaction = self._executor.transaction
         return transaction is not None and transaction.lost is not None
@@ -219,7 +219,7 @@ class Connection:
 
     @property
     def fences(self) -> Sequence[Fence]:
-        """The cluster locks that this connection must still hold at COMMIT, or else the commit is refused.
+        """The cluster-wide locks, with their fencing tokens, that must still be held for a COMMIT to succeed.
 
         A new value applies to transactions that begin afterwards.
         """

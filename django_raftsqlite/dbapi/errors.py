@@ -87,8 +87,8 @@ def from_statement(error: StatementError) -> Exception:
 def from_reader(error: Exception) -> Exception:
     """Return the exception to raise for an error from APSW while a statement was prepared, bound or stepped.
 
-    Binding an integer beyond 64 bits or a lone surrogate raises Python's own error, as with :mod:`sqlite3`. The same
-    errors count as a failure of the function if a Python function in the SQL raised them.
+    As in :mod:`sqlite3`, an OverflowError or UnicodeEncodeError from binding a parameter is returned unchanged. If a
+    user-defined SQL function raised one of these, the error is converted like any other failure of that function.
     """
     if isinstance(error, Error | MemoryError | RecursionError):
         return error

@@ -231,9 +231,9 @@ class Executor:
         Return None if the lease was taken, or else the empty result.
 
         A worker that polls an empty queue must cost the cluster nothing, and must not conflict with another worker
-        that took the same row. So a probe runs outside the transaction, on this node's newest state, and again once
-        the transaction has the turn. If the wait for the turn times out, the rows count as locked by other
-        transactions.
+        that took the same row. So the SELECT first runs outside the transaction, on this node's newest state. If it
+        finds rows, it runs again once the transaction has the turn. If the wait for the turn times out, the rows
+        count as locked, and the result is empty.
         """
         self._freshen()
         reader, counts = self._readers.idle(), self._counts(classified, writes=False)
@@ -252,7 +252,7 @@ class Executor:
         return Answer(probe.columns) if transaction.session is None else None
 
     def _read_locked(self, sql: str, parameters: Any, classified: Classified) -> Answer:
-        """Run a locking read in autocommit mode: wait for the lock (unless NOWAIT is given), read, and release."""
+        """Run SELECT ... FOR UPDATE in autocommit mode: wait for the lease (unless NOWAIT), read, and release."""
         # SKIP LOCKED lets a transaction continue with other rows. Outside a transaction, a held lock is an error, as
         # with sqlite3.
         classified = replace(classified, skip_locked=False)
@@ -373,8 +373,8 @@ class Executor:
     def _counts(self, classified: Classified, *, writes: bool) -> Counts | None:
         """Return the counters behind ``last_insert_rowid()`` and ``changes()``, to be sent with a statement.
 
-        Older protocol versions cannot carry the counters. So return None if the statement cannot read the counters,
-        or if the statement is a write and the cluster uses such a version.
+        Return None if neither the statement nor the schema uses the counters. Also return None for a write if the
+        cluster's protocol version is too old to carry them.
         """
         if not (classified.counting or (writes and self._readers.schema().counting)):
             return None

@@ -18,12 +18,11 @@ MIN_WAIT_SECONDS = 0.05
 class SeenState:
     """A database state that a client has already seen on some node, so that later reads must not be older.
 
-    ``lineage`` and ``version`` identify the state, or a later one.
+    ``lineage`` and ``version`` identify that state. The version may be newer than the one that the client saw.
 
-    ``reached`` is True once the local node is known to have applied the state. ``reached`` is False once the cluster
-    is known never to have had the state, so that no read needs to wait. Until then, the value is None. A decided
-    value never changes, because a node's state never goes back. ``missed`` is True if a read gave up waiting for the
-    state.
+    ``reached`` caches the outcome of waiting for the state. The value is True if this node has applied the state,
+    False if the cluster never had the state (so reads need not wait), and None while unknown. True and False are
+    final, because a node's state never goes back. ``missed`` is True if a read gave up waiting.
     """
 
     __slots__ = ("lineage", "missed", "reached", "version")

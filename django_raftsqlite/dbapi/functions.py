@@ -1,9 +1,9 @@
 """Checks that each function, collation and module means the same in all statements of a connection.
 
-A statement runs on one of three kinds of SQLite connection. A reader has all names. Scratch, which runs the reads of
-a transaction that holds the write lease, lacks the names that the application registered on its own connection. The
-other members' apply connections may also lack extensions that are not meant for writes, or compute different results.
-A statement whose meaning would depend on the kind of connection is refused.
+A statement runs on one of three kinds of SQLite connection. A reader has every function, collation and module.
+Scratch, which runs the reads of a transaction that holds the write lease, lacks those that the application registered
+on one Connection only. The connections on which members apply the log may also lack extensions that are not meant for
+writes, or compute different results. A statement whose meaning would depend on the kind of connection is refused.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class Functions:
     """The functions, collations and modules of one Connection. The caller holds the Connection's lock.
 
     ``_local`` holds the names that the application has defined or redefined on this Connection only. ``_impure``
-    holds those of the names whose call may register further names, such as ``load_extension``. The names that every
+    holds the functions that may register further names when called, such as ``load_extension``. The names that every
     connection has are tracked by each reader's ``registry``.
     """
 

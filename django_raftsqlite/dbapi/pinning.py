@@ -47,7 +47,7 @@ class Pin(NamedTuple):
 
 
 class _Value(NamedTuple):
-    """An item of a parenthesized SQL list: the tokens, the offset in the text, and the number of preceding ``?``."""
+    """An item of a parenthesized SQL list: its tokens, its offset in the SQL, and how many ``?`` precede the item."""
 
     tokens: list[Token]
     start: int

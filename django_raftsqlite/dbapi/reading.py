@@ -44,10 +44,10 @@ def moment() -> tuple[int, int]:
 
 
 class Reader:
-    """A read-only connection to this node's file, held by one Connection.
+    """A read-only SQLite connection to this node's file, borrowed from the pool by one Connection.
 
-    ``spare`` is an unused cursor. ``open`` counts the half-read SELECTs on the reader, plus the transaction whose
-    snapshot the reader holds. While ``open`` is not zero, an autocommit statement must not run here: the statement
+    ``spare`` is an idle cursor kept for reuse. ``open`` counts the users of the reader's snapshot: half-read SELECTs
+    and an open transaction. While ``open`` is not zero, an autocommit statement must not run here: the statement
     would see the old state and miss the Connection's own writes. ``reusable`` is false once the SQLite connection was
     altered (functions, limits, temporary or attached tables), so that the pool never lends it again.
     """
@@ -77,7 +77,7 @@ class Reader:
             self.connection.classified = dict(self.connection.classified)
 
     def reads(self, what: str) -> None:
-        """Record that a read begins, with the time and the description ``what``, so that old snapshots can be found.
+        """Record when a read begins, and its description ``what``, to identify reads that block a WAL reset.
 
         If another read is still open, the earlier record stays, because both reads share one snapshot.
         """
@@ -85,7 +85,7 @@ class Reader:
             self.connection.snapshot = Snapshot(monotonic(), what)
 
     def ended(self) -> None:
-        """Record that a read has ended: if no other read is open, the reader no longer holds a snapshot.
+        """Clear the record of the reader's snapshot after a read has ended, unless another read is still open.
 
         The caller has already updated ``open``.
         """
@@ -466,8 +466,8 @@ class Readers:
         """Release the snapshots of old reads that prevent a reset of the WAL, and return the ones that were ended.
 
         An autocommit SELECT that began before ``end_before`` is ended. One that began before ``drain_before`` buffers
-        all remaining rows at the next fetch. A transaction's snapshot is ended only if the WAL is also ``far_above``
-        the limit.
+        all remaining rows at the next fetch. A transaction's snapshot from before ``end_before`` is ended only if
+        ``far_above`` is true, which means that the WAL is far above its size limit.
 
         Another thread calls this method, without the lock. If the lock is taken, a statement is running, and nothing
         is ended.

@@ -64,7 +64,7 @@ class Read:
         self.complete = True
 
     def end(self, result: Result | None, error: StatementError | None) -> None:
-        """Record the whole outcome of a read that ran to the end in one step."""
+        """Record the result or the error of a finished read in one call, and mark the read as complete."""
         if result is not None:
             self.add(result.rows)
         if error is not None:
@@ -72,7 +72,7 @@ class Read:
         self.complete = True
 
     def same(self, outcome: Result | StatementError) -> bool:
-        """Return whether a rerun of the read gave the same error, or the same rows as far as the application read."""
+        """Return whether a rerun's ``outcome`` matches the original error, or the rows originally fetched."""
         return self.same_failure(outcome) if isinstance(outcome, StatementError) else self.same_rows(outcome.rows)
 
     def same_failure(self, error: StatementError) -> bool:
@@ -80,7 +80,7 @@ class Read:
         return (self.count, self.code, self.kind) == (0, error.code, error.kind)
 
     def same_rows(self, rows: list[Row]) -> bool:
-        """Return whether ``rows``, from a rerun, match the original result as far as that result was read."""
+        """Return whether ``rows``, from a rerun, match the original result. Rows never fetched are not compared."""
         if self.kind or len(rows) < self.count or (self.complete and len(rows) != self.count):
             return False
         again = _new()

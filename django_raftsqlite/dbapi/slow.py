@@ -121,7 +121,7 @@ class _Watched:
 
 
 class _Waits:
-    """A proxy for a node or a write session that times ``methods``, and reports each wait to ``waited``."""
+    """A proxy for a node or write session that calls ``waited(methods[name], seconds)`` after each listed method."""
 
     def __init__(self, target: object, methods: Mapping[str, str], waited: Callable[[str, float], None]) -> None:
         self._target = target

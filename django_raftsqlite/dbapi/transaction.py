@@ -39,7 +39,7 @@ class NetWrite(NamedTuple):
 
 
 class Savepoint(NamedTuple):
-    """An open savepoint: the ``name`` in lower case, and in ``mark`` the number of uncommitted writes before it."""
+    """An open savepoint. ``name`` is in lower case, and ``mark`` counts the transaction's writes that precede it."""
 
     name: str
     mark: int
@@ -119,7 +119,7 @@ class Transaction:
     def check(self) -> None:
         """Raise an error if the transaction has already been rolled back because of a failure.
 
-        The error is Ended if the transaction was ended from outside, and TransactionConflict otherwise.
+        The error is Ended if an operator or a time limit ended the transaction, and TransactionConflict otherwise.
         """
         if isinstance(self.lost, Ended):
             raise Ended(str(self.lost)) from self.lost
@@ -223,8 +223,8 @@ class Transaction:
         ``unless_empty`` is a SELECT. If that SELECT returns no rows once the turn comes, the lease is released at
         once, and the transaction stays unchanged, without a session.
 
-        TransactionConflict and Ended mean that the transaction is lost. After LeaseTimeout and Unavailable, the
-        transaction continues unchanged.
+        If this raises TransactionConflict or Ended, the transaction was rolled back. After LeaseTimeout or
+        Unavailable, the transaction continues unchanged.
         """
         if self.session is not None:
             return
@@ -305,11 +305,11 @@ class Transaction:
         return session
 
     def _run_again(self, session: WriteSession, deadline: float, cause: Exception | None = None) -> WriteSession:
-        """Run the script again, and return the session on which the script ran.
+        """Rebase the transaction, and return the write session on which the script ran again.
 
-        ``cause`` is the error that invalidated ``session``, if any. After Moved, scratch was only rolled back for the
-        applier, so the same session is resumed. After any other error, a new session is begun. Raise
-        TransactionConflict if the results have changed, or if the wait for the lease times out.
+        ``cause`` is the error that invalidated ``session``, if any. Moved means that the node rolled scratch back to
+        apply log entries but kept the lease, so ``session`` is resumed. After any other error, a new session is
+        begun. Raise TransactionConflict if the results have changed, or if the wait for the lease times out.
         """
         self._node.note("rebases")
         while True:
@@ -370,8 +370,9 @@ class Transaction:
     ) -> Result:
         """Run a statement on the write session, and record the statement in the script.
 
-        Raise PEP 249's exceptions. The call updates ``inserted``, and may set ``over`` or ``lost``. With
-        ``skip_locked``, an empty result is not recorded, so a rebase does not require the result to stay empty.
+        Raise PEP 249's exceptions. ``inserted`` is set to the new rowid, if any. A failure may roll back the whole
+        transaction. With ``skip_locked``, an empty result is not recorded, so a rebase may find rows without a
+        conflict.
         """
         statement = Statement(sql, parameters, *self._moment(), counts=counts)
         result: Result | None = None
@@ -401,7 +402,7 @@ class Transaction:
         return result
 
     def _wrote(self, step: Step, result: Result | None) -> None:
-        """Let a subclass see each write that enters the script."""
+        """Do nothing. Subclasses override this hook, which is called for each write that is added to the script."""
 
     def _run(self, statement: Statement) -> Result:
         while True:

@@ -1,11 +1,15 @@
-"""The one way from the services (cache, keys, locks, notices, batches, jobs, HTTP) to the core.
+"""The only interface from the services (cache, keys, locks, notices, batches, jobs, HTTP) to the core.
 
-A service asks :func:`gateway` for a :class:`Gateway`, keeps its data in an :class:`OwnTable`, and its object for each
-database in a :class:`Registry`. What it needs to know about the caller's Django connection is in :mod:`.connections`;
-:mod:`.batches`, :mod:`.relay` and :mod:`.locks` have the objects that a gateway hands out. Of the core itself, a
-service sees only the types and constants that are named here.
+Services use only the core's types and constants exported here. This internal package may change at any time.
 
-This package is internal, and may change in any release.
+- ``access.py``: :class:`Gateway`, a service's handle on a node, and :class:`Registry`, its object for each database.
+- ``connections.py``: inspects the caller's Django connection, and hooks into the open transaction.
+- ``batches.py``: this process's ordered queue of writes.
+- ``relay.py``: queues writes in the host process, so that they survive the exit of the process that made them.
+- ``locks.py``: acquires, renews and releases cluster-wide locks.
+- ``keeper.py``: a helper process that renews a lock while the holder's threads cannot run.
+- ``tables.py``: the tables in which services keep their data.
+- ``files.py``: access to a node's database file from a helper process.
 """
 
 from __future__ import annotations

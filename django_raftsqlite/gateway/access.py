@@ -1,4 +1,4 @@
-"""A node as the services see it, and the objects that they keep for each database."""
+"""The services' handle on a node, and a registry for the object that a service keeps for each database."""
 
 from __future__ import annotations
 
@@ -38,20 +38,20 @@ T = TypeVar("T")
 
 
 class Position(NamedTuple):
-    """How far a database is. ``version`` counts its transactions, and a restore changes ``lineage``."""
+    """A state of the database. ``version`` counts the transactions, and a restore changes ``lineage``."""
 
     lineage: bytes
     version: int
 
     def includes(self, other: Position) -> bool:
-        """Return whether this state has everything that the other one has."""
+        """Return whether this state equals ``other``, or is a later state of the same lineage."""
         return self.lineage == other.lineage and self.version >= other.version
 
 
 def gateway(alias: str) -> Gateway:
-    """Return the gateway to the node of a database, and open the node if necessary.
+    """Return the gateway to the node of the database ``alias``, and open the node if necessary.
 
-    Raises ValueError for an alias of another backend, and ImproperlyConfigured.
+    Raise ValueError if the alias uses another backend, or ImproperlyConfigured if its settings are invalid.
     """
     connection: Any = connections[alias]
     require_node(connection)
@@ -60,10 +60,10 @@ def gateway(alias: str) -> Gateway:
 
 @dataclass(frozen=True, slots=True)
 class Gateway:
-    """All that a service may ask of this process's node. Any thread may use it.
+    """The operations that a service, such as the cache, may perform on this process's node. Any thread may use them.
 
-    Its reads and writes are no part of the caller's transaction. The methods raise the driver's PEP 249 exceptions,
-    not Django's. Two gateways are equal if they lead to the same open node.
+    A gateway's reads and writes are not part of the caller's transaction. The methods raise the driver's PEP 249
+    exceptions, not Django's. Two gateways are equal if they refer to the same open node.
     """
 
     _node: ProcessNode
@@ -81,7 +81,7 @@ class Gateway:
 
     @classmethod
     def behind(cls, connection: Any) -> Gateway:
-        """Connect a Django connection, and return the gateway to its node without reading the settings again."""
+        """Return the gateway to a Django connection's node, connecting if necessary. The settings are not reread."""
         forking.notice()
         connection.ensure_connection()
         return cls(connection.connection.node)
@@ -97,13 +97,13 @@ class Gateway:
         return self._node.closed
 
     def on_close(self, callback: Callable[[], object]) -> None:
-        """Call a function when the node is closed, after the queued writes are settled."""
+        """Register ``callback`` to run when the node closes, after the queued writes have finished."""
         self._node.before_close.insert(0, callback)
 
     # ---- reading this node's file
 
     def rows(self, sql: str, values: tuple[Any, ...] = ()) -> list[Any]:
-        """Return the rows of one SELECT. Raises Unavailable if, and only if, the node cannot be read at all."""
+        """Return the rows of one SELECT. Raise Unavailable if, and only if, the node cannot be read at all."""
         pool = self._node.readers
         try:
             reader = pool.acquire()
@@ -117,7 +117,7 @@ class Gateway:
             pool.release(reader)
 
     def require_content(self) -> None:
-        """Raise Unavailable if the node has never caught up with its cluster. This gives up sooner than a read."""
+        """Wait until a new node has first caught up with its cluster. Raise Unavailable, sooner than a read would."""
         self._node.require_content()
 
     @contextmanager
@@ -129,24 +129,24 @@ class Gateway:
 
     @property
     def file(self) -> DatabaseFile:
-        """The node's file and the project's SQL functions."""
+        """The path of the node's database file, with the project's SQL functions that a connection needs."""
         return DatabaseFile(self.config.name, self.config.registrars)
 
     def readable_file(self) -> DatabaseFile:
-        """Return :attr:`file` for another process to read. Raises Unavailable if the node must not be read now."""
+        """Return :attr:`file` for another process to read. Raise Unavailable if the node may not serve reads now."""
         self._node.readers.permit()
         return self.file
 
     def copy_to(self, path: Path) -> None:
-        """Write a copy of the database into a new file. Raises the errors of ``copy_database``."""
+        """Copy the database into the new file ``path``. Raise Unavailable, NoSpace, OSError or apsw.Error."""
         self._node.readers.permit()
         copy_database(self.config.name, path, self.config.mode, lambda: None)
 
-    # ---- how far this node is
+    # ---- this node's position in the log
 
     @staticmethod
     def lineage(reader: SQLiteConnection) -> bytes:
-        """Return the lineage of the state that a reader sees. A restore changes it."""
+        """Return the lineage of the state that ``reader`` sees. A restore changes the lineage."""
         return read_base(reader).lineage
 
     def position(self) -> Position:
@@ -155,7 +155,10 @@ class Gateway:
             return Position(*read_base(reader)[:2])
 
     def reach(self, position: Position, *, timeout: float) -> bool:
-        """Wait until this node includes a state, or return False if the group does not. Raises as a read barrier."""
+        """Wait until this node has applied ``position``, and return True. Raise Unavailable or HostLost.
+
+        Return False if the cluster does not have that state, for example because the database was restored since.
+        """
         return self._node.reach(*position, timeout=timeout)
 
     def applied_index(self) -> int:
@@ -164,27 +167,27 @@ class Gateway:
             return load_state(reader).applied_index
 
     def log_time(self, *, writes: bool = False) -> int:
-        """Return the log time as of now, in milliseconds; see :meth:`~..node.process.ProcessNode.log_time`."""
+        """Return the current log time, in milliseconds. Pass ``writes=True`` if the time is needed for a write."""
         return self._node.log_time(writes=writes)
 
     def catch_up(self, freshness: Freshness, timeout: float) -> None:
-        """Wait until a read that begins now is as fresh as demanded. Raises Unavailable and HostLost."""
+        """Wait until a new read would satisfy ``freshness``. Raise Unavailable or HostLost."""
         with closing(Readers(self._node.readers)) as readers:
             ensure(freshness, self._node, readers, timeout)
 
     def read_barrier(self, *, timeout: float) -> None:
-        """Wait until this node has applied all that is committed anywhere. Raises Unavailable and HostLost."""
+        """Wait until this node has applied every entry committed before the call. Raise Unavailable or HostLost."""
         self._node.read_barrier(timeout=timeout)
 
     def wait_for_entry(self, index: int, *, timeout: float) -> int:
-        """Wait until an entry after ``index`` is applied or the time is up, and return the newest applied index."""
+        """Wait up to ``timeout`` seconds for an entry after ``index`` to be applied. Return the applied index."""
         return self._node.wait_for_entry(index, timeout=timeout)
 
     # ---- writing
 
     @property
     def batches(self) -> batches.Sender:
-        """This process's queue of writes, which take effect in the order in which they are handed over."""
+        """This process's queue of writes, which take effect in the order in which they were queued."""
         return batches.sender(self._node, self.config.timeout)
 
     def relay(self) -> Relay:
@@ -193,25 +196,25 @@ class Gateway:
 
     @property
     def hosting(self) -> bool:
-        """Whether this process hosts the node. A process that does so keeps the node until it is closed."""
+        """Whether this process hosts the node. A host remains the host until the node is closed."""
         return self._node.hosting
 
     def is_in_transaction(self) -> bool:
-        """Return whether any thread of this process has a transaction that writes. Raises as :meth:`status`."""
+        """Return whether any thread of this process has a write transaction open. This calls :meth:`status`."""
         here = (self.config.address, os.getpid())
         return any((each["node"], each["process"]) == here for each in self.status()["transactions"])
 
     def has_log_time(self) -> bool:
-        """Return whether the group's protocol lets writes call `raftsqlite_time()`. Raises as :meth:`reading`."""
+        """Return whether the cluster's protocol version lets writes call `raftsqlite_time()`. This reads the file."""
         with borrowed(self._node.readers) as reader:
             return read_protocol(reader) >= GROUPS_SINCE
 
     def expects_log_time(self) -> bool:
-        """Return whether that protocol is only a moment away, because this node has no other members to wait for."""
+        """Return whether :meth:`has_log_time` will soon be true, because no other member can delay the upgrade."""
         return self.config.closed and self.config.protocols[1] >= GROUPS_SINCE
 
     def connect(self, timeout: float) -> Connection:
-        """Open a connection for transactions, which :func:`.batches.run_together` runs. The caller closes it."""
+        """Open a PEP 249 connection, for example for :func:`.batches.run_together`. The caller must close it."""
         return Connection(self._node, timeout=timeout)
 
     # ---- locks
@@ -226,11 +229,11 @@ class Gateway:
         tell: Callable[[float], object] = lambda _renewed: None,
         given_up: threading.Event | None = None,
     ) -> locks.Held:
-        """Take a lock of the whole group; see :func:`.locks.take`."""
+        """Acquire a cluster-wide lock. :func:`.locks.take` explains the arguments."""
         return locks.take(self._node, name, lease=lease, wait=wait, claim=claim, tell=tell, given_up=given_up)
 
     def fenced_environment(self, held: locks.Held) -> Mapping[str, str]:
-        """Return the variables with which another process can write to this database only while the lock is held."""
+        """Return environment variables that make a child process's writes fail once the lock ``held`` is lost."""
         return fences.environment(self.config.name, held.fence)
 
     # ---- monitoring
@@ -240,7 +243,7 @@ class Gateway:
         return self._node.status()
 
     def availability(self) -> Availability:
-        """Return whether the node can write. This neither raises nor waits for a host to appear."""
+        """Return "leader" (the node can write), "election" or "down". This never raises, or waits for a host."""
         try:
             host = attach_node(self.config)
             if host is None:
@@ -251,16 +254,19 @@ class Gateway:
             return "down"
 
     def note(self, what: str, count: int = 1) -> None:
-        """Count something for the metrics. This never waits or raises."""
+        """Add ``count`` to the metrics counter named ``what``. This never blocks or raises."""
         self._node.note(what, count)
 
 
 class Registry(Generic[T]):
-    """A service's object for each database, shared by all threads of this process. A registry lives for ever.
+    """A mapping from each database alias to a service's object for that database, shared by all threads.
 
-    ``create(alias, in_memory)`` runs in the calling thread under ``_mutex``, which guards changes to ``opened``.
-    Reads need no lock. ``in_memory`` is true in a test without a test database, which must not reach the site's data.
-    A forked child starts empty: it calls ``disown`` on the parent's objects, and never closes or collects them.
+    ``create(alias, in_memory)`` builds an object, in the calling thread and under ``_mutex``. That mutex guards
+    changes to ``opened``; reads need no lock. ``in_memory`` is true in a test without a test database, which must not
+    touch the site's real data. ``closed(object)`` returns whether an object must be replaced.
+
+    A registry is never garbage collected. In a forked child, the registry starts empty: it calls ``disown`` on each
+    of the parent's objects, and never closes or frees them.
     """
 
     def __init__(
@@ -272,10 +278,10 @@ class Registry(Generic[T]):
         os.register_at_fork(after_in_child=self._forget_in_child)
 
     def get(self, alias: str) -> T:
-        """Return the database's object. Create a new one if its node was closed or a test runner replaced NAME."""
+        """Return the object for ``alias``. Create one at first use, after its node closed, or if NAME has changed."""
         if (found := self._current(alias)) is None:
             with self._mutex:
-                if (found := self._current(alias)) is None:  # else another thread was first
+                if (found := self._current(alias)) is None:  # Another thread may have created the object.
                     found = self._create(alias, _in_memory(alias))
                     self.opened[alias] = _name_of(alias), found
         return found
@@ -285,7 +291,7 @@ class Registry(Generic[T]):
         return known[1] if known is not None and known[0] is _name_of(alias) and not self._closed(known[1]) else None
 
     def _forget_in_child(self) -> None:
-        self._mutex = threading.Lock()  # its holder may not exist in the child
+        self._mutex = threading.Lock()  # The thread that held the old mutex does not exist in the child.
         for _, each in self.opened.values():
             self._disown(each)
         forking.keep_for_ever(self.opened)

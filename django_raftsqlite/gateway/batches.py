@@ -1,4 +1,7 @@
-"""Writes that a process hands over: they take effect in that order, several of them in one request."""
+"""A process's queue of writes, which take effect in order and are combined into few requests to the cluster.
+
+In this package, a *batch* is a list of statements that a caller queues with one call.
+"""
 
 from __future__ import annotations
 
@@ -37,42 +40,45 @@ from ..sqlite.text import CONTROL, traits
 logger = logging.getLogger("django_raftsqlite.batches")
 
 Asked = tuple[str, Any]
-"""A statement's text, and its parameters."""
+"""A statement's SQL and parameters."""
 Answer = Result | Exception
-"""What a statement gave: its result, or the error that it raises on a connection."""
+"""The outcome of a statement: its result, or the exception that a connection would have raised."""
 
 MOST_WAITING = 1024
 MOST_BYTES = 16 * 1024 * 1024
-"""How much may wait to be sent: batches, and bytes of their texts and parameters."""
+"""The limits of the queue: the number of batches, and the total bytes of their SQL and parameters."""
 
 TOGETHER = 1000
 TOGETHER_BYTES = 256 * 1024
-"""What one request takes of it: statements, and bytes."""
+"""The limits for combining batches into one request: the number of statements, and their total bytes."""
 
 GRACE_SECONDS = 0.5
 MIN_WAIT_SECONDS = 0.1
 STALLED_SECONDS = 0.5
-"""Seconds after which a request counts as stalled: there is no leader, or a transaction is in its way."""
+"""Seconds without progress after which the queue counts as stalled, as by a lost leader or a long transaction."""
 TOLD_EVERY = 10.0
-"""Seconds from one line in the log about writes that were dropped to the next."""
+"""The minimum number of seconds between two log messages about dropped writes."""
 
 _REFUSED = CONTROL | {"SAVEPOINT", "RELEASE"}
 OUTAGES = (Unavailable, LeaseTimeout, CommitOutcomeUnknown, HostLost)
-"""The errors that are not a statement's own."""
+"""The errors that are caused by the state of the cluster, not by the statement."""
 
 
 class Limit(NamedTuple):
-    """Statements with one of these ``texts`` run in a transaction, and ``within`` a block that may end it."""
+    """A time limit for the statements whose SQL is in ``texts``.
+
+    Such a statement runs in a transaction, inside ``with within(connection)``, which may abort the transaction.
+    """
 
     texts: frozenset[str]
     within: Callable[[Connection], AbstractContextManager[object]]
 
 
 class Batch(NamedTuple):
-    """Statements that were handed over. ``atomic``: all are kept, or none; otherwise each is for itself.
+    """A list of queued statements. If ``atomic``, all or none are committed; otherwise each commits separately.
 
-    ``deadline`` is a monotonic time; ``answers`` are cancelled where nobody wants it to be sent any more.
-    ``fences`` are the locks that must be held when it is applied.
+    ``deadline`` is the monotonic time by which the batch must be sent. Cancelling the future ``answers`` withdraws an
+    unsent batch. ``fences`` are the locks that must still be held when the batch is applied.
     """
 
     statements: Sequence[Asked]
@@ -85,12 +91,12 @@ class Batch(NamedTuple):
 
     @property
     def groups(self) -> list[int]:
-        """The numbers of statements that are kept together."""
+        """The sizes of the batch's statement groups, each of which succeeds or fails as a whole."""
         return [len(self.statements)] if self.atomic else [1] * len(self.statements)
 
 
 def check(statements: Sequence[Asked]) -> None:
-    """Raise ProgrammingError for what no batch can have."""
+    """Raise ProgrammingError if a batch is empty, or contains transaction control such as BEGIN or SAVEPOINT."""
     if not statements:
         raise ProgrammingError("there are no statements in the batch")
     for sql, _ in statements:
@@ -99,14 +105,14 @@ def check(statements: Sequence[Asked]) -> None:
 
 
 class Sender:
-    """Sends the batches of one process to one node, in the order in which they were handed over.
+    """A queue that sends one process's batches to one node, in order.
 
-    A thread has one request under way at a time, and puts what comes meanwhile into the next. So order, and how much
-    may wait, need no agreement with anybody. Statements that are not :mod:`~..sqlite.sql.direct_writes` go in a
-    transaction of their own, in their turn.
+    A background thread sends one request at a time, and combines the batches that arrive meanwhile into the next
+    request. Ordering and backpressure therefore need no coordination with other processes. A batch that contains more
+    than direct writes runs separately, at its place in the order.
 
-    Any thread may call it. ``_changed`` guards what waits; all else belongs to the thread, which begins with the
-    first batch and ends with :meth:`close`.
+    Any thread may call the public methods. ``_changed`` guards the queue. All other state belongs to the background
+    thread, which starts with the first batch and ends with :meth:`close`.
     """
 
     def __init__(self, node: Node, timeout: float) -> None:
@@ -133,12 +139,14 @@ class Sender:
         limit: Limit | None = None,
         fences: tuple[Fence, ...] = (),
     ) -> Future[list[Answer]]:
-        """Hand statements over, and return at once. The future gets an answer for each, up to what undid them all.
+        """Queue a batch, and return a future of each statement's result or error.
 
-        What is not sent within ``timeout`` seconds (default: the node's) is not executed. If too much waits already,
-        this waits for room, or raises Unavailable at once if it is not ``patient``. A ``paced`` call waits for room
-        only until the queue stalls. The future raises what ended the whole request; a callback of it is not to wait
-        for another batch.
+        An atomic batch's answers end at the first error. If the whole request fails, the future raises that error.
+        The future's callbacks must not wait for another batch. A batch that is not sent within ``timeout`` seconds
+        (default: the node's timeout) is not executed.
+
+        If the queue is full, a ``patient`` call waits up to the timeout for space, and a ``paced`` call waits as long
+        as the queue makes progress. Raise Unavailable if the queue is still full, or is closed.
         """
         check(statements)
         seconds = self._timeout if timeout is None else timeout
@@ -172,9 +180,9 @@ class Sender:
         timeout: float | None = None,
         fences: tuple[Fence, ...] = (),
     ) -> list[Answer]:
-        """Hand statements over and wait for their answers; see :meth:`send`.
+        """Queue a batch as :meth:`send` does, and wait for each statement's result or error.
 
-        Raises Unavailable and LeaseTimeout (surely not executed), and CommitOutcomeUnknown.
+        Raise Unavailable or LeaseTimeout if the batch was certainly not executed, or else CommitOutcomeUnknown.
         """
         seconds = self._timeout if timeout is None else timeout
         answers = self.send(statements, atomic=atomic, timeout=seconds, fences=fences)
@@ -186,20 +194,20 @@ class Sender:
             raise CommitOutcomeUnknown("no answer in time: the write may or may not have been committed") from None
 
     def flush(self, timeout: float | None = None) -> bool:
-        """Return when all that was handed over is settled; False when that takes more than ``timeout`` seconds."""
+        """Wait until all queued batches have finished. Return False if that takes more than ``timeout`` seconds."""
         with self._changed:
             return self._changed.wait_for(
                 lambda: not self._waiting and not self._at_work, self._timeout if timeout is None else timeout
             )
 
     def flush_earlier(self, timeout: float) -> bool:
-        """Wait as :meth:`flush` does, but not for what is handed over meanwhile."""
+        """Wait as :meth:`flush` does, but only for the batches that were queued before this call."""
         with self._changed:
             earlier = [batch.answers for batch in (*self._at_work, *self._waiting)]
         return not wait(earlier, timeout).not_done
 
     def flush_fenced(self, fence: Fence) -> None:
-        """Return when the batches under a lock are settled, or their time is up."""
+        """Wait until the batches that require the lock ``fence`` have finished, or their deadlines have passed."""
         with self._changed:
             fenced = [batch for batch in (*self._at_work, *self._waiting) if fence in batch.fences]
         if fenced:
@@ -208,11 +216,11 @@ class Sender:
 
     @property
     def waiting(self) -> int:
-        """How many batches are not sent yet."""
+        """The number of batches that have not been sent yet."""
         return len(self._waiting)
 
     def close(self) -> None:
-        """Settle what was handed over, as far as the timeout allows, and end the thread. Idempotent."""
+        """Wait up to the timeout for queued batches, fail the unsent ones, and end the thread. Idempotent."""
         with self._changed:
             self.closed = True
         self.flush()
@@ -223,10 +231,10 @@ class Sender:
             if batch.answers.set_running_or_notify_cancel():
                 batch.answers.set_exception(Unavailable("the write was not sent: this process ended", "too slow"))
 
-    # ---- the thread
+    # ---- the background thread
 
     def _has_room(self, batch: Batch) -> bool:
-        """Whether it may wait with the others; one that is larger than the limit waits alone."""
+        """Return whether ``batch`` fits into the queue. An empty queue accepts even an oversized batch."""
         full = len(self._waiting) >= MOST_WAITING or self._bytes + batch.size > MOST_BYTES
         return self.closed or not full or not self._waiting
 
@@ -234,7 +242,7 @@ class Sender:
         self._thread = threading.Thread(target=self._work, name="raftsqlite-batches", daemon=True)
         self._thread.start()
         if multiprocessing.parent_process() is not None:
-            Finalize(self, self.close, exitpriority=1)  # such a process ends without what atexit knows
+            Finalize(self, self.close, exitpriority=1)  # A multiprocessing child does not run atexit handlers.
 
     def _work(self) -> None:
         connection: Connection | None = None
@@ -250,7 +258,7 @@ class Sender:
             connection.close()
 
     def _next(self) -> list[Batch]:
-        """Wait for batches, and take as many as go together; none when the thread is to end."""
+        """Wait for batches, and dequeue as many as fit into one request. Return [] when the thread must end."""
         taken: list[Batch] = []
         statements = size = 0
         with self._changed:
@@ -275,7 +283,7 @@ class Sender:
         return taken
 
     def _settle(self, connection: Connection, batches: list[Batch]) -> None:
-        """Give each batch its answers."""
+        """Execute ``batches`` in order, combining neighbours where possible, and resolve their futures."""
         rest = deque(batches)
         while rest:
             if monotonic() >= rest[0].deadline:
@@ -284,10 +292,10 @@ class Sender:
             together: list[tuple[Batch, list[Statement]]] = []
             schema = connection.schema()
             for batch in rest:
-                if batch.limit or batch.fences != rest[0].fences:  # fences belong to the whole request
+                if batch.limit or batch.fences != rest[0].fences:  # Fences apply to the whole request.
                     break
                 if self._in_outage and abs(batch.deadline - rest[0].deadline) > GRACE_SECONDS / 4:
-                    break  # each author must hear in time that its batch was not sent
+                    break  # Each caller must learn by its own deadline that its batch was not sent.
                 statements = [connection.batchable_statement(*asked, schema) for asked in batch.statements]
                 plain = [statement for statement in statements if statement is not None]
                 if len(plain) != len(statements):
@@ -302,7 +310,10 @@ class Sender:
     def _send_together(
         self, connection: Connection, together: list[tuple[Batch, list[Statement]]], definitions: int | None
     ) -> bool:
-        """Send plain batches in one request; False where the schema is another by now, and nothing was executed."""
+        """Send batches of direct writes in one request, and resolve their futures.
+
+        Return False, with nothing executed, if the schema version is no longer ``definitions``.
+        """
         batches = [batch for batch, _ in together]
         try:
             groups = iter(
@@ -318,7 +329,7 @@ class Sender:
             connection.forget_schema()
             return False
         except StatementError:
-            # One of them ends the whole transaction (ON CONFLICT ROLLBACK), so nothing was kept.
+            # A statement rolled back the whole transaction (ON CONFLICT ROLLBACK), so nothing was committed.
             for batch in batches:
                 self._run_alone(batch)
             return True
@@ -326,7 +337,7 @@ class Sender:
             self._in_outage = isinstance(error, Unavailable | CommitOutcomeUnknown)
             for batch in batches:
                 if isinstance(error, WriteAborted) and len(batches) > 1 and monotonic() < batch.deadline:
-                    self._run_alone(_tried_first(batch))  # nobody knows which of them is to blame
+                    self._run_alone(_tried_first(batch))  # Any of the batches may have caused the abort.
                 else:
                     batch.answers.set_exception(error)
             return True
@@ -337,7 +348,7 @@ class Sender:
         return True
 
     def _run_alone(self, batch: Batch) -> None:
-        """Run a batch on a connection of its own, of which nothing is left over."""
+        """Run one batch on a new connection, so that no connection state carries over to later batches."""
         run = _run_all if batch.atomic and len(batch.statements) > 1 else _run_each
         try:
             connection = Connection(self._ordered, timeout=self._timeout)
@@ -353,7 +364,7 @@ class Sender:
 
 
 def _tried_first(batch: Batch) -> Batch:
-    """Return the batch with its statements in transactions, so that none goes into the log untried."""
+    """Return a copy of ``batch`` whose statements are all tried on scratch before they enter the log."""
     seconds = batch.deadline - monotonic()
     texts = frozenset(sql for sql, _ in batch.statements)
     return batch._replace(limit=Limit(texts, lambda connection: ended_after(connection, seconds, "its timeout")))
@@ -396,18 +407,18 @@ def _run_all(connection: Connection, batch: Batch) -> list[Answer]:
 
     try:
         run_together(connection, work, batch.deadline)
-    except (TransactionConflict, WriteAborted, LockLost, *OUTAGES):  # of the whole batch, not of a statement
+    except (TransactionConflict, WriteAborted, LockLost, *OUTAGES):  # These concern the whole batch.
         raise
     except Exception as error:
-        # An open foreign key is found by COMMIT, when all have answered.
+        # COMMIT finds a deferred foreign key violation after all statements ran. The error replaces the last result.
         return [*map(_result, answers[: len(batch.statements) - 1]), error]
     return [*map(_result, answers)]
 
 
 def run_together(connection: Connection, work: Callable[[], object], deadline: float) -> None:
-    """Do ``work`` in one transaction, and again where another one came first, until ``deadline`` (monotonic).
+    """Call ``work`` in a transaction and commit. After a conflict, retry until ``deadline`` (a monotonic time).
 
-    Raises what it raises, and what COMMIT does: then nothing of it was kept, unless that is CommitOutcomeUnknown.
+    Errors of ``work`` and of COMMIT propagate. Nothing was then committed, unless the error is CommitOutcomeUnknown.
     """
     while True:
         try:
@@ -427,7 +438,10 @@ def run_together(connection: Connection, work: Callable[[], object], deadline: f
 
 @contextmanager
 def ended_after(connection: Connection, seconds: float, by: str) -> Iterator[threading.Event]:
-    """End the open transaction, even within a statement, if the block takes longer; the event is set then."""
+    """Abort the open transaction, even during a statement, if the ``with`` block takes longer than ``seconds``.
+
+    Yield an event that is set when the time runs out. ``by`` names the cause in the transaction's error message.
+    """
     transaction = connection._executor.transaction
     assert transaction is not None
     done, late = threading.Event(), threading.Event()
@@ -435,7 +449,7 @@ def ended_after(connection: Connection, seconds: float, by: str) -> Iterator[thr
     def watch() -> None:
         while not done.wait(MIN_WAIT_SECONDS if late.is_set() else seconds):
             late.set()
-            with suppress(Error):  # the node may not know it yet
+            with suppress(Error):  # The node may not have registered the transaction yet.
                 host = open_node(connection.node.config).backend()
                 host.end_transaction(transaction._id, by, timeout=connection.timeout)
 
@@ -460,7 +474,7 @@ def _run(connection: Connection, asked: Asked) -> reading.Answer:
 
 
 def _result(answer: reading.Answer) -> Result:
-    """Return the answer as a result; the transaction must be over, since it may have given another rowid."""
+    """Convert ``answer`` to a Result. Call this after the transaction has ended, as a rebase can change the rowid."""
     lastrowid = None if answer.inserted is None else answer.inserted.observe()
     columns = tuple(Column(*column) for column in answer.columns)
     return Result(columns or None, answer.rows, answer.rowcount, lastrowid)
@@ -475,26 +489,26 @@ def _size(statements: Sequence[Asked]) -> int:
 
 
 class _Counting(Protocol):
-    """A node or its gateway."""
+    """An object that counts events for the metrics: a node or a gateway."""
 
     def note(self, what: str, count: int = 1) -> None: ...
 
 
 def count_dropped(node: _Counting, why: Exception) -> None:
-    """Record in the metrics and the log that the cluster did not take a write which nobody waited for."""
+    """Record in the metrics and the log that a background write was dropped because of the error ``why``."""
     node.note("dropped")
     _dropped.add(why)
 
 
 class _Dropped:
-    """Says in the log how many writes were dropped, every few seconds. Any thread; a race costs a number."""
+    """A rate-limited logger of dropped writes. Any thread may use it; a race only makes the count inexact."""
 
     def __init__(self) -> None:
         self._count = 0
         self._told = -TOLD_EVERY
 
     def add(self, why: Exception) -> None:
-        """One more."""
+        """Count one dropped write, and log the count unless the last message was too recent."""
         self._count += 1
         now = monotonic()
         if now - self._told >= TOLD_EVERY:
@@ -509,7 +523,7 @@ _senders: dict[Node, Sender] = {}
 
 
 def sender(node: Node, timeout: float) -> Sender:
-    """The one Sender of this process for a node; closed before the node is."""
+    """Return this process's only Sender for ``node``. The Sender is closed automatically before the node closes."""
     with _mutex:
         found = _senders.get(node)
         if found is None:
@@ -519,7 +533,7 @@ def sender(node: Node, timeout: float) -> Sender:
 
 
 def flush_fenced(node: Node, fence: Fence) -> None:
-    """Wait for this process's batches under a lock, if it has any."""
+    """Wait for this process's queued batches that require the lock ``fence``, if there are any."""
     if (found := _senders.get(node)) is not None:
         found.flush_fenced(fence)
 
@@ -532,7 +546,7 @@ def _close(node: Node) -> None:
 
 
 def _forget_in_child() -> None:
-    """A forked child has other nodes; what its parent has handed over, the parent sends."""
+    """Discard the inherited Senders in a forked child. The parent still sends the batches that it had queued."""
     global _mutex  # noqa: PLW0603 - it may be held by a thread that does not exist here
     _mutex = threading.Lock()
     _senders.clear()

@@ -1,4 +1,4 @@
-"""What services need to know about the caller's Django connection and its open transaction."""
+"""Functions with which the services inspect the caller's Django connection, and hook into its open transaction."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def in_tests() -> bool:
 
 
 def begun_by_test_case(blocks: list[Any]) -> bool:
-    """Return whether the outermost of a connection's ``atomic_blocks`` is a TestCase's."""
+    """Return whether a TestCase opened the outermost of ``blocks``, which are a connection's ``atomic_blocks``."""
     return any(getattr(block, "_from_testcase", False) for block in blocks[:1])
 
 
@@ -68,7 +68,7 @@ def has_read(connection: Any) -> bool:
 def snapshot(connection: Any) -> tuple[tuple[bytes, int], Callable[[], bool]] | None:
     """Describe the snapshot of a transaction that has read but not written, or return None if there is none.
 
-    The result has its lineage and version, and a function that tells whether the transaction has read more since.
+    The result is ``((lineage, version), f)``, where ``f()`` returns whether the transaction has read more since.
     """
     transaction = None if connection.connection is None else connection.connection._executor.transaction
     if transaction is None or transaction.base is None or transaction.session is not None:
@@ -78,13 +78,13 @@ def snapshot(connection: Any) -> tuple[tuple[bytes, int], Callable[[], bool]] | 
 
 
 def lease_claim(connection: Any) -> bytes | None:
-    """Return the id of the open transaction's claim on the write lease, or None if it has not written."""
+    """Return the id under which the open transaction holds the write lease, or None if the lease is not held."""
     claim: bytes | None = None if connection.connection is None else connection.connection.claim
     return claim
 
 
 def writing_transaction(folder: Path | None) -> OpenTransaction | None:
-    """Return the caller's transaction that holds the write lease of the node in this directory, under any alias."""
+    """Return the caller's transaction (on any alias) that has the write lease of the node in ``folder``, or None."""
     for each in connections.all(initialized_only=True):
         driver = each.connection
         if (
@@ -98,9 +98,9 @@ def writing_transaction(folder: Path | None) -> OpenTransaction | None:
 
 
 class OpenTransaction:
-    """The transaction that a Django connection has open. This object keeps neither of them alive.
+    """A handle on a Django connection's open transaction. The handle holds only weak references to both.
 
-    ``id`` is unique until the callback of :meth:`when_gone` is called.
+    ``id`` identifies the transaction, and may be reused once the :meth:`when_gone` callback has been called.
     """
 
     def __init__(self, connection: Any) -> None:
@@ -110,24 +110,25 @@ class OpenTransaction:
         self._transaction = weakref.ref(transaction)
 
     def run(self, sql: str, values: tuple[Any, ...]) -> Result:
-        """Run a statement, even if Django has marked the block for rollback. Raises django.db's exceptions."""
+        """Run a statement, even if Django has marked the block for rollback. Raise django.db's exceptions."""
         driver = self._connection.connection
         try:
             with self._connection.wrap_database_errors, driver.lock:
                 answer = driver.run(sql, values)
         finally:
-            if not driver.in_transaction and self._connection.in_atomic_block:  # SQLite has rolled it back
+            if not driver.in_transaction and self._connection.in_atomic_block:  # SQLite has rolled back.
                 self._connection.needs_rollback = True
         return Result(None, answer.rows, answer.rowcount)
 
     def when_gone(self, callback: Callable[[], object]) -> None:
-        """Call a function some time after the transaction has ended, in any thread."""
+        """Call ``callback``, in any thread, when the ended transaction is garbage collected."""
         weakref.finalize(self._transaction(), callback).atexit = False
 
     def on_rollback(self, callback: Callable[[], object]) -> None:
-        """Call a function if the current ``atomic()`` block is rolled back. It must not wait for a write.
+        """Call ``callback`` if the current ``atomic()`` block is rolled back. The callback must not wait for a write.
 
-        Django has no such hook, but a rollback discards the block's ``on_commit`` hooks. So this watches one of them.
+        Django has no rollback hook, but a rollback discards the block's ``on_commit`` hooks. So this registers such a
+        hook, and detects when the hook is garbage collected without having run.
         """
         transaction: Any = self._transaction()
         process = os.getpid()
@@ -136,7 +137,7 @@ class OpenTransaction:
             watch.detach()
 
         def discarded() -> None:
-            if not transaction.committed and os.getpid() == process:  # an earlier hook may have raised
+            if not transaction.committed and os.getpid() == process:  # Django also discards hooks if one raises.
                 callback()
 
         if will_commit(self._connection):
@@ -146,11 +147,11 @@ class OpenTransaction:
 
 
 _kept: weakref.WeakKeyDictionary[Any, dict[str, Held]] = weakref.WeakKeyDictionary()
-"""By transaction, the locks whose blocks have ended within it."""
+"""For each transaction, the locks that stay held until its end, although their ``with`` blocks have ended."""
 
 
 def keep_until_end(connection: Any, held: Held) -> bool:
-    """Have a lock released when the caller's transaction ends. Return False if none is open."""
+    """Postpone the release of the lock ``held`` until the caller's transaction ends. Return False if none is open."""
     driver = connection.connection
     if driver is None or begun_by_test_case(connection.atomic_blocks):
         return False
@@ -164,7 +165,7 @@ def keep_until_end(connection: Any, held: Held) -> bool:
 
 
 def take_kept(connection: Any, name: str) -> Held | None:
-    """Take a lock back from the caller's transaction, if that has kept one of this name."""
+    """Undo :func:`keep_until_end` for the lock ``name``, and return the lock if it was kept and is still held."""
     driver = connection.connection if has_node(connection) else None
     transaction = None if driver is None else driver._executor.transaction
     held = None if transaction is None else _kept.get(transaction, {}).pop(name, None)
@@ -177,7 +178,7 @@ def take_kept(connection: Any, name: str) -> Held | None:
 def knows_entry_time(connection: Any) -> bool:
     """Return whether the next write can call `raftsqlite_time()` for the time of its log entry.
 
-    Only a write in autocommit knows its entry, and only if all members have that function.
+    That is possible only in autocommit mode, and only if all members support the function.
     """
     require_node(connection)
     forking.notice()
@@ -187,14 +188,15 @@ def knows_entry_time(connection: Any) -> bool:
 
 
 def fences_of(connection: Any) -> tuple[Fence, ...]:
-    """Return the locks that the connection's writes need at present; see :func:`fenced`."""
+    """Return the locks that must be held for the connection's writes to commit, as set by :func:`fenced`."""
     return () if connection.connection is None else tuple(connection.connection.fences)
 
 
 def check_at_commit(connection: Any, held: Held) -> None:
-    """Have the transaction that has just begun raise LockLost at COMMIT, before its hooks, even if it writes nothing.
+    """Make a newly begun transaction raise LockLost at COMMIT if ``held`` is lost, even if nothing was written.
 
-    Only a COMMIT with writes carries fences to the group. For any other, the first hook asks the leader.
+    The cluster checks the lock only for a COMMIT with writes. For any other COMMIT, this adds a first ``on_commit``
+    hook that checks with the leader, so that the application's hooks do not run after a loss.
     """
     transaction = connection.connection._executor.transaction
 
@@ -209,7 +211,7 @@ def check_at_commit(connection: Any, held: Held) -> None:
 
 @contextmanager
 def fenced(connection: Any, held: Held) -> Iterator[None]:
-    """Let the connection write within the block only while the lock is still held."""
+    """Make the connection's writes within the ``with`` block commit only if the lock ``held`` is still held."""
     forking.notice()
     connection.ensure_connection()
     driver = connection.connection

@@ -1,4 +1,4 @@
-"""A node's file for a helper process, which has no node and never changes the file."""
+"""Access to a node's database file from a helper process, which runs no node and never changes the file."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ from ..sqlite.file.overlay import open_overlay
 
 
 class DatabaseFile(NamedTuple):
-    """The file, and the project's SQL functions. The caller closes each connection; errors are APSW's own."""
+    """A database file's ``path``, and the ``registrars`` that add the project's SQL functions to a connection.
+
+    The caller closes each connection. The methods raise APSW's exceptions.
+    """
 
     path: Path
     registrars: tuple[Registrar, ...]
@@ -25,11 +28,11 @@ class DatabaseFile(NamedTuple):
         return open_reader(self.path, self.registrars)
 
     def overlay(self) -> AbstractContextManager[Connection]:
-        """Lend a connection whose writes nobody else sees. This process must have no other connection to the file."""
+        """Lend a connection whose writes never reach the file. The process must not otherwise have the file open."""
         return open_overlay(self.path, self.registrars)
 
     def open_other(self, path: Path | None, *, writable: bool = True) -> Connection:
-        """Open an existing file that is not replicated, or with None an empty database in memory."""
+        """Open another, unreplicated SQLite file, which must exist. With None, open an empty database in memory."""
         flags = apsw.SQLITE_OPEN_READWRITE if writable else apsw.SQLITE_OPEN_READONLY
         with forking.opening:
             connection = Connection(":memory:" if path is None else str(path), flags=flags)

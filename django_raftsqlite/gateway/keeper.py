@@ -1,4 +1,4 @@
-"""A process that renews a lock while its holder lives but runs no threads, as during a long call into C code."""
+"""A helper process that renews a lock while the holder's threads cannot run, as during a long call into C code."""
 
 from __future__ import annotations
 
@@ -20,17 +20,18 @@ from ..sqlite.errors import StatementError
 from .locks import RENEWALS, Held, renewal_timeout
 
 LATE = 1.25 / RENEWALS
-"""Part of a lease after which the keeper renews a lock in its holder's place."""
+"""The fraction of a lock's lease that may pass without a renewal before the keeper process renews the lock."""
 STARTUP_SECONDS = 30.0
-"""Seconds that the process may take to start."""
+"""The maximum number of seconds to wait for the keeper process to start."""
 _RENEWED = struct.Struct("d")
 _MAIN = f"import sys; sys.path[:] = sys.argv[1:]; from {__name__} import main; main()"
 
 
 class Keeper:
-    """Starts that process, which ends with :meth:`close` or with this process. Raises OSError.
+    """A handle on a child process that renews the lock ``held`` whenever this process fails to do so in time.
 
-    The keeper never hosts the node, and does not even attach to it as long as the holder renews the lock itself.
+    The constructor starts the child, or raises OSError. The child ends with :meth:`close` or with this process. The
+    child never hosts the node, and attaches to the node only when it has to renew the lock.
     """
 
     def __init__(self, config: NodeConfig, held: Held) -> None:
@@ -49,12 +50,12 @@ class Keeper:
         held.tell = self._renewed
 
     def wait_until_ready(self) -> None:
-        """Wait until the process has imported what it needs, or has failed to. Later calls return at once."""
+        """Wait until the keeper process has started, or has failed to start. Later calls return at once."""
         assert self._process.stdout is not None
-        select.select([self._process.stdout], [], [], STARTUP_SECONDS)  # nobody reads the byte, so it stays there
+        select.select([self._process.stdout], [], [], STARTUP_SECONDS)  # The pipe is never read, and stays ready.
 
     def close(self) -> None:
-        """End the process."""
+        """Kill the keeper process, and wait for its exit."""
         with self._process:  # closes the pipes, and waits
             self._process.kill()
 
@@ -64,7 +65,7 @@ class Keeper:
 
 
 def main() -> None:
-    """Renew the lock whenever its holder is late, until the holder or the lock is gone."""
+    """Run the keeper process: renew the lock whenever the holder is late, until the holder or the lock is gone."""
     signal.signal(signal.SIGTERM, signal.SIG_IGN)  # systemd may signal all processes, while the holder finishes
     holder, config, renewal, renewed = pickle.load(sys.stdin.buffer)  # noqa: S301 - from the parent process
     os.write(sys.stdout.fileno(), b".")
@@ -75,7 +76,7 @@ def main() -> None:
                 return
             renewed = max(renewed, *_RENEWED.unpack(told[-_RENEWED.size :]))
             continue
-        if os.getppid() != holder:  # its forked children may keep the pipe open
+        if os.getppid() != holder:  # The holder's forked children may keep the pipe open after its exit.
             return
         renewed = boottime()
         if not _is_stopped(holder):
@@ -87,7 +88,7 @@ def main() -> None:
 
 
 def _is_stopped(pid: int) -> bool:
-    """Return whether a signal has stopped a process; False on a system without /proc."""
+    """Return whether a signal such as SIGSTOP has suspended a process. Return False on a system without /proc."""
     try:
         return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[0] == b"T"
     except OSError:

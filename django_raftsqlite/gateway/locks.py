@@ -1,4 +1,7 @@
-"""A lock of the group in the hands of this process: waited for, renewed by a thread, and given back."""
+"""The client side of cluster-wide locks: waiting for a lock, renewing it in a thread, and releasing it.
+
+A lock's *lease* is the time after which the lock expires unless renewed. It is unrelated to the write lease.
+"""
 
 from __future__ import annotations
 
@@ -30,37 +33,39 @@ from .batches import flush_fenced
 logger = logging.getLogger("django_raftsqlite.locks")
 
 RENEWALS = 3
-"""How often a claim is renewed within one lease."""
+"""The number of times that a lock, or a waiter's place in the lock's queue, is renewed within one lease."""
 
 REQUEST_INTERVAL_SECONDS = 1.0
-"""Seconds between two questions of a waiter, once the renewal of the claim ahead of it is overdue."""
+"""The most seconds between a waiter's requests for a lock, once the owner ahead of it is late with a renewal."""
 
 SHORTEST_LOOK, LONGEST_LOOK = 0.002, 0.05
-"""Seconds between two looks at this node's own file, while another one has the lock."""
+"""The shortest and longest interval, in seconds, at which a waiter polls the lock's queue in this node's file."""
 
 REQUEST_TIMEOUT_SECONDS = 60.0
-"""Seconds for which one question may wait for the transaction that has the write lease; then it is asked again."""
+"""Seconds that a lock request may wait for the transaction that holds the write lease, before being sent again."""
 
 RETRY_SECONDS = 0.1
-"""Seconds after which a renewal is tried again that did not get through."""
+"""Seconds before a failed renewal or release is retried."""
 
 RELEASE_TIMEOUT_SECONDS = 2.0
-"""Seconds for which a caller waits until a claim that nobody wants any more is given back."""
+"""Seconds that a caller waits for the release of a lock, or of its place in the lock's queue."""
 
 
 def renewal_timeout(lease: float, timeout: float) -> float:
-    """Return the seconds that a renewal waits for its outcome before the next one is sent."""
+    """Return how many seconds to wait for the outcome of a lock's renewal before sending another renewal."""
     return min(timeout, max(lease / 10, min(lease / RENEWALS, 1.0)))
 
 
 class Held:
-    """A lock that this process has. A thread renews it until :meth:`release`, until it is lost, or until the node is
-    closed, which gives it back.
+    """A cluster-wide lock that this process holds. Any thread may call the methods.
 
-    Nobody else can have the lock within ``lease`` seconds from ``renewed`` (:func:`boottime`). That is when the
-    newest renewal that got through was sent; or later, if a transaction keeps renewals out of the log, and the leader
-    confirms that this stands still. ``tell`` is called with it whenever it changes. ``lost`` says why the lock is not
-    held any more. All methods may be called from any thread.
+    A background thread renews the lock until it is released or lost. Closing the node releases the lock. ``lost`` is
+    None, or the reason why the lock was lost.
+
+    No other owner can get the lock within ``lease`` seconds after ``renewed``, a :func:`boottime` value. ``renewed``
+    is the time at which the latest successful renewal was sent. If a long transaction blocks renewals, :meth:`check`
+    can also advance ``renewed``, because the lease does not run down meanwhile. ``tell(renewed)`` is called after
+    each change.
     """
 
     def __init__(
@@ -91,9 +96,9 @@ class Held:
         return self._request
 
     def check(self) -> None:
-        """Ask the leader whether it is held; this waits for no transaction, nor writes anything.
+        """Confirm with the leader that the lock is still held, without writing or waiting for a transaction.
 
-        Raises LockLost, and as :meth:`Node.read_barrier` does where nobody can tell.
+        Raise LockLost if the lock is lost. Raise Unavailable or HostLost if that cannot be determined.
         """
         if self.lost is None:
             sent = boottime()
@@ -108,7 +113,7 @@ class Held:
         self._raise_lost()
 
     def _renew(self) -> None:
-        """Raises LockLost, and as :meth:`Node.request_lock`."""
+        """Renew the lock once. Raise LockLost, or the errors of :meth:`Node.request_lock`."""
         sent = boottime()
         if self.lost is None:
             token, who = _send(self._node, self._request, renewal_timeout(self.lease, self._node.config.timeout))
@@ -119,7 +124,7 @@ class Held:
         self._raise_lost()
 
     def _check_in_background(self) -> None:
-        """Start a :meth:`check`, unless one is running. It waits out a long statement, and renewals must not."""
+        """Run :meth:`check` in a thread, unless one is running. A check can be slow, and must not delay renewals."""
 
         def check() -> None:
             with contextlib.suppress(Error):  # the next renewal reports a loss
@@ -138,9 +143,10 @@ class Held:
         raise LockLost(f"the lock {self.fence.name!r} was lost (token {self.fence.token}): {self.lost}")
 
     def release(self, *, claim: bytes | None = None, wait: bool = True) -> None:
-        """Give it back; never raises for that. ``claim`` is as for :meth:`Node.request_lock`.
+        """Release the lock, after the queued writes that require it have finished. A failed release does not raise.
 
-        Writes that were queued under it go first. Without ``wait``, the thread does it.
+        If ``wait`` is false, return at once and release in the background. A caller whose transaction holds the write
+        lease passes that transaction's ``claim``, so as not to wait for itself.
         """
         try:
             if wait and self.lost is None:
@@ -158,7 +164,7 @@ class Held:
             threading.Thread(target=self._release_eventually, name=self._thread.name, daemon=True).start()
 
     def _release_eventually(self) -> None:
-        """Try to give the lock back for as long as its lease. In a long outage, each attempt fails at once."""
+        """Retry the release for the length of one lease. The loop pauses, as attempts fail at once in an outage."""
         deadline, release = monotonic() + self.lease, self._request._replace(act=LockAction.RELEASE)
         with contextlib.suppress(Error):
             while (left := deadline - monotonic()) > 0:
@@ -181,7 +187,7 @@ class Held:
                 self._check_in_background()
             except LockLost as error:
                 if self._over.is_set():
-                    break  # it was given back meanwhile
+                    break  # The lock was released meanwhile.
                 logger.warning("%s", error, extra={"raft_event": "lock_lost", "raft_node": self._node.config.address})
                 return
             except Error as error:
@@ -201,10 +207,10 @@ def take(
     tell: Callable[[float], object] = lambda _renewed: None,
     given_up: threading.Event | None = None,
 ) -> Held:
-    """Have a lock, in order of arrival; ``wait`` (seconds) is for how long others may have it, 0: not at all.
+    """Acquire the lock ``name``, waiting up to ``wait`` seconds. Waiters get the lock in order of arrival.
 
-    It is renewed as :class:`Held` says. ``claim`` is as for :meth:`Node.request_lock`. Once ``given_up`` is set,
-    nobody wants it any more. Raises LockTimeout, and as :meth:`Node.request_lock` does.
+    Setting ``given_up`` cancels the wait. :class:`Held` explains ``lease`` and ``tell``, and :meth:`Held.release`
+    explains ``claim``. Raise LockTimeout if the lock stays taken, or the errors of :meth:`Node.request_lock`.
     """
     thread = " ".join(threading.current_thread().name.split())
     who = f"process {os.getpid()} of {node.config.address}, {thread}"[:MAX_NAME_LENGTH]
@@ -222,9 +228,9 @@ def take(
             except (CommitOutcomeUnknown, LeaseTimeout):
                 if line.left <= 0:
                     raise
-                continue  # it is known by its owner's id: to ask again tells what became of it
+                continue  # The request keeps its owner id, so sending it again reveals the outcome.
             if token and boottime() - sent > lease * OVERDUE_SHARE and not asked_again:
-                asked_again = True  # the grant waited behind a long statement, and may have expired since
+                asked_again = True  # The grant was delayed by a long statement, and may have expired since.
                 continue
             if token:
                 return Held(node, request, token, sent, tell)
@@ -237,9 +243,9 @@ def take(
 
 
 class _Line:
-    """A place in the line, watched in this node's own file: that costs the group nothing.
+    """A waiter's place in a lock's queue. The waiter polls this node's file, which costs the cluster nothing.
 
-    A waiter asks the group when its turn has come, and repeatedly if the one ahead of it may have died.
+    A request is sent only to renew the place, on reaching the front, or if the owner ahead may have died.
     """
 
     def __init__(self, node: Node, request: LockRequest, deadline: float, given_up: threading.Event) -> None:
@@ -252,11 +258,11 @@ class _Line:
 
     @property
     def left(self) -> float:
-        """Seconds until the time is up."""
+        """The seconds left to wait for the lock, or 0 if the wait was cancelled."""
         return 0.0 if self._given_up.is_set() else self._deadline - monotonic()
 
     def wait(self) -> bool:
-        """Return when there is a reason to ask again; False when the time is up."""
+        """Wait until the lock should be requested again, and return True. Return False on timeout or cancellation."""
         asked, pause = monotonic(), SHORTEST_LOOK
         while self.left > 0:
             ahead = self._look()
@@ -275,7 +281,7 @@ class _Line:
         return False
 
     def _look(self) -> Claim | None:
-        """The claim before this one, if there is one."""
+        """Return the claim of the holder or waiter directly ahead in the lock's queue, or None if there is none."""
         with borrowed(self._node.readers) as reader:
             claims = read_claims(reader, self._request.name)
         place = next((place for place, claim in enumerate(claims) if claim.owner == self._request.owner), 0)

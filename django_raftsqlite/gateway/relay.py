@@ -1,7 +1,8 @@
-"""Writes that nobody waits for, and that survive the end of their author or of the hosting process.
+"""Background writes that survive the exit of either the process that made them or the host process.
 
-The hosting process queues such a batch, and the author keeps a copy until the batch is settled. If the host ends
-first, the author gives the copy to the next host. So a batch must raise IntegrityError when it runs a second time.
+The host queues each batch, and the writing process keeps a copy until the batch is *settled* (applied or dropped). If
+the host exits first, the copy is sent to the next host. A batch may therefore run twice, and must be written so that
+the second run fails with IntegrityError.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ logger = logging.getLogger("django_raftsqlite.batches")
 
 
 class Relayed(NamedTuple):
-    """A batch that the host has had ``since`` a monotonic time. It is ``settled`` when it is applied or dropped."""
+    """A batch that the host queued at ``since`` (monotonic). ``settled`` resolves when it is applied or dropped."""
 
     statements: Sequence[Asked]
     since: float
@@ -37,10 +38,11 @@ class Relayed(NamedTuple):
 
 
 class Relay:
-    """Hands batches to the hosting process, which applies them in that order.
+    """A sender of batches to the host process, which applies them in the order sent.
 
-    :meth:`send` runs in the one thread of ``sending``, and a second thread waits for the host. Both end when the
-    relay is garbage. ``_mutex`` guards ``_unsettled`` and ``_host``, which has all of those batches.
+    :meth:`send` must run in the single thread of the executor ``sending``. A second thread waits for the host to
+    finish the batches. Both threads end when the relay is garbage collected. ``_mutex`` guards ``_unsettled``, the
+    unfinished batches, and ``_host``, the host that has received all of them.
     """
 
     def __init__(self, node: ProcessNode) -> None:
@@ -55,16 +57,16 @@ class Relay:
 
     @property
     def is_local(self) -> bool:
-        """Whether the batches wait in this process: it hosts the node, or its host has no such queue."""
+        """Whether the batches are queued in this process, because it is the host or the host does not accept them."""
         return not isinstance(self._host, AttachedNode) or self._host is self._refused_by
 
     def unsettled(self) -> list[Relayed]:
-        """Return the batches that may not be applied yet, the oldest first."""
+        """Return the batches that are not yet known to be applied or dropped, oldest first."""
         with self._mutex:
             return list(self._unsettled)
 
     def send(self, statements: Sequence[Asked]) -> Relayed:
-        """Return when the host has queued an atomic batch. Raises Unavailable if there is no room or no host."""
+        """Queue an atomic batch in the host process. Raise Unavailable if the queue is full or there is no host."""
         self._hand_over([statements])
         batch = Relayed(statements, monotonic(), Future())
         with self._mutex:
@@ -74,7 +76,7 @@ class Relay:
         return batch
 
     def _hand_over(self, new: list[Sequence[Asked]]) -> None:
-        """Give batches to the present host, behind the unsettled ones if it is a new host."""
+        """Send the ``new`` batches to the host. If the host has changed, first resend the unsettled batches."""
         deadline = monotonic() + self._timeout
         while True:
             try:
@@ -96,12 +98,12 @@ class Relay:
                 return bool(host.call_service("relay", batches, wait, timeout=self._timeout))
             except (HostLost, Unavailable):
                 raise
-            except Error:  # the host is older, or has not imported this module
+            except Error:  # The host runs an older release, or has not imported this module.
                 self._refused_by = host
         return _receive(self._node.config, batches, wait, timeout=self._timeout)
 
     def _watch(self) -> None:
-        """Settle batches until none is left."""
+        """Wait for the host to finish the unsettled batches, and resolve their futures, until none is left."""
         while True:
             with self._mutex:
                 host, count = self._host, len(self._unsettled)
@@ -115,7 +117,7 @@ class Relay:
                     time.sleep(RETRY_SECONDS)
                     self.sending.submit(self._hand_over, []).result()
                     continue
-                except (Error, RuntimeError) as error:  # the latter while the interpreter exits
+                except (Error, RuntimeError) as error:  # RuntimeError means that the interpreter is exiting.
                     lost = error
             with self._mutex:
                 settled = [self._unsettled.popleft() for _ in range(count)]
@@ -129,7 +131,7 @@ class Relay:
 
 
 def _receive(config: NodeConfig, batches: list[Sequence[Asked]], wait: bool, *, timeout: float) -> bool:
-    """Queue batches in this process. With ``wait``, return whether all earlier batches were settled in time."""
+    """Queue relayed batches in this process. With ``wait``, return whether all queued batches finish in time."""
     node = find_node(config)
     if node is None:
         raise HostLost("the process that hosts the node is about to end")

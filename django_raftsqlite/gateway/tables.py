@@ -12,15 +12,15 @@ ENTRY_TIME = "(SELECT time FROM _raftsqlite_state)"
 
 
 class OwnTable:
-    """A table that a service creates when it first needs it. ``definitions`` are the table's and its indexes'.
+    """A table that a service creates on first use. ``definitions`` is the SQL that creates the table and indexes.
 
-    A ``cursor`` below is a Django cursor or an APSW connection.
+    The methods' ``cursor`` argument is a Django cursor or an APSW connection.
     """
 
     def __init__(self, name: str, *definitions: str) -> None:
         self.name = name
         self.statements: list[tuple[str, tuple[Any, ...]]] = [(sql, ()) for sql in definitions]
-        """The definitions as a batch."""
+        """The CREATE statements as (SQL, parameters) pairs, ready to be queued as a batch."""
         self.lookup = f"SELECT 1 FROM sqlite_schema WHERE name = '{name}'"
         """A query that returns a row if the table exists."""
 
@@ -33,7 +33,7 @@ class OwnTable:
         return bool(cursor.execute(self.lookup).fetchall())
 
     def create(self, cursor: Any) -> None:
-        """Run the definitions, as part of the cursor's transaction if it has one."""
+        """Create the table and its indexes, within the cursor's transaction if one is open."""
         for sql, _ in self.statements:
             cursor.execute(sql)
 
