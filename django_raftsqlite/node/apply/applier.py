@@ -50,7 +50,7 @@ CHECK_INTERVAL_SECONDS = 1.0
 """The idle time after which the database file is checked for writes by other programs."""
 INTERRUPT_INTERVAL_SECONDS = 0.1
 CLOSE_TIMEOUT_SECONDS = 20.0
-"""The time that a closing node waits for the current entry. Process managers wait for 30 seconds or more."""
+"""How long a closing node waits for the current entry. Process managers kill a process after 30 seconds or more."""
 SLOW_ENTRY_SECONDS = 0.25
 """The time after which this node reports to the other members that an entry is still being applied."""
 SHOWN = 80
@@ -65,14 +65,15 @@ BATCH_SECONDS = 0.01
 BRIEF_BYTES = 16 * 1024
 """The maximum total size of entries that the loop thread applies directly, to save waking the apply thread."""
 BRIEF_PAUSE_ENTRIES = 32
-"""The number of entries that the loop thread leaves to the apply thread after failing to apply one directly."""
+"""The number of entries that go straight to the apply thread after the loop thread could not apply one itself."""
 
 
 class AppliedState(NamedTuple):
-    """A summary of the database file after the entry ``at``, as published to other threads and members.
+    """A summary of the database file after the entry with the index ``at``, for other threads and members to read.
 
-    ``counts`` are statistics of the file, and may be half a second old. Only the count of large transactions whose
-    parts are being stored is always current. ``protocol`` is the cluster's protocol version.
+    ``counts`` are statistics of the file, and may be half a second old. The exception is ``counts["parted"]``, the
+    number of large transactions that are partly stored, which is always current. ``protocol`` is the cluster's
+    protocol version.
     """
 
     at: int
@@ -169,8 +170,8 @@ class Applier:
         self._attempts = attempts
         self._reserve = reserve
         self.verdicts: Mapping[int, Verdict] = {}
-        self._verdict: Verdict | None = None  # the verdict under which the current attempt began
-        self._paused_under: Verdict | None = None  # the first waiting entry's verdict when last examined
+        self._verdict: Verdict | None = None  # the state of the entry's abort when the current attempt began
+        self._paused_under: Verdict | None = None  # the same for the first waiting entry, when last examined
         self.promised = 0
         machine.begins = self._begins
         self._queue: queue.SimpleQueue[Task] = queue.SimpleQueue()
@@ -182,7 +183,7 @@ class Applier:
         self._checkpoints = Checkpoints(machine.file, lane, wal_limit, name=name, host=host, applier=self)
         self._collected: deque[Committed] = deque()
         self._singly_until = attempts.index  # an entry that crashed a process is applied outside a batch
-        # The loop thread counts "in", and the holder of _working "out": with one writer each, no update is lost.
+        # Only the loop thread updates "in", and only the holder of _working updates "out", so no update is lost.
         self._bytes_in = self._entries_in = 0
         self._bytes_out = self._entries_out = 0
         self.closing = False
@@ -260,12 +261,12 @@ class Applier:
     def try_again(self) -> None:
         """Retry the entry that could not be applied, without waiting for the backoff to end. Any thread.
 
-        If no entry is waiting, the apply thread instead rewrites any WAL data that a failed fsync has lost.
+        If there is no such entry, the apply thread instead repairs the WAL, in case a failed fsync has lost data.
         """
         self._queue.put(RetryApply())
 
     def follow(self, verdicts: Mapping[int, Verdict]) -> None:
-        """Take over the current state of the cluster's abort decisions. Loop thread.
+        """Store the latest state of the proposed and decided aborts, for the apply thread to act on. Loop thread.
 
         ``verdicts`` says, by log index, which entries must wait for a decision and which requests are aborted.
         """
@@ -273,7 +274,7 @@ class Applier:
         self.call(self._reconsider)
 
     def _reconsider(self) -> None:
-        """Retry the next entry at once if the state of an abort decision on that entry has changed.
+        """End the backoff of a stuck entry if an abort in that entry was proposed or decided since the last attempt.
 
         Otherwise the backoff continues, because a needless retry may crash the process again.
         """
@@ -284,11 +285,11 @@ class Applier:
                 self._backoff.end()
 
     def promised_ahead(self, index: int) -> int:
-        """Return the index of the abort proposal for which this node is certain to hold back entry ``index``.
+        """Return the log index of a proposed abort of entry ``index``, if this node can promise not to apply it.
 
-        Return 0 if there is no such proposal. Also return 0 unless the apply thread is working on, or stuck at, an
-        earlier entry. The thread rereads ``verdicts`` before each entry, so only then is the thread certain to find
-        the proposal in time. Call on the loop thread, after :meth:`follow`.
+        Otherwise return 0. The promise is only safe while the apply thread is working on, or stuck at, an earlier
+        entry: the thread rereads ``verdicts`` before each entry, and so will see the proposal in time. Call on the
+        loop thread, after :meth:`follow`.
         """
         verdict, present, stuck = self.verdicts.get(index), self._present, self.stuck
         at = present[0] if present is not None else stuck.index if stuck is not None else index
@@ -314,7 +315,7 @@ class Applier:
         return self._machine.vacuumed
 
     def call(self, job: Callable[[], object]) -> None:
-        """Run ``job`` on the apply thread, once the entries handed over so far have been attempted. Any thread."""
+        """Queue ``job`` for the apply thread, which first tries the entries that it already has. Any thread."""
         self._queue.put(job)
 
     def accepts_entries(self) -> bool:
@@ -360,7 +361,7 @@ class Applier:
 
     @property
     def committed_state(self) -> State:
-        """The state after the last entry in the database file. Any thread."""
+        """The state machine's bookkeeping, such as the applied index, as committed in the file. Any thread."""
         return self._machine.state
 
     @property
@@ -465,7 +466,7 @@ class Applier:
                 self.guard.distrust(Distrust(f"it has applied a request of log entry {index} that was aborted"))
 
     def _apply_batch(self, entries: deque[Committed], *, brief: bool = False) -> bool:
-        """Apply the first of ``entries`` together, in one SQLite transaction, and remove the applied ones.
+        """Apply several entries from the front of ``entries`` in one SQLite transaction, and remove the applied ones.
 
         Return False if the next entry must be applied alone. ``brief`` is true on the loop thread, which may only do
         quick work.
@@ -539,7 +540,7 @@ class Applier:
             self.guard.distrust(error)
             return False
         except Exception as error:  # any other failure leads to a retry
-            if isinstance(error, RequestFault):  # trial runs may have recorded other requests since the failure
+            if isinstance(error, RequestFault):  # finding the cause may have overwritten the record of the request
                 self._attempts.begin(index, error.work.position)
             self._attempts.failed()
             if isinstance(error, RequestFault) and error.cause is Cause.NO_ROOM:
@@ -589,7 +590,7 @@ class Applier:
 
     @contextmanager
     def working_on(self, index: int) -> Iterator[None]:
-        """Report the log index ``index`` as being applied for as long as the ``with`` block runs. Apply thread."""
+        """Show in the status that entry ``index`` is being applied, while the ``with`` block runs. Apply thread."""
         self._present = index, monotonic()
         try:
             yield
@@ -597,7 +598,11 @@ class Applier:
             self._present = None
 
     def continue_after_copy(self, *, resync: bool) -> None:
-        """Publish the state of a newly installed copy, and drop the entries that the copy covers. Apply thread."""
+        """Resume after another node's copy of the database has been installed. Apply thread.
+
+        Update ``state``, and drop the queued entries that the copy already contains. ``resync`` means that the copy
+        replaced an untrusted file, so the applier is no longer halted.
+        """
         machine = self._machine
         self._host.on_protocol(machine.protocol)
         self.digests.clear()
@@ -611,7 +616,7 @@ class Applier:
             self._maintaining = True
 
     def refresh_state(self) -> None:
-        """Publish the machine's state after a change that did not come from a log entry. Apply thread."""
+        """Update ``state`` after the database has changed in some other way than by a log entry. Apply thread."""
         self.state = self._read_state()
 
     def _read_state(self) -> AppliedState:
@@ -676,7 +681,7 @@ class Applier:
         finally:
             self._present = None
         self._figures.applied(monotonic() - began, len(outcomes), len(payload))
-        # The digest is a later entry's if this entry's batch was committed although an error was reported.
+        # This may be a later entry's digest, if a batch that reported an error was in fact committed.
         self.digests.add(self._machine.applied_index, self._machine.digest)
         for abort in aborts.values():
             self._host.on_aborted(abort)
@@ -685,7 +690,7 @@ class Applier:
         self._publish(index, outcomes)
 
     def _publish(self, index: int, outcomes: Outcomes) -> None:
-        """Publish the state after the entries up to ``index``, and pass the outcomes to the host."""
+        """Update ``state`` after applying the entries up to ``index``, and pass their outcomes to the host."""
         machine, counts = self._machine, self.state.counts
         if monotonic() - self._counted > COUNT_INTERVAL_SECONDS:
             self._counted, counts = monotonic(), machine.counts()

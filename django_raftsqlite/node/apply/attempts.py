@@ -50,7 +50,10 @@ class Attempts:
     """
 
     def __init__(self, folder: Path, applied: int) -> None:
-        """Open the file and count the crashes. ``applied`` is the index of the last entry in the database file."""
+        """Open the file, and count how many processes in a row have died while applying the same entry.
+
+        ``applied`` is the index of the last entry in the database file.
+        """
         self._path = folder / NAME
         self._state = _APPLYING
         self.index = self.deaths = 0
@@ -93,7 +96,7 @@ class Attempts:
         self._write(_PRESENT.pack(self._state, index, position), 0)
 
     def failed(self) -> None:
-        """Record that the attempt has ended without a crash."""
+        """Record that no entry is being applied, so that a later crash is not blamed on the failed entry."""
         self._write(bytes([_IDLE]), 0)
 
     def pause(self, index: int) -> float:
@@ -120,7 +123,7 @@ class Attempts:
 
 
 def last_attempt(folder: Path) -> ApplyAttempt | None:
-    """Return the request that the node was applying when stopped, or attempted last. Return None if unknown."""
+    """Return the last request that the node in ``folder`` began to apply, or None if that is not recorded."""
     with suppress(OSError):
         data = (folder / NAME).read_bytes()[: _PRESENT.size]
         if len(data) == _PRESENT.size:

@@ -34,7 +34,7 @@ IDLE_WAIT_SECONDS = 0.1  # the shortest wait while no entry is queued
 
 FIRST_PAUSE_SECONDS = 0.1
 PAUSE_FACTOR = 20
-"""The longest delay between two attempts to empty the WAL, as a multiple of the time that an attempt may wait.
+"""The limit on the delay between two attempts to empty the WAL, as a multiple of one attempt's wait for readers.
 
 The delay doubles after each failed attempt until this limit is reached.
 """
@@ -85,7 +85,7 @@ class Checkpoints:
 
     @property
     def above_limit(self) -> bool:
-        """Whether the WAL exceeds the limit. Only for the thread that currently holds the state machine."""
+        """Whether the WAL exceeds the size limit. Read this only on the thread that is currently applying entries."""
         return self._file.wal_seen > self._limit
 
     def left(self) -> float | None:
@@ -93,9 +93,10 @@ class Checkpoints:
         return None if self._since is None else max(self._next - monotonic(), 0.0)
 
     def on_idle(self) -> None:
-        """Check whether the file can shrink, and write the WAL back after QUIET_SECONDS without a commit.
+        """Checkpoint the WAL if nothing has been committed for QUIET_SECONDS. Call while no entry is being applied.
 
-        Called while no entry is being applied. Raises OSError and apsw.Error.
+        Also record whether a checkpoint would shrink the database file, as after VACUUM, so that :meth:`maintain`
+        runs one. Raises OSError and apsw.Error.
         """
         self._shrinks = self._file.will_shrink()
         frames, written = self._file.wal.frames()
@@ -107,14 +108,14 @@ class Checkpoints:
                 self._file.wal.write_back()
 
     def _write_back_fits(self) -> bool:
-        """Return whether the disk has space to write the WAL back. A checkpoint that fails would fill the disk."""
+        """Return whether the disk has space for a checkpoint. A checkpoint that lacks space would fill the disk."""
         size: int = self._file.connection.pragma("page_count") * self._file.layout.page_size
         return size - self._file.path.stat().st_size <= free_bytes(self._file.path.parent)
 
     def maintain(self) -> None:
-        """Empty the WAL if an attempt is due, and either the WAL exceeds the limit or the file can shrink.
+        """Try to empty the WAL if it exceeds the limit, or if that would shrink the database file, as after VACUUM.
 
-        Disk errors are never raised.
+        Do nothing during the delay that follows a failed attempt. Disk errors are never raised.
         """
         size, now = self._file.wal_seen, monotonic()
         if size <= self._limit and not self._shrinks:

@@ -44,7 +44,7 @@ class FileGuard:
         self.resyncs = 0
 
     def check(self) -> None:
-        """Raise ForeignWrite if another program has changed the file, without waiting for the next entry."""
+        """Check now whether another program has changed the database file, and raise ForeignWrite if so."""
         if self._file.watch.may_have_changed():
             with self._lane.apply():
                 self._file.watch.check()
@@ -73,7 +73,7 @@ class FileGuard:
             raise Stopped
 
     def _answer(self) -> Exception | bool:
-        """Check the file for other programs' writes. Return True if there are none, or else the exception."""
+        """Return True if no other program has changed the file, or else the error for :meth:`confirm` to raise."""
         if self.halted:
             return Stopped()
         try:

@@ -40,12 +40,14 @@ class Installer:
         self._applier = applier
 
     def install(self, copy: Path, index: int, done: Done, *, resync: bool = False) -> None:
-        """Replace the file's content by a copy at ``index``, after applying the entries that the applier already has.
+        """Replace the database's content by ``copy``, another node's database as of the log index ``index``.
 
-        A halted applier drops the queued entries instead. The applier must be given no further entries until ``done``
-        is called on the apply thread, with None or with the error that left the old content in place. If the content
-        on disk is unknown after an error, the node fails instead. ``resync`` means that the file cannot be trusted,
-        so the whole file is replaced rather than overwritten through SQLite.
+        The entries that the applier already has are applied first, or dropped if the applier is halted. ``resync``
+        means that the file cannot be trusted, so the whole file is replaced rather than overwritten through SQLite.
+
+        ``done`` is called on the apply thread, with None or with the error that left the old content in place. Give
+        the applier no further entries until then. If an error leaves the content on disk unknown, the node fails
+        and ``done`` is not called.
         """
         self._applier.hand_over()
         self._applier.call(lambda: self._install(copy, index, done, resync=resync))

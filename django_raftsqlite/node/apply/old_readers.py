@@ -20,9 +20,10 @@ The next fetch then buffers the remaining rows. If no fetch comes, the SELECT is
 """
 
 FAR_ABOVE = 4
-"""The multiple of the WAL limit above which stronger measures stop the growth of the WAL.
+"""The multiple of the WAL's size limit at which stronger measures begin.
 
-Writes then wait longer for readers, and the snapshots of transactions are ended too.
+Above that size, a checkpoint blocks writes for longer while waiting for readers, and long-running read-only
+transactions are ended too.
 """
 
 
@@ -69,7 +70,7 @@ class SnapshotWatch:
             self._thread.join()
 
     def check(self) -> None:
-        """Free or log old snapshots if the WAL exceeds the limit. The thread calls this method every few seconds."""
+        """End or log long-running reads if the WAL exceeds the limit. The thread calls this every few seconds."""
         try:
             size = self._wal.stat().st_size
         except OSError:

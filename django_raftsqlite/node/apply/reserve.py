@@ -16,7 +16,7 @@ SIZE = 1024 * 1024
 """The size of the reserve file in bytes: enough to store an abort's outcome and let the Raft log continue."""
 START_NAME = "start-reserve"
 START_SIZE = 512 * 1024
-"""The size in bytes of a second reserve file, which is only released while a node starts.
+"""The size in bytes of a second reserve file, which is deleted during a start so that the node has space to start.
 
 A second file is needed because a running node uses up the first reserve when the disk is full.
 """
@@ -61,7 +61,7 @@ class Reserve:
 
 
 def has_space_to_continue(folder: Path) -> bool:
-    """Return whether a node that starts now could write: the reserve file exists, or as much disk space is free."""
+    """Return whether a starting node has disk space to write: the reserve file exists, or ``SIZE`` bytes are free."""
     return (folder / NAME).exists() or free_bytes(folder) >= SIZE
 
 

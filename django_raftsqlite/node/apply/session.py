@@ -79,7 +79,7 @@ class LocalSession:
         self._turn.allowance = allowance
 
     def step_aside(self) -> None:
-        """Record that the transaction is giving up the turn, and will continue after this session has ended."""
+        """Record that the transaction gives up its turn while idle, and will continue later in a new session."""
         self._turn.steps_aside = True
 
     @property

@@ -32,19 +32,20 @@ INTERRUPT_INTERVAL_SECONDS = 0.01
 POLL_SECONDS = 0.1
 
 MAX_PENDING_COMMITS = 24
-"""The limit on the pending COMMITs (sent, but not applied yet) on top of which a new transaction runs.
+"""The number of pending COMMITs (sent, but not applied yet) at which this node's next transaction must wait.
 
-The limit bounds repeated work: whenever one COMMIT is applied, scratch must run all the others again.
+A new transaction runs on top of the pending COMMITs' changes. Whenever one COMMIT is applied, scratch must run all
+the others again, so the limit bounds that repeated work.
 """
 
-MAX_WORK_SECONDS = 0.05  # A transaction that took longer on scratch, or whose encoding is larger, is
-MAX_PENDING_BYTES = 64 * 1024  # quicker to wait for than to run again below the next transaction.
+MAX_WORK_SECONDS = 0.05  # If a transaction took longer on scratch, or its encoding is larger, then the next
+MAX_PENDING_BYTES = 64 * 1024  # transaction waits until it is applied, which is quicker than running it again.
 
 Ran = Result | StatementError
 
 
 class Committing(NamedTuple):
-    """A transaction whose COMMIT is pending. ``alone`` makes the next transaction wait until this one is applied."""
+    """A transaction whose COMMIT was sent but is not applied yet. If ``alone``, the next transaction must wait."""
 
     request: RequestId
     payload: bytes
@@ -115,8 +116,8 @@ class ScratchLane:
     def execute(self, turn: Turn, statements: Sequence[Statement]) -> tuple[list[Ran], bool]:
         """Run statements on scratch, and return the results and whether the transaction is still open.
 
-        The results stop at a statement that ended the transaction. Raises Moved or LeaseLost; none of the
-        transaction's changes then remain on scratch.
+        The results stop at a statement that ended the transaction. Raises Moved if the applier rolled scratch back,
+        and LeaseLost; in both cases, none of the transaction's changes remain on scratch.
         """
         results: list[Ran] = []
         with self._mutex, _Working(self, turn):
@@ -145,11 +146,11 @@ class ScratchLane:
             return results, self._scratch.in_transaction
 
     def limit(self, *, wanted: bool) -> str | None:
-        """Interrupt the running statement if a time limit is exceeded. Never waits. Loop thread.
+        """Interrupt the statement on scratch if it has exceeded a time limit. Never waits. Loop thread.
 
-        ``wanted`` means that other writers are waiting for the write lease. Normally return None. SQLite cannot stop
-        a statement inside a SQL function, so the interrupt may have no effect. Scratch is then unusable, and the
-        result is the reason why the statement had to stop.
+        ``wanted`` means that other writers are waiting for the write lease. Return None, unless the statement ignores
+        the interrupt, as happens inside a SQL function. Scratch is then unusable, and the result says why the
+        statement was interrupted.
         """
         running, turn = self._running, self._turn
         if running is not None and turn is not None:
@@ -170,16 +171,17 @@ class ScratchLane:
     def leave(self, turn: Turn) -> None:
         """Roll the turn's transaction back if still on scratch. Never raises. Call from the transaction's thread."""
         if self._turn is not turn:
-            return  # only this thread enters the turn, and another statement may hold the mutex for long
+            return  # only this thread can put the turn on scratch, and other threads may hold the mutex for long
         with self._mutex:
             if self._turn is turn:
                 self._turn = None
                 self._scratch.undo()
 
     def seen(self, turn: Turn) -> SeenChanges | None:
-        """Return a digest of the transaction's changes on scratch, which the applier later compares with the replay.
+        """Return a digest of the changes that the transaction has made on scratch, or None if none is available.
 
-        Return None if no comparison is possible. Raises Moved or LeaseLost.
+        The applier later uses the digest to check that applying the log entry makes the same changes. Raises Moved or
+        LeaseLost.
         """
         with self._mutex, _Working(self, turn):
             return self._scratch.seen()
@@ -202,18 +204,19 @@ class ScratchLane:
             self._committing.append(Committing(request.id, request.payload, alone))
 
     def commits_alone(self, turn: Turn, request: Request) -> None:
-        """Record that a COMMIT is about to be sent whose changes are no longer on scratch. Raises LeaseLost.
+        """Record that a COMMIT is about to be sent for a transaction that was already rolled back on scratch.
 
-        The next transaction waits until this COMMIT is applied.
+        The next transaction cannot see the changes there, and so waits until this COMMIT is applied. Raises
+        LeaseLost.
         """
         with self._mutex:
             self._check_lease(turn)
             self._committing.append(Committing(request.id, b"", alone=True))
 
     def forget(self, request: RequestId) -> None:
-        """Drop all pending COMMITs if the failed or abandoned ``request`` is among them.
+        """Stop building on this node's pending (sent, but unapplied) COMMITs if ``request`` is one of them.
 
-        Otherwise later transactions would run on top of changes that may never be applied.
+        ``request`` has failed or was abandoned, so later transactions must not see its changes on scratch.
         """
         if any(committing.request == request for committing in self._committing):
             with self._preempting():
@@ -230,7 +233,8 @@ class ScratchLane:
     def apply(self) -> Iterator[Callable[[Iterable[tuple[RequestId, Outcome]]], None]]:
         """Roll scratch back, and block all transactions while the applier writes in the ``with`` block.
 
-        Yield a callback for the outcomes of the applied requests, which removes those from the pending COMMITs.
+        Yield a callback, which the applier calls with the outcomes of the applied requests. The callback removes
+        those requests from the pending COMMITs.
         """
         with self._preempting():
             self._applying = True
@@ -242,9 +246,9 @@ class ScratchLane:
                 self._settled.notify_all()
 
     def reserve(self) -> bool:
-        """Keep new transactions off scratch if none is running there, and return whether that succeeded. Never waits.
+        """Reserve SQLite's writer for the applier if scratch is idle, and return whether that succeeded. Never waits.
 
-        After a success, the caller must enter :meth:`apply`, which then need not wait.
+        After a success, no transaction can begin, and the caller must enter :meth:`apply`, which then need not wait.
         """
         if not self._mutex.acquire(blocking=False):
             return False
@@ -255,7 +259,7 @@ class ScratchLane:
             self._mutex.release()
 
     def replaced(self) -> None:
-        """Drop all pending COMMITs, because the file's content was replaced and the outcomes will never arrive.
+        """Forget this node's unapplied COMMITs, whose outcomes will never arrive because the content was replaced.
 
         Call within :meth:`apply`.
         """
@@ -302,7 +306,7 @@ class ScratchLane:
             if len(kept) == len(self._committing):
                 return
             if any(decided[c.request].status is not Status.DONE for c in self._committing if c.request in decided):
-                kept = []  # transactions stacked on a failed one have lost the base, and will fail too
+                kept = []  # transactions that ran on top of a failed one have a wrong base, and will fail too
             self._committing = kept
 
     @contextmanager
@@ -416,7 +420,7 @@ class _Busy:
 
 
 class _Working(_Busy):
-    """A context manager that times a turn's work on scratch. Use under the lane's mutex.
+    """A context manager that measures how long a transaction works on scratch. Use under ScratchLane's mutex.
 
     Entering raises Moved or LeaseLost if the turn's transaction is no longer on scratch.
     """

@@ -26,14 +26,20 @@ if TYPE_CHECKING:
 logger = logging.getLogger("django_raftsqlite.node")
 
 PROMISE_TIMEOUT_SECONDS = 10.0
-"""The time, in seconds, that a leader waits for a promise from a member that is not applying the entry."""
+"""The time, in seconds, that a leader waits for the members' promises after proposing an abort.
+
+The time does not run while all the members that have yet to promise are still applying the entry.
+"""
 MAX_TICK_SECONDS = 1.0
-"""The most seconds that one tick adds to the time for which a request has been running.
+"""The most seconds that one tick counts towards the time limit for applying a request.
 
 A longer gap between two ticks means that the process was suspended, which is not the request's fault.
 """
 COUNTED_BYTES = 256 * 1024
-"""The number of log bytes that one tick scans to count the writes after a request that cannot be applied."""
+"""The most bytes of the log that one tick scans while counting the writes that follow a failing request.
+
+The count helps an operator decide whether to abort the request.
+"""
 NO_REQUEST, HELD = -1, -2
 """Special values for ``BlockedEntry.position``, which normally says which request in an entry cannot be applied.
 
@@ -132,7 +138,7 @@ class Aborts:
     # Every member
 
     def follow_log(self) -> None:
-        """Tell the applier which aborts the log proposes or has decided. Call this before handing it an entry."""
+        """Pass the aborts that the log proposes or has decided to the applier. Call before giving it entries."""
         verdicts = self._driver.verdicts()
         if verdicts is not None and verdicts != self._applier.verdicts:
             self._applier.follow(verdicts)
@@ -159,8 +165,8 @@ class Aborts:
     def concerns(self, request: RequestId) -> bool:
         """Return whether the cluster may soon abort ``request``. Any thread may call this.
 
-        That is the case if this member is stuck at the request, has promised to wait for the decision on an abort, or
-        has nearly used up the time allowed for applying the request.
+        That is the case if this member is stuck at the request, has promised to wait for the decision on any abort,
+        or has nearly used up the time allowed for applying the request.
         """
         stuck, timed = self._applier.stuck, self._work
         if stuck is not None:
@@ -214,9 +220,10 @@ class Aborts:
     def _latest_disputed(self, view: RaftView) -> int:
         """Return the index of the latest entry that the cluster may have to abort, or 0 if there is none.
 
-        Such an entry has an undecided abort proposal, or another member reports that one of its requests cannot be
-        applied. A report that names no request counts only if it comes from the leader, which also represents the
-        members that this node cannot reach. Otherwise two lagging members would confirm each other's entry forever.
+        An entry counts if its abort is proposed but undecided, or if another member reports that one of its requests
+        cannot be applied. A report that blames no request may only repeat what another member reported. Such a report
+        counts only from the leader, which may reach members that this node cannot. Otherwise two lagging members
+        would repeat each other's report forever.
         """
         blocked_entries = _blocked_entries(_sound(self._leader_client.reports()))
         blamed = [
@@ -324,7 +331,7 @@ class Aborts:
         return late if now - self._waits[1] > PROMISE_TIMEOUT_SECONDS else None
 
     def _awaited(self, entry: int, reports: Mapping[str, Message], proposal: int = 0) -> dict[str, Awaited]:
-        """Return the members that prevent an abort in ``entry`` for now, each with the reason.
+        """Return the members that the cluster must still wait for before aborting a request in ``entry``, and why.
 
         Every node that has been a member since the entry must be sure that it has never applied the entry. Before an
         abort is proposed, each of them must also have tried the entry and failed. If ``proposal`` gives the log index
@@ -364,7 +371,7 @@ class Aborts:
     # Information for operators
 
     def _count_later_writes(self, view: RaftView) -> None:
-        """Count more of the writes that follow, in the log, a request that cannot be applied.
+        """Continue counting the writes in the log that follow a request which cannot be applied.
 
         The count is shown to the operator who has to decide whether to abort the request. Each call scans only a
         limited part of the log.
@@ -425,7 +432,8 @@ class Aborts:
 def _all_counted(later: LaterWrites, view: RaftView) -> bool:
     """Return whether ``later``, the count of the writes after a failing request, covers all committed entries.
 
-    Entries of earlier leaders precede those of the current term, so the count must have reached the current term.
+    The count must also have reached an entry of the current term. Until then, more entries of earlier leaders may yet
+    turn out to be committed.
     """
     return view.leader is not None and later.term == view.term and later.index >= view.commit_index
 

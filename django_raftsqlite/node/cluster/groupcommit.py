@@ -43,10 +43,10 @@ class GroupCommit:
         self._until = self._latest = 0.0
 
     def send(self, attempt: PendingRequest, sent: Callable[[], None]) -> None:
-        """Send a COMMIT, alone or in a group. ``sent`` is called once no later COMMIT can overtake this one.
+        """Send a COMMIT to the leader, possibly after a short wait for other COMMITs to send with it.
 
-        Call this on the author's thread. The thread whose COMMIT is the first of a group waits here until the group
-        is due, and then sends the group.
+        ``sent`` is called once no later COMMIT can overtake this one. Call this on the transaction's thread. If this
+        COMMIT is the first in the buffer, the call blocks until the buffer is due, and then sends the buffer.
         """
         first = self.add(attempt)
         try:
@@ -60,8 +60,8 @@ class GroupCommit:
     def add(self, attempt: PendingRequest) -> bool:
         """Add a COMMIT to the buffer. Send the buffer if it is full or due, or if no other transaction is waiting.
 
-        Return True if this COMMIT is the first one that stays in the buffer. The caller must then call :meth:`end`
-        when the buffer is due.
+        Return True if the buffer was not sent and holds only this COMMIT. The caller must then call :meth:`end` when
+        the buffer is due.
         """
         with self._mutex:
             now = monotonic()

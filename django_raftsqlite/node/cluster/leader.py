@@ -85,7 +85,7 @@ class Leader:
         self._confirm_protocol: Callable[[], bool] = lambda: True
 
     def on_view(self, view: RaftView) -> None:
-        """Handle a change of this member's role, term or sessions."""
+        """Handle a change of this member's role, term or connections to other members."""
         before, self.view = self.view, view
         if before.role == "leader" and (view.role != "leader" or view.term != before.term):
             self.sequencer.clear()
@@ -106,15 +106,15 @@ class Leader:
         self._wait_until = monotonic() + RECLAIM_SECONDS
 
     def on_events(self) -> None:
-        """Process the queue after the loop has handled all pending events, if new requests have arrived.
+        """Serve the queued writes and lease claims if new ones have arrived. Call after each round of the event loop.
 
-        Waiting until then lets the requests that arrived together share a log entry.
+        Waiting for the end of the round lets the requests that arrived together share a log entry.
         """
         if self._arrived:
             self.dispatch()
 
     def on_committed(self, index: int) -> None:
-        """Forget the requests of a committed entry, and propose the next entry."""
+        """Stop tracking the requests in the newly committed entry ``index``, and propose the next entry."""
         for request in self._in_flight.pop(index, ()):
             self.sequencer.settled(request)
         self.dispatch()
@@ -174,7 +174,7 @@ class Leader:
     def leave_archive(self, former: bytes, name: bytes, last: int) -> None:
         """As the leader, propose to archive the log under ``name`` from now on, instead of under ``former``.
 
-        This is needed when another cluster has written to the former archive, after the index ``last``.
+        This is needed when another cluster has also written to the archive ``former``, after the log index ``last``.
         """
         self._have_archive(Item(ItemKind.LEAVE_ARCHIVE, former + name + last.to_bytes(8, "big")))
 
@@ -186,8 +186,8 @@ class Leader:
     def tick_locks(self) -> None:
         """As the leader, propose an extra log entry so that locks can expire in an idle cluster.
 
-        The clock by which locks expire advances only when an entry is applied. Any entry would do; EXPIRE_PARTS is
-        used because every release understands that item.
+        The clock by which locks expire advances only when an entry is applied. Any entry would do, so this one is the
+        routine cleanup of :meth:`expire_parts`, which every release understands.
         """
         self.expire_parts(LOCK_TICK)
 
@@ -373,7 +373,7 @@ class Leader:
         self.dispatch()
 
     def on_defer(self, _peer: str, message: Message) -> None:
-        """Handle a holder's message that it must first apply more of the log: let other nodes have the lease."""
+        """Take the lease back from a holder that reports that it must first apply more of the log."""
         self.sequencer.defer(message["lease"])
         self.dispatch()
 

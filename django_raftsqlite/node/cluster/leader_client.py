@@ -45,12 +45,11 @@ class RequestRefused(Exception):
 
 
 class PendingItem(Latch[bool | RequestRefused]):
-    """A request to open an origin, verify the content or claim a backup, which waits to be applied from the log.
+    """A pending log item that registers an origin, starts a check of the members' data, or records a backup.
 
-    The caller waits on this object, whose value becomes True on success, or else the refusal.
-
-    ``origin`` (16 bytes) names the origin, the verification or the backup. Sending the item twice is harmless.
-    ``deadline`` is in monotonic seconds.
+    The caller waits on this object. Its value becomes True once this node has applied the item, or else a
+    :class:`RequestRefused`. ``origin`` is the 16-byte id of the origin, check or backup. ``deadline`` is in monotonic
+    seconds. Sending the item twice is harmless.
     """
 
     __slots__ = ("deadline", "kind", "origin")
@@ -66,9 +65,9 @@ class LeasePort(Protocol):
     """The interface of this node's queue for the write lease (:class:`~.lease.LeaseQueue`), for the loop thread."""
 
     def granted(self, claim: bytes, index: int, term: int) -> bool:
-        """Accept the lease that the leader of ``term`` has granted, valid from the log index ``index``.
+        """Accept the lease that the leader of ``term`` has granted. Return False if this node no longer needs it.
 
-        Return False if this node no longer needs the lease.
+        This node must apply the log up to ``index`` before a transaction begins.
         """
 
     def refused(self, claim: bytes, reason: str, text: str) -> None:
@@ -80,12 +79,12 @@ class LeasePort(Protocol):
         This node may begin transactions for another ``run`` seconds. If no transaction is running or waiting here,
         release the lease and return False. The release is sent after the COMMITs that used the lease.
 
-        ``run`` is infinite if only lock requests wait. No transaction is then affected, but an unused lease is
-        released.
+        ``run`` is infinite if only requests for the application's cluster-wide locks wait. Transactions then continue
+        as usual, but an unused lease is released.
         """
 
     def held(self, who: str) -> None:
-        """Record the holder of the lease that this node is waiting for."""
+        """Record ``who``, a description of the lease's holder, for the error message if a wait times out."""
 
     def who(self) -> str | None:
         """Describe, for messages, the transaction that has the turn on this node. Return None if there is none."""
@@ -105,9 +104,10 @@ class LeasePort(Protocol):
 
 @dataclass(slots=True)
 class LeaseClaim:
-    """This node's claim on the write lease, waiting or granted.
+    """This node's request for the write lease, which is either waiting or granted.
 
-    ``held`` is the log index from which the lease was granted. ``deferred`` is the log index that this node must
+    ``held`` is set once the lease is granted, to the log index that must be applied before a transaction begins.
+    ``deferred`` is set if this node returned the lease in order to catch up, to the log index that this node must
     apply before sending the claim again.
     """
 
@@ -123,8 +123,8 @@ class LeaderClient:
     """The sender of this node's requests, lease claims and read barriers to the leader.
 
     While this node leads, the attribute ``leader`` serves the messages of all members, including this one. Requests
-    are executed exactly once: a request never changes its id and is resent whenever the leader or the session to the
-    leader changes, and the state machine recognizes duplicate ids. Owned by the loop thread.
+    are executed exactly once. A request is resent with the same id after every change of leader or reconnection, and
+    the state machine recognizes duplicate ids. Owned by the loop thread.
     """
 
     def __init__(
@@ -201,9 +201,9 @@ class LeaderClient:
             self._send_request(attempt)
 
     def open_origin(self, opening: PendingItem) -> None:
-        """Send a request to open an origin, verify the content or claim a backup to the leader.
+        """Send the leader a log item that registers an origin, starts a check of the data, or records a backup.
 
-        The request is resent until this node has applied it (:meth:`origin_opened`) or its deadline passes.
+        The item is resent until this node has applied it (:meth:`origin_opened`) or its deadline passes.
         """
         refused = self._ended()
         if refused is not None:
@@ -214,15 +214,12 @@ class LeaderClient:
         self._send_opening(opening)
 
     def origin_opened(self, origin: bytes) -> None:
-        """Wake the callers whose request with the id ``origin`` this node has just applied from the log.
-
-        Such a request opens an origin, starts a verification or claims a backup.
-        """
+        """Wake the callers that wait for the :class:`PendingItem` with the id ``origin``, which was just applied."""
         for opening in self._take_openings(origin):
             opening.set(True)
 
     def close_origin(self, origin: bytes) -> None:
-        """Request that an origin be closed, because the origin's process is ending or switching to a new origin."""
+        """Ask the cluster to forget ``origin``, because its process is ending or will write under a new origin id."""
         self._take_openings(origin)
         self._to_leader({"type": "node.submit", "id": b"", "kind": ItemKind.CLOSE_ORIGIN, "data": origin})
 
@@ -266,7 +263,7 @@ class LeaderClient:
         self._send_barriers()
 
     def resend_requests(self) -> None:
-        """Resend all pending requests, after a snapshot has skipped entries that may have contained them.
+        """Resend all pending requests after installing a snapshot, which may have skipped the entries with them.
 
         The database stores the outcomes, so applying a resent request returns the original outcome.
         """
@@ -309,8 +306,8 @@ class LeaderClient:
     def set_stuck(self, reason: str | None, index: int = 0) -> None:
         """Record that this node cannot apply the entry ``index``, or, if ``reason`` is None, that it has recovered.
 
-        A stuck node refuses new requests, and pending requests that were certainly never sent. A request that was
-        sent may wait until the node recovers.
+        A stuck node refuses new requests, and also those pending requests that were certainly never sent. A request
+        that was already sent may be in the log, and so may keep waiting until the node recovers.
         """
         begins = self.stuck is None and reason is not None
         self.stuck = self.leader.stuck = reason
@@ -357,7 +354,7 @@ class LeaderClient:
     # Events -----------------------------------------------------------------------------------------------
 
     def on_view(self, view: RaftView) -> None:
-        """Handle a change of this member's role, term, leader or sessions."""
+        """Handle a change of this member's role, term, leader or connections to other members."""
         before, self._view = self._view, view
         for gone in before.connected - view.connected:
             # A different process may host the member when it reconnects.
@@ -436,8 +433,8 @@ class LeaderClient:
         """Return the connected members that could take over the leadership, according to their recent reports.
 
         Normally these are the members that are healthy and not reluctant. If this node is suspect or stuck, reluctant
-        members count too. A stuck member's file is intact and can be copied. So a stuck member counts if this node is
-        suspect, or if that member has applied the entry at which this node is stuck.
+        members count too. So does a stuck member, whose file is intact and can be copied, in two cases: if this node
+        is suspect, or if that member has applied the entry at which this node is stuck.
         """
         return frozenset(peer for peer, report in self.reports().items() if self._may_lead(report))
 
@@ -468,9 +465,9 @@ class LeaderClient:
         return report.get(key) if report is not None and fresh else None
 
     def lacking(self) -> Collection[str]:
-        """Return the members that need a copy of the database before any entry can be committed.
+        """Return the members that need a copy of the database before any entry can be committed. Any thread.
 
-        The result is as old as the leader's latest report. Any thread.
+        The result comes from the leader's latest report, and so may be slightly out of date.
         """
         members = self._lacking if self._view.leader == self._address else self.leader_report("lacking")
         return [str(member) for member in members or ()]

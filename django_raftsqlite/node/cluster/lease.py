@@ -35,7 +35,7 @@ class TurnDenied(Exception):
 
 
 class Behind(Exception):
-    """The error that a transaction got its turn, but timed out before this node had applied the earlier entries."""
+    """Raised when a transaction gets its turn, but times out waiting for this node to catch up on the log."""
 
 
 class Turn(Latch[int | TurnDenied]):
@@ -119,8 +119,8 @@ class Turn(Latch[int | TurnDenied]):
     def pause(self) -> float:
         """The idle time, in seconds, after which the transaction should give up its turn for waiting writers.
 
-        The transaction must then run its statements again, which takes about ``replay`` seconds. The value is at
-        least twice that, so replays take at most half as long as the transaction is idle.
+        To continue later, the transaction must run its statements again. The value is at least twice the time that
+        this takes, so a transaction spends at most half as long repeating statements as it spends idle.
         """
         return max(self.allowance.step_aside, 2 * self.replay)
 
@@ -163,7 +163,7 @@ class LeaseQueue:
     def __init__(self, host: Host, held: Callable[[float], object] = lambda _seconds: None) -> None:
         """Create the queue.
 
-        ``held`` receives the duration in seconds of each turn that ends normally, and is called under the mutex.
+        ``held`` is called, under the mutex, with the duration in seconds of each turn that ends normally.
         """
         self._host = host
         self._held = held
@@ -195,7 +195,10 @@ class LeaseQueue:
 
     @property
     def wanted(self) -> bool:
-        """Whether a transaction or write, on any node, waits for the holder to finish. Lock requests do not count."""
+        """Whether a transaction or autocommit write, on any node, is waiting for the current transaction to finish.
+
+        Requests for the application's cluster-wide locks do not count.
+        """
         return self._ends not in (None, inf) or bool(self._waiting)
 
     # The transactions -------------------------------------------------------------------------------------
@@ -215,11 +218,9 @@ class LeaseQueue:
     def begin(self, turn: Turn, index: int) -> bool:
         """Return whether a granted turn may begin, now that this node has applied the log up to ``index``.
 
-        If the grant is outdated, the turn goes back to the front of the queue, and the caller must wait again.
-
-        A grant is only valid in its term. The entry at ``index`` may be lost with the granting leader: in the next
-        term a different entry may have that index, and the writes that the transaction must see may come later in the
-        log.
+        If the term or the grant has changed meanwhile, the turn goes back to the front of the queue, and the caller
+        must wait again. A grant is only valid in its term, because a new leader may have replaced the entry at
+        ``index``. The writes that the transaction must see may then come later in the log.
         """
         with self._mutex:
             present = self._term == self._host.term
@@ -244,7 +245,7 @@ class LeaseQueue:
 
     @property
     def contested(self) -> bool:
-        """Whether the leader has currently requested the return of this node's lease. Any thread may read this."""
+        """Whether the leader has reported that other requests are waiting for this node's lease. Any thread."""
         return self._ends is not None
 
     def defer(self, turn: Turn) -> None:
@@ -301,9 +302,9 @@ class LeaseQueue:
 
     @contextmanager
     def committing(self, turn: Turn) -> Iterator[None]:
-        """Protect the block that sends the turn's COMMIT: :meth:`end` has no effect from now on.
+        """Mark the transaction as committing while the block sends the COMMIT, so that :meth:`end` cannot end it.
 
-        The protection is lifted if the block raises. Raises Ended if the transaction has already been ended.
+        The mark stays after the block, unless the block raises. Raises Ended if the transaction was already ended.
         """
         with self._mutex:
             if turn.ended is not None:
@@ -316,11 +317,11 @@ class LeaseQueue:
             raise
 
     def next_to_step_aside(self, watcher: str, seconds: float) -> str:
-        """Wait until a transaction should give up its turn, because it is idle while other requests wait.
+        """Wait until a concurrent transaction should step aside, because it is idle while other requests wait.
 
-        Waiting lock requests count too. Only transactions whose author names ``watcher`` as its watcher are
-        considered. Return the transaction's id, or "" after ``seconds``. A transaction that keeps its turn is
-        returned again after it has been idle for another :attr:`Turn.pause` seconds.
+        Return the transaction's id, or "" after ``seconds``. Only transactions that were registered with the watcher
+        id ``watcher`` are considered. Requests for cluster-wide locks count as waiting requests too. A transaction
+        that keeps its turn is returned again after it has been idle for another :attr:`Turn.pause` seconds.
         """
         end = monotonic() + seconds
         with self._mutex:
@@ -454,13 +455,13 @@ class LeaseQueue:
 def take_turn(
     lease_queue: LeaseQueue, turn: Turn, applied: Applied, left: Callable[[], float]
 ) -> int | TurnDenied | None:
-    """Queue a turn, and wait until the turn is granted and this node has applied the log index of the grant.
+    """Queue a turn, and wait until the turn is granted and this node has applied the log up to the grant's index.
 
-    If other nodes wait while this node is still applying, the lease is deferred after :data:`UNUSABLE_LEASE_SECONDS`.
-    That time doubles with each deferral, so that a slower node eventually gets a turn.
+    If other nodes wait while this node is still catching up, they get the lease first, after
+    :data:`UNUSABLE_LEASE_SECONDS`. That delay doubles each time, so that a slow node eventually gets a turn.
 
-    Return the log index, a :class:`TurnDenied`, or None if ``left()``, the remaining seconds, reaches 0 before the
-    grant. Raises LeaseTimeout (NOWAIT) and Behind.
+    Return the log index, or a :class:`TurnDenied`. ``left()`` returns the seconds that remain. If the time runs out,
+    return None before the grant, and raise Behind after it. Raises LeaseTimeout if a NOWAIT turn would have to wait.
     """
     index, grace_seconds = 0, UNUSABLE_LEASE_SECONDS
     lease_queue.take(turn)

@@ -65,10 +65,10 @@ class _Pending:
 
 
 class MemberChangeSender:
-    """The sender of membership changes to the leader, and their handler while this node leads.
+    """The component that sends membership changes to the leader, and carries them out while this node leads.
 
     The leader makes one change at a time. A request is resent until it succeeds, is refused permanently, or times
-    out. A request for a state that already exists succeeds. ``transferring`` is called on the leader before a
+    out. A request for a change that is already in effect succeeds. ``transferring`` is called on the leader before a
     handover. Owned by the loop thread.
     """
 
@@ -95,7 +95,10 @@ class MemberChangeSender:
         return bool(self._requests or self._pending)
 
     def tick(self) -> None:
-        """Reply for committed changes, and resend requests. Call about every 50 ms while :attr:`waits` is true."""
+        """Answer the members whose requested changes are now committed, and resend this node's unanswered requests.
+
+        Call this about every 50 ms while :attr:`waits` is true.
+        """
         if not self.waits:
             return
         view, now = self._raft.view, monotonic()
@@ -192,9 +195,10 @@ class MemberChangeSender:
 
 
 def _done(members: Members, verb: str, address: str, *, learner: bool, again: bool) -> str | None:
-    """Describe the result if the requested change is already in effect, or else return None.
+    """Return a success message if the requested change is already in effect, or else None.
 
-    ``again`` means that the request was sent before, so a missing member counts as removed by this request.
+    ``again`` means that the request is a resent one. If the member to remove is already gone, the earlier copy of the
+    request is then assumed to have removed it.
     """
     member = members.get(address)
     if verb == "remove":

@@ -19,12 +19,12 @@ INTERVAL_SECONDS = 1.0
 CLOSE_TIMEOUT_SECONDS = 1.0
 SHOWN = 8
 LEADER_VALID_SECONDS = 5.0
-"""The time, in seconds, for which this node trusts a lookup of which machine leads the cluster that it follows."""
+"""The time, in seconds, for which a following cluster's node trusts its last lookup of the main cluster's leader."""
 
 
 @runtime_checkable
 class FollowedCluster(Protocol):
-    """A source of member addresses for a cluster that mirrors the members of another one on the same machines."""
+    """The interface through which a following cluster, such as the cache's, finds the leader of the main cluster."""
 
     def leader(self) -> str | None:
         """Return the address of this cluster's node on the machine where the other cluster has its leader.
@@ -34,12 +34,12 @@ class FollowedCluster(Protocol):
 
 
 class MemberLookup:
-    """The periodic lookup of members, whose results go to the driver while this node waits to join a cluster.
+    """The periodic search for other nodes, for example in DNS, while this node waits to join a cluster.
 
-    Once the log lists the members, only the IP addresses of the members' names are resolved, at each connection. A
-    lookup's result may be wrong or incomplete. The result is used to find a member that can admit this node, and to
-    found a cluster if exactly the expected number of nodes is named, including this one. :meth:`RaftDriver.meet`
-    explains why that is enough.
+    The result goes to the Raft driver, and may be wrong or incomplete. It is used to find a member that can admit
+    this node, and to found a cluster if it names exactly the expected number of nodes, including this one.
+    :meth:`RaftDriver.meet` explains why that is safe. Once the log lists the members, the search stops, and their
+    host names are only resolved at each connection.
 
     Owned by the loop thread. The lookups run in a separate thread.
     """
@@ -75,9 +75,9 @@ class MemberLookup:
         return self._followed is not None
 
     def followed_leader(self) -> str | None:
-        """Return the member on the machine that leads the followed cluster, or None if that is not known.
+        """Return this cluster's member on the machine that leads the followed cluster, or None if that is unknown.
 
-        The result comes from the latest lookup. Lookups run only as long as this method is called regularly.
+        The result comes from the latest background lookup. Call this regularly, since only a call starts a lookup.
         """
         now = monotonic()
         if self._followed is not None and now >= self._due:
@@ -104,10 +104,10 @@ class MemberLookup:
 
 
 def weigh(named: frozenset[str], own: str, expect: int | None) -> tuple[bool, str | None]:
-    """Return whether the nodes that a lookup has found (``named``) may found a new cluster.
+    """Return whether the nodes that a lookup has found (``named``) may found a new cluster, and if not, why.
 
-    They may if there are exactly ``expect`` of them, and this node (``own``) is one of several. The second value is
-    the reason why not, if the operator needs to know.
+    They may if there are exactly ``expect`` of them, and they include this node (``own``) and at least one other. The
+    reason is None if the operator need not be informed.
     """
     shown = ", ".join(sorted(named)[:SHOWN]) + (", ..." if len(named) > SHOWN else "")
     if not named - {own}:

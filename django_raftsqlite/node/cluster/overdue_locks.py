@@ -8,7 +8,7 @@ from math import inf
 from ...sqlite.replay import locks
 
 CHECK_SHARE, ENTRY_SHARE = 0.25, 0.75
-"""Two minimum intervals: one between checks for overdue locks, and one between extra log entries.
+"""The minimum intervals between two checks for unrenewed locks, and between two log entries that let locks expire.
 
 Both are fractions of :data:`~...sqlite.replay.locks.MAX_STEP_MS`, the most that one entry advances the clock by which
 locks expire.
@@ -16,11 +16,11 @@ locks expire.
 
 
 class OverdueLocks:
-    """The leader's schedule for lock ticks: log entries whose only purpose is to advance the locks' clock.
+    """The leader's schedule for extra log entries that let the application's cluster-wide locks expire.
 
-    Lock ticks begin when this leader has seen no renewal of a claim for half the claim's lease, and stop when the
-    claim ends. Safety does not depend on this class, since a lock tick counts like any other entry. Owned by the loop
-    thread.
+    The clock by which locks expire advances only when an entry is applied. The extra entries begin when a lock has
+    not been renewed for half its lifetime, and stop when that lock ends. Safety does not depend on this class, since
+    such an entry advances the clock like any other. Owned by the loop thread.
     """
 
     def __init__(self, applied: Callable[[], locks.Locks]) -> None:

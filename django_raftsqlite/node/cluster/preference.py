@@ -1,10 +1,10 @@
 """Priorities and zones: which voter should lead, and which zones the cluster's majority depends on.
 
 Elections ignore priorities. The winner of an election hands over later, so a priority can never cause the loss of the
-leader or of data. A cluster that follows another cluster does not choose by priority, but prefers the machine that
-leads the followed cluster. One broken link then separates at most one machine from the leaders.
+leader or of data. A following cluster, such as the cache's, ignores priorities and prefers the machine that leads the
+main cluster. With both leaders on one machine, a broken link cuts at most one machine off from them.
 
-A healthy leader that keeps running hands over only to a voter that reaches every voter that the leader reaches.
+Unless it is unhealthy or stopping, a leader hands over only to a voter that can reach all the voters that it can.
 """
 
 from __future__ import annotations
@@ -34,10 +34,10 @@ The required time begins at ``STEADY_SECONDS``. It doubles whenever the voter lo
 it, or a handover to the voter fails.
 """
 FOLLOWING_STEADY_SECONDS, FOLLOWING_MAX_WAIT_SECONDS = 3.0, 60.0
-"""The first and the longest time, in seconds, for which a voter must be healthy to lead a following cluster.
+"""The values that replace ``STEADY_SECONDS`` and ``MAX_WAIT_SECONDS`` in a following cluster.
 
-Such a cluster prefers the machine that leads another cluster. That machine has already shown that it can lead, so the
-times are shorter than ``STEADY_SECONDS`` and ``MAX_WAIT_SECONDS``.
+They set how long a voter must be healthy before receiving the leadership, at first and at most. They are shorter
+because the preferred machine leads the main cluster, and so has already shown that it can lead.
 """
 SHORT_TENURE_SECONDS = 600.0
 LAG_SECONDS = 2.0
@@ -47,19 +47,19 @@ HANDOVER_TIMEOUT_SECONDS = 60.0
 PAUSE_SECONDS = 3600.0
 """The time, in seconds, for which priorities are ignored after an operator has transferred the leadership."""
 _IN_TRANSIT_SECONDS = 5.0
-"""The margin, in seconds, for comparing how long two members will still ignore priorities after a manual transfer.
+"""The allowance, in seconds, for a report's travel time when members share how long priorities remain ignored.
 
-This node adopts another member's time only if that is longer by this margin. Otherwise each report would extend the
-time by the message's travel time.
+After a manual transfer, each member reports the remaining time. This node adopts a reported time only if that exceeds
+its own by this much. Otherwise every exchange of reports would extend the time.
 """
 
 
 @dataclass(slots=True)
 class _Healthy:
-    """The record of a healthy voter.
+    """The record of how long a voter has been healthy enough to receive the leadership.
 
     The voter has been healthy from the time ``since``, and must apply ``index`` before ``deadline`` to remain so.
-    From the time ``wider_since``, the voter has also reached another voter that this node does not reach.
+    ``wider_since`` is the time since which the voter can reach some voter that this node cannot, or infinity.
     """
 
     since: float
@@ -108,7 +108,7 @@ class Preference:
 
     @property
     def paused(self) -> float | None:
-        """The seconds for which priorities are still ignored, or None."""
+        """The seconds until priorities apply again after a manual leadership transfer, or None if they apply."""
         left = self._paused_until - monotonic()
         return left if left > 0 else None
 
@@ -118,7 +118,7 @@ class Preference:
         self._announce()
 
     def adopt_pause(self, seconds: float) -> None:
-        """Ignore priorities for ``seconds``, as another member does after an operator has transferred the leadership.
+        """Ignore priorities for ``seconds``, because another member reports a recent manual leadership transfer.
 
         The call has no effect if this node already ignores priorities for about as long, or longer.
         """
@@ -127,9 +127,9 @@ class Preference:
             self._paused_until = until
 
     def progress(self) -> Message:
-        """Return the fields on leadership for this node's report.
+        """Return the fields of this node's report that other members need to choose a leader, such as the priority.
 
-        Priority 0 is reported as ``reluctant``, which older releases understand.
+        Priority 0 is also reported as ``reluctant``, which older releases understand.
         """
         config = self._config
         return {
@@ -144,10 +144,10 @@ class Preference:
     def successors(self, willing: frozenset[str], *, sound: bool) -> frozenset[str]:
         """Return the members among ``willing`` to which this node may hand over when it prefers not to lead.
 
-        A node that is stopping also tries these members first. If this node is not healthy (``sound``), all of
-        ``willing`` qualify. Otherwise a member must reach every voter that this node reaches. A node with priority 0
-        has no successors while it was deliberately chosen to lead: by an operator, or because its machine leads the
-        followed cluster.
+        A node that is stopping also tries these members first. ``sound`` means that this node is healthy; if it is
+        not, all of ``willing`` qualify. Otherwise a member must reach every voter that this node reaches. The result
+        is empty if this node has priority 0 but was deliberately chosen to lead: by an operator, or because its
+        machine leads the followed cluster.
         """
         if not sound:
             return willing
@@ -188,7 +188,7 @@ class Preference:
         return theirs is not None and not self._reaches - {peer} <= theirs
 
     def _is_fit(self, peer: str, report: Message) -> bool:
-        """Return whether a voter could take over now."""
+        """Return whether the voter ``peer`` is currently eligible to become the leader, according to its report."""
         if peer in self._narrower or any(report.get(key) is not None for key in ("failed", "suspect", "stuck")):
             return False
         if self._following is None:
@@ -236,11 +236,11 @@ class Preference:
         return successor if self.paused is None and rank > _rank(self.progress()) else None
 
     def _following_successor(self, now: float, steady: Collection[str], heard: Mapping[str, Message]) -> str | None:
-        """Choose the next leader of a cluster that follows another cluster, or return None to keep leading.
+        """Return a following cluster's next leader among the healthy voters (``steady``), or None to keep leading.
 
-        The first choice is the voter on the machine that leads the other cluster. The second choice is a voter that
-        reaches a voter which this node does not. That handles a broken link between the two clusters' leaders, which
-        would take both machines out of service. An operator's transfer suspends only the first choice.
+        The first choice is the voter on the machine that leads the main cluster, unless an operator has recently
+        transferred the leadership. The second choice is a voter that can reach some voter that this node cannot. That
+        handles a broken link between the two clusters' leaders, which would take both machines out of service.
         """
         if self._followed_leader == self._config.address:
             return None
@@ -280,7 +280,8 @@ def priority_of(report: Message) -> int:
 def is_short_lived(report: Message) -> bool:
     """Return whether a member's report says that its node runs in a management command, which will soon end.
 
-    An older release reports only ``reluctant``. Unless the priority is 0, that flag means the same.
+    An older release does not report that directly. It is then inferred if the member is reluctant to lead although
+    its priority is not 0.
     """
     return bool(report.get("reluctant") and report.get("short_lived", priority_of(report) > 0))
 

@@ -32,7 +32,8 @@ class _Waiter:
 class Receipts:
     """The exchange of receipts: messages in which a member confirms how far it has applied the log.
 
-    Owned by the loop thread. Any thread may read ``owed``, which has the index that each member is waiting for.
+    ``owed`` maps each member that has requested a receipt from this node to the log index in question. Owned by the
+    loop thread, but any thread may read ``owed``.
     """
 
     def __init__(self, raft: RaftPort, applied: Applied) -> None:
@@ -55,7 +56,7 @@ class Receipts:
             done(True)
 
     def cancel(self, done: Callable[[bool], object]) -> None:
-        """End the wait with the callback ``done``, and mark the members that have not answered as lagging."""
+        """End the wait that :meth:`request` began for ``done``, and mark members that owe a receipt as lagging."""
         for waiter in self._waiters:
             if waiter.done == done:
                 self._lagging |= waiter.peers

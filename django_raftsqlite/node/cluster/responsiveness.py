@@ -12,25 +12,26 @@ from .sequencer import Lease
 SILENCE_MARGIN_SECONDS = 0.3
 """The time, in seconds, that a lease holder may be silent beyond the election timeout before losing the lease.
 
-A silent holder thus stops writes for less time than the loss of a leader does, since a new leader first waits for the
-members' claims.
+The value is chosen so that a silent holder stops writes for less time than a lost leader does. That takes an
+election timeout, plus the new leader's wait for the members to resend their claims.
 """
 
 LATE_TICK_SECONDS = 0.2
 """The longest normal gap between two ticks, in seconds.
 
-During any excess, the leader was suspended and received no messages. That time does not count as a holder's silence.
+If a gap is longer, the leader's process was suspended and could not receive messages. The extra time is therefore not
+counted as silence of the lease holder.
 """
 
 REMEMBERED_ENTRIES = 4096
 
 
 class Responsiveness:
-    """The leader's assessment of the members that claim or hold the write lease.
+    """The leader's checks of whether a member lags too far to get the write lease, or is too silent to keep it.
 
     A grant is sent after the log entries that precede it, so a lagging member would hold the lease without being able
     to use it. A holder is silent if it neither reports a running transaction nor sends a COMMIT. Safety depends on
-    neither assessment.
+    neither check.
 
     Times are monotonic seconds. Owned by the loop thread.
     """
@@ -53,10 +54,10 @@ class Responsiveness:
         self._proposed.append((index, now))
 
     def lags(self, claim: Lease, now: float) -> bool:
-        """Return whether a claim must wait until the claiming node has acknowledged more of the log.
+        """Return whether the node that claims the write lease lags too far behind the log to be granted it now.
 
-        The tolerated lag grows as the claim waits, so that a slow member gets a turn too, but never exceeds the time
-        after which the lease would be revoked.
+        The tolerated lag grows as the claim waits, so that a slow member gets the lease eventually. It never exceeds
+        the time after which a silent holder loses the lease.
         """
         view = self._raft.view
         acknowledged = view.match.get(claim.source)

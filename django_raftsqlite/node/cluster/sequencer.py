@@ -24,7 +24,7 @@ RUN_SECONDS = 0.05
 LOCK_TICK = b"lock tick"
 """The request id of the extra log item that the leader writes so that locks can expire in an idle cluster.
 
-The item is queued like a lock renewal, so no transaction loses its turn to the item.
+The item is queued like a lock renewal, which does not force the holder of the write lease to stop its transactions.
 """
 
 
@@ -147,12 +147,13 @@ class Sequencer:
         return None
 
     def request_lease(self, lease: Lease) -> Refusal | None:
-        """Queue a claim, or return a refusal. A resent claim keeps its position, even if deferred.
+        """Queue a claim on the write lease, or return a refusal. A resent claim keeps its position, even if deferred.
 
-        A claim with a running transaction precedes claims without one, since the rows that the transaction has read
-        under the lease could otherwise change. A ``nowait`` claim is refused if other requests already wait.
-        Otherwise the holder is notified: an idle holder releases the lease, and the answer of a busy holder leads to
-        :meth:`busy`.
+        A claim that an earlier leader granted, and whose transaction is still running, goes to the front. Otherwise
+        the rows that the transaction has read could change.
+
+        A ``nowait`` claim is refused at once if other requests already wait. If none do, it is queued and the holder
+        is notified. An idle holder then releases the lease; if the holder is busy, :meth:`busy` refuses the claim.
         """
         if self.holder is not None and self.holder.id == lease.id:
             return None
@@ -196,7 +197,10 @@ class Sequencer:
             self._behind.append(first)
 
     def touch(self, lease: bytes, who: str, now: float) -> bool:
-        """Record that the holder is alive and runs the transaction ``who``. Return False if ``lease`` is not held."""
+        """Record that the holder of ``lease`` is alive. Return False if that claim does not hold the write lease.
+
+        ``who`` describes the holder's current transaction, for messages.
+        """
         if self.holder is None or self.holder.id != lease:
             return False
         self.holder.who, self.holder.active = who, now
@@ -234,7 +238,7 @@ class Sequencer:
             self._drop(lambda waiting: waiting.id == lease)
 
     def settled(self, request: bytes) -> None:
-        """Forget the id of a committed request. From now on, the state machine recognizes duplicates."""
+        """Stop checking for duplicates of a committed request. The state machine now recognizes them."""
         self.known.pop(request, None)
 
     @property
@@ -308,7 +312,7 @@ class Sequencer:
         return Refusal(holder.source, holder.id, "revoked", why)
 
     def forget_source(self, source: str) -> None:
-        """Drop the lease and the claims of a member whose session has ended. The member's writes stay queued."""
+        """Drop the lease and the claims of a member that has disconnected. The member's writes stay queued."""
         if self.holder is not None and self.holder.source == source:
             self.holder = None
         self._drop(lambda waiting: waiting.source == source)
@@ -323,17 +327,17 @@ class Sequencer:
         self.holder = None
 
     def _reclaim(self, lease: Lease, held: int) -> None:
-        """Put a claim that was granted before, from the log index ``held``, at the front of the queue.
+        """Put a claim that was already granted once, for example by an earlier leader, at the front of the queue.
 
-        If two such claims are waiting, the one that was granted later goes first.
+        ``held`` is the log index of that grant. If two such claims are waiting, the one granted later goes first.
         """
         later = takewhile(lambda i: isinstance(i, Lease) and i.held is not None and i.held >= held, self._queue)
         self._queue.insert(sum(1 for _ in later), lease)
 
     def _put_back(self, lease: bytes) -> None:
-        """Return a deferred claim to the front of the queue.
+        """Return a claim that was set aside, because its node lagged behind the log, to the front of the queue.
 
-        The claim was first in line when deferred, so only claims that were also deferred can precede it.
+        The claim was first in line when set aside, so only older claims that were also set aside can precede it.
         """
         ready = next(behind for behind in self._behind if behind.id == lease)
         self._behind.remove(ready)

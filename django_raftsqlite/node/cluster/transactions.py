@@ -33,10 +33,10 @@ class EndResult(NamedTuple):
 
 
 class Transactions:
-    """The registry of the transactions in this node's processes.
+    """The registry of the open write transactions in this node's processes, which an operator can list and end.
 
-    A transaction keeps one id across sessions, so that an ended transaction cannot begin again. The methods are
-    thread-safe and never wait.
+    A transaction keeps its id when it gives up its turn and requests another, so an ended transaction cannot begin
+    again. The methods are thread-safe and never wait.
     """
 
     def __init__(self, lease_queue: LeaseQueue) -> None:
@@ -58,7 +58,7 @@ class Transactions:
             self._open[turn.author.transaction] = turn
 
     def over(self, turn: Turn, how: str) -> None:
-        """Record that a transaction's turn has ended, and ``how``. A second call is harmless."""
+        """Record that a transaction's turn is over. ``how`` is the outcome, in words. A second call is harmless."""
         name = turn.author.transaction
         with self._mutex:
             if self._open.get(name) is turn:
@@ -125,9 +125,10 @@ class EndRequest(Latch[EndResult]):
 
 
 class EndRequests:
-    """The exchange of requests to end a transaction, which go to all connected members. Owned by the loop thread.
+    """The exchange of operators' requests to end a transaction, which go to all connected members.
 
-    A member whose report has no list of transactions runs a release without these messages, and is skipped.
+    A member whose report has no list of transactions runs an older release that does not understand these requests,
+    and is skipped. Owned by the loop thread.
     """
 
     def __init__(self, address: str, transactions: Transactions, raft: RaftPort, leader_client: LeaderClient) -> None:
