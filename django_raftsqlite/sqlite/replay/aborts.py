@@ -30,7 +30,7 @@ from .transactions import verbs
 
 
 class Cause(StrEnum):
-    """The reason why a request cannot be applied, as reported to the request's author."""
+    """The reason why a request cannot be applied. The process that sent the request gets it in an error message."""
 
     NO_ROOM = "no room"
     NO_MEMORY = "no memory"
@@ -87,12 +87,15 @@ class Abort(NamedTuple):
 
     @property
     def outcome(self) -> Outcome:
-        """The outcome of the aborted request, which is the same on all nodes."""
+        """The outcome ABORTED, with an error code and message, that every node records for the aborted request."""
         return Outcome(Status.ABORTED, code=_CODES.get(self.cause, apsw.SQLITE_ABORT), message=str(self))
 
 
 def encode_abort(abort: Abort) -> bytes:
-    """Encode the abort as an entry. Applying that entry changes nothing but the digest."""
+    """Encode the abort as a log entry of its own.
+
+    The abort takes effect when the aborted request's entry is applied. Its own entry changes only the running digest.
+    """
     return encode_entry(Entry(0, (Item(ItemKind.ABORT, pack(abort)),)))
 
 
@@ -114,7 +117,10 @@ def aborts_in(entries: Iterable[tuple[int, bytes]]) -> dict[int, Abort]:
 
 
 def cause_of(fault: NodeFault) -> Cause | None:
-    """Return the cause of a fault that occurred during a request, or None if no request is to blame."""
+    """Classify a fault that occurred while a request was applied, for use in an abort.
+
+    Return None if no request is to blame: the fault is temporary, or the file, the disk or the entry is damaged.
+    """
     error = fault.__cause__
     code = getattr(error, "extendedresult", None)
     if fault.retry or isinstance(fault, Distrust | LostWrite | MalformedEntry) or code in OF_FSYNC:

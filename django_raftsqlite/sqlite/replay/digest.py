@@ -21,13 +21,13 @@ MAX_MEMORY_BYTES = 8 * 1024 * 1024
 """The memory limit for recording a transaction. A recording holds the former content of every changed row."""
 
 _MAX_OLD_VALUE_BYTES = 2 * MAX_MEMORY_BYTES
-"""The size limit in bytes for the old text and blob values of the rows that a transaction changes.
+"""The most bytes of old text and blob values that a transaction may change and still have its rows hashed.
 
-Above the limit, the rows are counted instead of recorded. The limit is twice MAX_MEMORY_BYTES, so that a recording
+Above the limit, only the number of rows enters the digest. The limit is twice MAX_MEMORY_BYTES, so that a recording
 that fits in memory is always within the limit, even if the file stores text in UTF-16.
 """
 
-_MAX_BY_ROW_BYTES = 1024 * 1024  # the changeset size in bytes from which an author computes no digest by row
+_MAX_BY_ROW_BYTES = 1024 * 1024  # a larger changeset gets no hash that ignores row order
 
 _FIRST_CHECK_STEPS = 128  # steps of SQLite's virtual machine: about ten rows
 
@@ -36,14 +36,14 @@ _SIZE = "CASE WHEN typeof({0}) IN ('text', 'blob') THEN octet_length({0}) ELSE 0
 
 
 class Recorder:
-    """A recorder of the changes of one transaction at a time on one connection, using SQLite's session extension.
+    """A recorder of the rows that a transaction changes, so that they can be hashed and compared between nodes.
 
-    The old and new values of every row are recorded, even in tables without a primary key
-    (SQLITE_SESSION_OBJCONFIG_ROWID). The shadow tables of virtual tables are not recorded, since their content may
-    depend on the time of flushing. The package's own tables must not be written during a recording.
+    SQLite's session extension records the old and new values of every row, even in tables without a primary key
+    (SQLITE_SESSION_OBJCONFIG_ROWID). The shadow tables of virtual tables are left out, since their content may depend
+    on when the virtual table flushes. The package's own tables must not be written during a recording.
 
-    Each transaction gets a new session. One session per entry would merge the changes of several transactions, and
-    the digest must not depend on batching.
+    Each transaction gets a new session. A session shared by several transactions would merge their changes, and the
+    hash must not depend on how transactions are batched.
     """
 
     def __init__(self, connection: apsw.Connection) -> None:
@@ -89,8 +89,9 @@ class Recorder:
         return self._session is not None and self._session.enabled
 
     def feed(self, digest: hashlib.blake2b) -> bool:
-        """Feed the net changes so far to ``digest``, and return whether the changes may include the largest rowid.
+        """Add the recorded changeset to the hash ``digest``.
 
+        Return whether a row may have the largest possible rowid, after which SQLite would pick rowids at random.
         Raises apsw.SQLError if SQLite cannot produce the changeset. That depends only on the schema, and happens for
         a table with the maximum number of columns, or with hundreds of columns in the primary key.
         """
@@ -112,10 +113,11 @@ class Recorder:
         return True
 
     def seen(self, *, disturbed: bool) -> SeenChanges | None:
-        """Return a digest of the changes so far, which each node later compares with the changes of its own replay.
+        """Return a hash of the rows changed in a trial, which each node checks when it applies the transaction.
 
-        Return None if no comparison is possible. ``disturbed`` means that a change was made and rolled back here.
-        Replay omits that change, and may therefore list the rows in a different order.
+        The result has no hash if the changes could not be recorded, and is None if no comparison is possible for
+        another reason. Pass ``disturbed`` if the trial rolled back some of its changes. The nodes never make those
+        changes, and may list the rows in a different order, so the hash then ignores the order.
         """
         session = self._session
         if session is None:
@@ -136,7 +138,7 @@ class Recorder:
         return None if by_row is None else SeenChanges(ChangeFormat.BY_ROW, by_row)
 
     def by_row(self) -> bytes | None:
-        """Return a digest of the changes so far that ignores row order, since undone changes affect that order.
+        """Return a hash of the changed rows that ignores their order, which rolled-back changes can affect.
 
         Return None if a changed text value is not valid Unicode.
         """
@@ -149,9 +151,10 @@ class Recorder:
         return hashlib.blake2b(b"".join(rows), digest_size=SEEN_BYTES).digest()
 
     def is_too_large(self, run: Callable[[], object], undo: Callable[[], object]) -> bool:
-        """Run and undo a transaction without recording, and return whether the changed rows are too large to record.
+        """Run and undo a transaction, and return whether the old values of the changed rows are too large to hash.
 
-        Unlike the memory of a recording, this size is the same on all nodes. Only rows with a rowid are measured.
+        All nodes get the same answer, whereas the memory that a recording takes varies between nodes. Only rows with
+        a rowid are measured.
         """
         changed: dict[str, set[int]] = {}
         with watching(self._connection, lambda table, rowid: changed.setdefault(table, set()).add(rowid)):
@@ -207,12 +210,12 @@ class Recorder:
 
 
 def new_digest(previous: bytes) -> hashlib.blake2b:
-    """Return a hash object that continues the chain of digests from ``previous``. Nodes compare these digests."""
+    """Return a hash object that extends ``previous``, the running digest by which nodes compare their history."""
     return hashlib.blake2b(previous, digest_size=32)
 
 
 def feed_outcome(digest: hashlib.blake2b, request: RequestId, outcome: Outcome, rowcounts: Sequence[int]) -> None:
-    """Feed a request's status, code and row counts to the digest, but no messages, which vary by version."""
+    """Add a request's status, error code and row counts to the hash. Messages are omitted: they vary by version."""
     digest.update(request.to_bytes() + pack((outcome.status, outcome.code, rowcounts)))
 
 

@@ -1,4 +1,4 @@
-"""The package's own state while entries are applied, and the items that change this state without running SQL."""
+"""The package's bookkeeping while a log entry is applied, and the handling of log items that contain no SQL."""
 
 from __future__ import annotations
 
@@ -29,7 +29,10 @@ from .transactions import Decision
 
 @dataclass(slots=True)
 class Draft:
-    """The uncommitted state that results from applying an entry."""
+    """The state machine's bookkeeping as changed by the log entries being applied, until COMMIT.
+
+    The draft covers the applied index, request outcomes, stored parts and locks. A rollback discards the draft.
+    """
 
     state: State
     ledger: Ledger
@@ -70,7 +73,10 @@ class Draft:
         return Outcome(Status.DONE)
 
     def abort(self, operation: Transaction | Parted | Part | Restore, outcome: Outcome) -> Outcome:
-        """Give a request this outcome without execution. Aborting a part aborts the whole transaction."""
+        """Record ``outcome`` for an aborted request instead of executing the request, and return ``outcome``.
+
+        Aborting one part of a large transaction aborts the whole transaction.
+        """
         ledger, state = self.ledger, self.state
         whole = (
             RequestId(operation.request.origin, operation.sequence)
@@ -86,7 +92,7 @@ class Draft:
         return outcome
 
     def drop_parts(self) -> None:
-        """Remove the parts of abandoned transactions."""
+        """Delete the stored parts of large transactions whose sender has given them up or is no longer registered."""
         for request in list(self.parts.held):
             origin = self.ledger.origin(request.origin)
             if origin is None or request.sequence < origin.low_water:
@@ -102,7 +108,7 @@ class Draft:
         return outcome
 
     def apply_upkeep(self, item: Item) -> None:
-        """Apply an item that maintains the cluster's own state, such as a protocol upgrade."""
+        """Apply a log item that is not a request, such as a protocol upgrade or the registration of an origin."""
         state, ledger = self.state, self.ledger
         digest = new_digest(state.digest)
         digest.update(bytes([item.kind]) + item.payload)

@@ -1,4 +1,4 @@
-"""The execution of one statement, which is the same on scratch and on the apply connection so that results match."""
+"""The execution of one statement. Trials on scratch and the replay of the log share this code, so results match."""
 
 from __future__ import annotations
 
@@ -27,8 +27,9 @@ _MACHINE = (MemoryError, RecursionError, OSError, ImportError, SystemError)
 
 
 def run(connection: Connection, statement: Statement) -> Result:
-    """Run one statement to completion with the statement's clock and seed, and return the result with all rows.
+    """Run one statement to completion, and return the result with all rows.
 
+    SQL's time and random functions use the time and seed stored in the statement, so all nodes get the same values.
     Exceptions from APSW and from user functions propagate.
     """
     sql, parameters, moment, seed = statement[:4]
@@ -97,14 +98,14 @@ _kept_columns = lru_cache(maxsize=256)(_columns)
 
 
 def result_of(exc: BaseException, *, tried: bool = True) -> StatementError | None:
-    """Return the error if every node would get the same one, or None if the error is a fault of this node.
+    """Convert a statement's exception to a StatementError if all nodes would raise it, and otherwise return None.
 
-    Only errors on an allow-list count as the same everywhere. They include a parameter that cannot be bound, and an
-    exception from a registered function.
+    None means that this node is at fault. Only errors on an allow-list count as the same on all nodes, such as a
+    constraint violation, a parameter that cannot be bound, or an exception from a registered function.
 
     A missing function, collation or module is a fault of this node's settings, because the name existed on the node
-    that sent the statement. There is one exception, for old entries whose statements were not ``tried`` before they
-    entered the log. The collations of triggers were not checked then, so a collation may be missing on every node.
+    that sent the statement. ``tried`` is false under old protocol versions, whose senders did not check the
+    collations in triggers. A missing collation then counts as the statement's error, since every node may lack it.
     """
     if isinstance(exc, _MACHINE) or not isinstance(exc, Exception):
         return None

@@ -1,4 +1,4 @@
-"""The changeset of a single-row INSERT, built without a session, since a session costs more than the INSERT."""
+"""A fast way to get the changeset of a single-row INSERT, for which a SQLite session costs more than the INSERT."""
 
 from __future__ import annotations
 
@@ -29,10 +29,10 @@ class Target(NamedTuple):
 
 
 class Inserts:
-    """A builder of changesets for single-row INSERTs, which yields the same bytes as :class:`~.digest.Recorder`.
+    """A builder of changesets for single-row INSERTs that avoids the cost of a SQLite session.
 
-    SQLite's sqlite3session.c describes the format. Whether a statement qualifies depends only on the SQL and the
-    schema.
+    The bytes equal those that :class:`~.digest.Recorder` hashes, in the format described in sqlite3session.c. Whether
+    a statement can be handled here depends only on the SQL and the schema.
     """
 
     def __init__(self, connection: apsw.Connection) -> None:

@@ -1,4 +1,4 @@
-"""The record of open origins and of request outcomes, which ensures that each request is applied once."""
+"""The record of the writing processes and their requests' outcomes, which keeps a request from running twice."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Ledger:
         return self._committed.get(origin)
 
     def outcome(self, request: RequestId) -> Outcome | None:
-        """Return the stored outcome of an open origin's request, or None if no outcome is stored."""
+        """Return the stored outcome of a request, or None if none is stored or the sender is not registered."""
         kept = self._outcomes.get(request)
         if kept is not None:
             return decode_outcome(kept)
@@ -55,9 +55,9 @@ class Ledger:
                 del self._outcomes[request]
 
     def expire(self, version: int, time: int) -> list[bytes]:
-        """Unregister the writing processes whose last activity was no later than both ``version`` and ``time``.
+        """Unregister the idle writing processes, and return their ids, sorted.
 
-        Return their ids, sorted.
+        A process is idle if it has sent nothing after database version ``version``, nor after log time ``time``.
         """
         known = self._committed.keys() | self._changed.keys()
         idle = sorted(
@@ -70,16 +70,17 @@ class Ledger:
         return idle
 
     def heard_of(self, request: RequestId, low_water: int, version: int, time: int) -> None:
-        """Record that the process which sent ``request`` is active, and advance its low-water mark.
+        """Record that the sender of ``request`` was active at database version ``version`` and log time ``time``.
 
-        The mark is the lowest sequence number whose outcome must be kept. It never decreases, nor passes the request.
+        ``low_water`` is the lowest sequence number whose outcome the sender still needs, so older outcomes can be
+        deleted. The stored value never decreases, and is not raised beyond the request's own sequence number.
         """
         origin = self._mutable(request.origin)
         origin.low_water = max(origin.low_water, min(low_water, request.sequence))
         origin.version, origin.time = version, time
 
     def keep(self, request: RequestId, outcome: bytes, version: int) -> None:
-        """Store the encoded outcome of a request that was decided at ``version``."""
+        """Store a request's encoded outcome, and the database ``version`` after it, so that it is not run again."""
         origin = self._mutable(request.origin)
         origin.highest = max(origin.highest, request.sequence)
         origin.version = version

@@ -1,9 +1,9 @@
-"""The cluster's locks: the holder and the waiters of each lock, as decided by the log.
+"""The cluster-wide named locks: who holds each lock and who waits for it, as determined by the log.
 
-Lock requests are items of the log, not writes to the application's tables, so locks do not change the base of
-transactions. The lock clock follows the log time, but advances by at most :data:`MAX_STEP_MS` between two entries.
-The lock clock therefore stops while no entry can be committed. A lock expires only after the log has been active for
-a whole lease without a renewal, regardless of leader changes.
+Lock requests are log items of their own, not writes to the application's tables, so they cause no conflicts between
+transactions. A lock expires unless it is renewed within its lease. Leases are measured on the *lock clock*, which
+follows the log time but advances by at most :data:`MAX_STEP_MS` per entry. That clock stops while no entry can be
+committed, so an outage or a leader change does not use up a lease.
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ EARLIEST_CLOCK, LATEST_CLOCK = 2**40, 2**43
 """The range of plausible wall clocks, in milliseconds since the Unix epoch: the years 2004 to 2248."""
 
 OVERDUE_SHARE = 0.5
-"""The fraction of a lease after which a renewal counts as late."""
+"""The fraction of a lock's lease after which a renewal or a grant counts as late, so the lock may soon expire."""
 
 MAX_CLAIMS = 10_000
-"""The most locks that the whole cluster may hold or wait for, counting each holder and each waiter."""
+"""The limit on the number of lock holders plus waiters, over all locks of the cluster."""
 
 MAX_NAME_LENGTH = 200
-"""The most characters in a lock's name, and in the description of a claim's owner."""
+"""The most characters in a lock's name, and in the text that describes a lock's holder or waiter."""
 
 MAX_LEASE_MS = 86_400_000
 """The longest time for which a lock, or a position in its queue, may last without a renewal."""
@@ -70,10 +70,10 @@ class LockAction(enum.IntEnum):
 
 
 class LockRequest(NamedTuple):
-    """A process's request concerning a lock.
+    """A process's request to take, renew or release a lock.
 
-    ``owner`` is 16 random bytes that identify the claim, and ``who`` describes the owner for people. ``lease`` is the
-    number of milliseconds that the claim lasts without a renewal.
+    ``owner`` is 16 random bytes that identify the holder or waiter, and ``who`` is a readable description of it.
+    ``lease`` is the number of milliseconds for which the lock, or the place in its queue, lasts without a renewal.
     """
 
     act: LockAction
@@ -86,8 +86,8 @@ class LockRequest(NamedTuple):
 class Claim(NamedTuple):
     """A held lock, or a place in a lock's queue.
 
-    ``number`` is the token of a held lock, and otherwise determines the order in the queue. ``until`` is the expiry
-    time on the lock clock.
+    ``number`` is the holder's fencing token, or a waiter's order in the queue. ``until`` is the expiry time, on a
+    clock that follows the log time but stops during outages.
     """
 
     name: str
@@ -191,12 +191,12 @@ class Locks:
         self.now = time - self._stood
 
     def line(self, name: str) -> Line:
-        """Return the unexpired claims to a lock."""
+        """Return the holder of a lock, if any, followed by the waiters. Those that have expired are left out."""
         claims = self._changed[name] if name in self._changed else self._known.lines.get(name, ())
         return tuple(claim for claim in claims if claim.until > self.now)
 
     def claims(self) -> list[Claim]:
-        """Return the committed, unexpired claims to all locks."""
+        """Return the holders and waiters of all locks in the committed state, except those that have expired."""
         return [claim for name in self._known.lines for claim in self.line(name)]
 
     def decide(self, request: LockRequest) -> Outcome:
@@ -228,7 +228,7 @@ class Locks:
         return Outcome(Status.DONE, Result(None, [(token, others[0].who if others else "")]))
 
     def to_builtins(self) -> list[dict[str, Any]]:
-        """Return all locks with a holder or waiter as built-in types. ``seconds`` is the remaining lease."""
+        """Return a dictionary for each lock that has a holder or waiter. "seconds" is the time until expiry."""
         return [
             {
                 "name": name,
@@ -243,7 +243,7 @@ class Locks:
         ]
 
     def digest_bytes(self, name: str) -> bytes:
-        """Return the changed claims to a lock as bytes, for the digest."""
+        """Encode a lock's holder and waiters as changed by this entry, for the hash that nodes compare."""
         return pack(self._changed.get(name, ()))
 
     def broken(self, fence: Fence) -> str | None:
@@ -257,11 +257,10 @@ class Locks:
     def begin_lineage(self, other: int = 0, clock: int = 0) -> None:
         """Release all locks after a restore or recovery, and ensure that new fencing tokens exceed all earlier ones.
 
-        ``other`` is the newest token that the restored database had issued. The same content may also have been
-        restored before, and the tokens issued after that are unknown here. So the tokens continue from ``clock``
-        (milliseconds since the Unix epoch), converted to microseconds. No cluster issues tokens that fast, and JSON
-        represents such numbers exactly. If the clock is missing, implausible or behind, the tokens skip
-        :data:`NEW_LINEAGE` numbers instead.
+        ``other`` is the newest token from elsewhere, such as the restored backup. Even higher tokens may exist, from
+        an earlier restore of that backup. So the tokens continue from the wall clock ``clock`` (milliseconds since
+        the Unix epoch) times 1000: no cluster issues tokens that fast, and JSON represents such numbers exactly. If
+        ``clock`` is 0, implausible or too low, the tokens instead jump ahead by :data:`NEW_LINEAGE`.
         """
         self._changed = dict.fromkeys(self._known.lines.keys() | self._changed.keys(), ())
         last = max(self._last, other)
@@ -291,7 +290,7 @@ class Locks:
         return self._last
 
     def _free_slots(self) -> int:
-        """Drop the locks whose claims have all expired, and return how many more claims are allowed."""
+        """Drop the fully expired locks, and return how many more holders and waiters :data:`MAX_CLAIMS` allows."""
         names = self._known.lines.keys() | self._changed.keys()
         lines = {name: self.line(name) for name in sorted(names)}
         self._changed |= {name: () for name, line in lines.items() if not line}
@@ -307,7 +306,7 @@ def load_known(connection: apsw.Connection) -> LockState:
 
 
 def read_claims(connection: apsw.Connection, name: str | None = None) -> list[Claim]:
-    """Return the claims to one lock, or to all locks, in queue order. Expired claims are included."""
+    """Read the holder and then the waiters of the lock ``name``, or of all locks, including those that expired."""
     if not connection.execute("SELECT 1 FROM sqlite_schema WHERE name = ?", (_TABLE,)).fetchall():
         return []  # the table is created with the first lock
     rows: Any = connection.execute(
@@ -317,11 +316,11 @@ def read_claims(connection: apsw.Connection, name: str | None = None) -> list[Cl
 
 
 def read_left(connection: apsw.Connection, fence: Fence) -> int | None:
-    """Return for how many milliseconds no other owner can get the lock, or None if it is not held with this token.
+    """Return for how many more milliseconds the lock named in ``fence`` is certain not to pass to another owner.
 
-    The time counts from the state that the connection's transaction sees. Each log entry can bring the expiry closer
-    by :data:`MAX_STEP_MS` at once. That amount is subtracted twice, because one entry may be about to commit and the
-    next may follow immediately.
+    Return None if the lock is not held with the fencing token in ``fence``. The time counts from the state that the
+    connection sees, less a margin of twice :data:`MAX_STEP_MS`, so it may be negative. The margin is needed because
+    each log entry can bring the expiry that much closer at once, and two entries may be about to commit.
     """
     claims = [claim for claim in read_claims(connection, fence.name) if claim.held and claim.number == fence.token]
     ((time,),) = connection.execute("SELECT time FROM _raftsqlite_state").fetchall()

@@ -67,7 +67,7 @@ from .restoring import Restore, decode_restore
 from .transactions import Decision, TransactionLost, TransactionRunner, fault, verbs
 
 LARGEST_KEPT = 64 * 1024
-"""The largest encoded outcome, in bytes, that is stored with the result rows. Larger outcomes lose the rows."""
+"""The size limit in bytes for storing a request's outcome. A larger outcome is stored without its result rows."""
 
 
 NOT_ALONE = "a restore must be alone in its entry"
@@ -83,11 +83,12 @@ class StateMachine:
     each entry is applied exactly once despite any failure. Second, the file, the digest and the outcomes depend on
     the entries alone, and not on batching, restarts or any other activity of this process.
 
-    ``file`` maintains the WAL, and ``replacer`` replaces the content as a whole. Before each entry, ``file.watch``
-    checks whether another program wrote to the file. ``verifications`` lists the verifications that the last entry
-    ordered, which concern the state after that entry. ``begins`` is called with the position of each request that is
-    about to be executed, except for position 0 in the first attempt at an entry. ``last_abort`` is the log index of
-    the newest abort that has taken effect in the file.
+    - ``file`` maintains the WAL. Before each entry, ``file.watch`` checks whether another program wrote to the file.
+    - ``replacer`` replaces the content as a whole.
+    - ``verifications`` names the comparisons of the members' content that the last applied entry ordered.
+    - ``begins`` is a callback that gets each request's position in the entry before the request runs. It is not
+      called for position 0, unless the entry was restarted.
+    - ``last_abort`` is the log index of the newest abort that has taken effect in the file.
 
     Any thread may read ``work``, the request being executed, and ``vacuumed``, the index of the entry that last ran
     VACUUM. Otherwise the machine, ``file`` and ``replacer`` belong to one thread at a time. Readers and scratch have
@@ -154,7 +155,7 @@ class StateMachine:
         self.file.accept()
 
     def pin(self) -> Connection:
-        """Open a reader that keeps the present state despite later entries, for hashing the content."""
+        """Open a read-only connection that keeps seeing the current content while later entries are applied."""
         return pin(self.file.path, self.file.registrars)
 
     @property
@@ -179,7 +180,7 @@ class StateMachine:
 
     @property
     def base(self) -> Base:
-        """The identity of the committed state."""
+        """The lineage, version and last request of the committed state, which a transaction names as its base."""
         return self._state.base
 
     @property
@@ -197,12 +198,12 @@ class StateMachine:
 
     @property
     def state(self) -> State:
-        """The committed state."""
+        """The applied index, version, running digest and other counters, as of the last COMMIT."""
         return self._state
 
     @property
     def latest(self) -> State:
-        """The state after the latest entry, which within :meth:`batch` is not committed yet."""
+        """Like :attr:`state`, but including the entries of an open :meth:`batch`, which are not committed yet."""
         return self._state if self._batch is None else self._batch.state
 
     @property
@@ -221,7 +222,7 @@ class StateMachine:
 
     @property
     def last_token(self) -> int:
-        """The newest token that was given to the holder of a lock."""
+        """The highest number issued so far as a lock's fencing token, or as a waiter's place in a lock's queue."""
         return self._locks.last
 
     @property
@@ -231,12 +232,12 @@ class StateMachine:
 
     @property
     def c_functions(self) -> frozenset[str]:
-        """The C library functions that the schema uses. Any thread may read this property."""
+        """The schema's functions that rely on the C library, such as `sin`. Any thread may read this property."""
         return self._c_functions
 
     @property
     def c_functions_of_writes(self) -> frozenset[str]:
-        """The C library functions that writes have used since the file was opened. Any thread may read this."""
+        """Like :attr:`c_functions`, but for the writes applied since the file was opened. Any thread may read it."""
         return self._runner.c_functions
 
     @property
@@ -263,7 +264,7 @@ class StateMachine:
         return holds_tables(self._connection)
 
     def is_open(self, origin: bytes) -> bool:
-        """Return whether the requests of this origin are accepted."""
+        """Return whether this origin (a writing process) is registered, so that its requests are accepted."""
         return origin in self._origins
 
     @property
@@ -278,14 +279,14 @@ class StateMachine:
     def outcome(self, request: RequestId) -> Outcome | None:
         """Return the stored outcome of a request, or None if no outcome is stored.
 
-        DONE with a ``result`` of None means that the request is committed, but the rows were not stored, because
-        there were too many or the author had already seen the rows.
+        An outcome with the status DONE may lack its ``result``. The request is then committed, but its result rows
+        were not stored, because they were too large or the sender already had them from its trial.
         """
         return load_outcome(self._connection, request)
 
     @property
     def unlogged(self) -> int:
-        """Return the log index up to which the content has changes that are not in the log, or 0 if there are none.
+        """The log index up to which the content has changes made outside the log, as by another program, or else 0.
 
         Such content cannot be rebuilt by replaying the log from the start.
         """
@@ -312,10 +313,11 @@ class StateMachine:
 
     @contextmanager
     def batch(self, *, brief: bool = False) -> Iterator[None]:
-        """Apply all entries of this block in one SQLite transaction. The entries share only BEGIN and COMMIT.
+        """Apply all entries of this block in one SQLite transaction, with the same results as one by one.
 
         The outcomes are valid only after the block has ended. Any exception undoes all of the entries, which the
-        caller must then apply one by one. Only NotBatchable may be caught within the block.
+        caller must then apply one by one. Only NotBatchable, by which :meth:`apply` refuses an entry, may be caught
+        within the block.
 
         Pass ``brief`` on a thread that must not block. The batch then accepts only direct INSERTs of one row, is
         interrupted after :data:`BRIEF_SECONDS`, and runs no checkpoint.
@@ -397,7 +399,10 @@ class StateMachine:
         return node_fault
 
     def _find_by_trials(self, index: int, term: int, entry: Entry, forced: dict[int, Decision | None]) -> Work | None:
-        """Return the first request that prevents the entry's commit, found by trial runs that are rolled back."""
+        """Find the request to blame after the entry's COMMIT has failed, or return None if no request is to blame.
+
+        Among several requests, a binary search finds the first that fails. Each of its runs is rolled back.
+        """
         items = self._decode(entry)
         suspects = [
             Work(position, operation.request)
@@ -529,7 +534,10 @@ class StateMachine:
         return answers
 
     def _begin(self, work: Work, *, again: bool) -> None:
-        """Record the request that is executed next. ``again`` means that the entry was restarted."""
+        """Publish ``work`` as the running request, and pass its position to the callback ``begins``.
+
+        The callback is skipped for an entry's first request, unless the entry is being applied ``again``.
+        """
         if work.position or again:
             self.begins(work.position)
         self.work = work
@@ -548,12 +556,12 @@ class StateMachine:
     def _solo(
         self, index: int, term: int, entry: Entry, operation: _Request | None, forced: dict[int, Decision | None]
     ) -> Transaction | Outcome | None:
-        """Handle an entry that has a single request and needs its own SQLite transaction.
+        """Do the work that must precede BEGIN, for an entry whose only request needs its own SQLite transaction.
 
-        A restore or VACUUM runs here, because neither can run within a transaction. Return the outcome of a
-        successful restore. The result of a VACUUM or of a refused restore goes into ``forced``, for the caller to
-        record. Except after a successful restore, return the entry's transaction, if any, so that the caller can set
-        its pragmas before BEGIN.
+        A restore or VACUUM runs here, because neither can run within a transaction. A successful restore completes
+        the entry, and its outcome is returned. In all other cases, return the entry's transaction or None, so that
+        the caller can set that transaction's pragmas. The result of a VACUUM or of a refused restore is put into
+        ``forced``, for the caller to record.
         """
         draft = self._draft(index, term, entry)
         self.work = Work(0, operation.request) if isinstance(operation, _Abortable) else None
@@ -609,9 +617,9 @@ class StateMachine:
         return Draft(state, ledger, PartTable(self._connection, self._parted), entry.solo, self._archive, locks)
 
     def _alone(self, draft: Draft, operation: _Request | None) -> Transaction | None:
-        """Return the transaction of a single-request entry, so that the caller can set its pragmas before BEGIN.
+        """Return the transaction that ``operation`` stands for, reassembling a large one from its stored parts.
 
-        A large transaction is reassembled from its parts. Return None if parts are missing, or for another request.
+        Return None if parts are missing, or if ``operation`` is not a transaction.
         """
         if isinstance(operation, Parted):
             try:

@@ -1,11 +1,11 @@
-"""Transactions that are too large for one log entry, which the author splits into parts and apply reassembles.
+"""Transactions that are too large for one log entry, which the sender splits into parts and each node reassembles.
 
-The parts go through the log like any other request. Apply stores the parts in `_raftsqlite_part` until the final
-item, which refers to all parts, arrives. The author sends that item only after the author's own node has applied the
-parts. So the parts precede the final item in the log, and every node has all of the parts.
+The parts go through the log like any other request. Each node stores them in `_raftsqlite_part` until a final item
+arrives, which refers to all parts. The sender sends that item only after its own node has applied the parts. So the
+parts precede the final item in the log, and every node has all of the parts.
 
-The author keeps in memory the statements, one encoded copy of the statements, and a further copy of the largest
-statement. Apply reads and decodes incrementally, and so holds only one part and the largest statement.
+The sender keeps in memory the statements, one encoded copy of the statements, and a further copy of the largest
+statement. A node decodes incrementally, and so holds only one part and the largest statement.
 """
 
 from __future__ import annotations
@@ -45,11 +45,11 @@ class TransactionTooLarge(Exception):
 
 
 class Part(NamedTuple):
-    """One part of an encoded transaction. ``number`` is the part's position, counting from 0.
+    """One part of a large transaction's encoding. ``number`` is the part's position, counting from 0.
 
-    Each part is a separate request, identified by ``request``. ``sequence`` is the sequence number of the whole
-    transaction, which comes from the same process. ``low_water`` is the lowest sequence number whose outcome that
-    process still needs. It does not pass ``sequence`` until the transaction is decided or abandoned.
+    Each part is a separate request, identified by ``request``. The whole transaction is another request of the same
+    process, with the sequence number ``sequence``. ``low_water`` is the lowest sequence number whose outcome that
+    process still needs. It stays at or below ``sequence`` until the transaction has an outcome or is abandoned.
     """
 
     request: RequestId
@@ -90,7 +90,7 @@ class Encoded:
         return ItemKind.PARTED_TRANSACTION, encode_parted(self.parted(request, low_water))
 
     def parted(self, request: RequestId, low_water: int) -> Parted:
-        """Return the item that refers to all parts."""
+        """Return the final log item of a transaction sent in parts, which makes the nodes reassemble and run it."""
         return Parted(request, low_water, self.size, len(self.pieces), self.sha256)
 
 
@@ -168,14 +168,14 @@ def decode_parted(data: bytes) -> Parted:
 
 
 class Incomplete(Exception):
-    """The stored parts are incomplete, or belong to another transaction. Every node reaches the same verdict."""
+    """The parts of a large transaction are missing, or differ from those announced. All nodes find the same."""
 
 
 class StoredStatements:
     """The statements of a large transaction, which are decoded from the stored parts on each iteration.
 
-    The length, the ``verbs`` (see :class:`~..text.Traits`) and the ``head`` (the transaction's fields that precede
-    the statements) are available after :meth:`validate`.
+    Call :meth:`validate` first. It sets the length, ``verbs`` (the statements' SQL verbs, such as INSERT) and
+    ``head`` (the transaction's other fields).
     """
 
     def __init__(self, read: Callable[[], Iterator[bytes]], size: int) -> None:
@@ -231,11 +231,10 @@ class _Stream:
 
 
 class PartTable:
-    """The table `_raftsqlite_part` while one entry is applied.
+    """Access to the table that stores the parts of large transactions, for use while one log entry is applied.
 
     Rows are written immediately, in the entry's SQLite transaction. ``held`` maps each transaction with stored parts
-    to the log time of the newest part. ``held`` is a copy of the committed mapping, and is discarded if the entry is
-    rolled back.
+    to the log time of its newest part. That mapping is a copy, which is discarded if the entry is rolled back.
     """
 
     def __init__(self, connection: apsw.Connection, committed: dict[RequestId, int]) -> None:
@@ -272,7 +271,7 @@ class PartTable:
         return transaction
 
     def content(self, parted: Parted) -> Iterator[bytes]:
-        """Yield the data of the parts in order. Raises Incomplete, possibly after the last part."""
+        """Yield the stored parts' bytes in order. Raises Incomplete if a part is missing or the hash is wrong."""
         return self._verified(parted)
 
     def _verified(self, parted: Parted) -> Iterator[bytes]:
@@ -315,7 +314,7 @@ class PartTable:
             self._connection.execute("DELETE FROM _raftsqlite_part WHERE origin = ? AND sequence = ?", request)
 
     def expire(self, time: int) -> None:
-        """Delete the transactions whose newest part arrived at or before ``time``, since the author is gone."""
+        """Delete the parts of abandoned transactions: those that got no new part after the log time ``time``."""
         for request in [request for request, newest in self.held.items() if newest <= time]:
             self.drop(request)
 

@@ -55,10 +55,12 @@ class Replacer:
     def install(self, copy: Path, check_cancelled: Callable[[], object]) -> None:
         """Replace the content with another node's copy in one SQLite transaction, and sync the file.
 
-        Each open reader sees the old state until the reader's transaction ends. ``check_cancelled`` is called
-        repeatedly, and may raise to cancel. After an exception, ``applied_index`` shows whether the file has the old
-        or the new content. After OSError, a power failure may bring the old content back. Raises ForeignWrite,
-        LostWrite, NoSpace and apsw.Error, and NodeFault for a copy that is not newer or has a different layout.
+        Each open reader sees the old state until its transaction ends. ``check_cancelled`` is called repeatedly, and
+        may raise to cancel. Raises ForeignWrite, LostWrite, NoSpace, OSError and apsw.Error, and NodeFault for a copy
+        that is not newer or has a different page size or encoding.
+
+        After an exception, the machine's ``applied_index`` shows whether the file has the old or the new content.
+        After OSError, a power failure may bring the old content back.
         """
         self._file.watch.check()
         self._file.wal.repair()
@@ -74,14 +76,14 @@ class Replacer:
         self._machine.sync()
 
     def adopt(self, index: int, term: int, *, foreign: bool = False) -> None:
-        """Accept the file, as another program left it, as the state after the log entry ``index`` of ``term``.
+        """Accept a file that another program has changed, and declare it the state after log entry ``index``.
 
-        This is for a cluster of one node, where no other member has different content. A new lineage begins, so that
-        no transaction based on the earlier content can commit. The state is durable when the method returns.
+        Use this only in a cluster of one node, where no other member has different content. A new lineage begins, so
+        that no transaction based on the earlier content can commit. The state is durable when the method returns.
 
-        ``foreign`` means that the file may come from another database, so the file's list of backups is not taken
-        over. With ``index`` 0, a new log begins. The scratch connection must be rolled back first. Raises OSError and
-        apsw.Error.
+        ``term`` is the entry's term, and ``index`` 0 begins a new log. Pass ``foreign`` if the file may come from
+        another database: its record of backups is then deleted. The scratch connection must be rolled back first.
+        Raises OSError and apsw.Error.
         """
         connection = self._file.connection
         create(connection)  # a file from another site may lack the package's tables
@@ -140,10 +142,10 @@ class Replacer:
         self._machine.sync()
 
     def restore(self, draft: Draft, restore: Restore, clock: int) -> Decision | None:
-        """Replace the content with the file that was sent in parts, in one SQLite transaction.
+        """Replace the content with a backup that was sent through the log in parts, in one SQLite transaction.
 
-        ``clock`` is the wall clock in the entry. Return None on success. Otherwise return the refusal, which is the
-        same on all nodes.
+        ``clock`` is the wall-clock time in the log entry, from which the locks' fencing tokens continue. Return None
+        on success. If parts are missing or the file is unusable, return the failure, which is the same on all nodes.
         """
         self._machine.statement = "a restore"
         staged = self._file.path.with_name(f"{self._file.path.name}-restore")

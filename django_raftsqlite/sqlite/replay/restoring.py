@@ -38,7 +38,7 @@ _KEPT = ("_raftsqlite_origin", "_raftsqlite_outcome", "_raftsqlite_meta", "_raft
 """The package's tables whose rows survive a restore."""
 
 _TOKENS = f"{PREFIX}tokens"
-"""The table in which a file that is to be restored records the newest lock token of the database it came from."""
+"""The table that carries the source database's newest fencing token for locks, within a file sent for a restore."""
 
 
 class UnfitFile(Exception):
@@ -46,9 +46,9 @@ class UnfitFile(Exception):
 
 
 class Restore(NamedTuple):
-    """The final item of a restore, which refers to all parts of the file as :class:`~.parts.Parted` does.
+    """The last log item of a restore, which makes each node reassemble and install the file sent in parts before it.
 
-    ``lineage`` (16 bytes) identifies the lineage that begins with the restore.
+    ``parted`` describes those parts, and ``lineage`` (16 bytes) identifies the lineage that begins with the restore.
     """
 
     parted: Parted
@@ -61,7 +61,7 @@ class Restore(NamedTuple):
 
     @property
     def low_water(self) -> int:
-        """The lowest sequence number whose outcome the sending process may still request."""
+        """The lowest sequence number, among the sender's requests, whose outcome the nodes must still keep."""
         return self.parted.low_water
 
 
@@ -113,7 +113,7 @@ class FilePieces:
         return data
 
     def __setitem__(self, number: int, data: bytes) -> None:
-        """Ignore the sender's attempt to free a sent part, since no part is kept in memory."""
+        """Do nothing. The sender overwrites each sent part to free memory, but this class keeps no part in memory."""
 
 
 @dataclass(slots=True)
@@ -126,27 +126,31 @@ class SentFile:
     lineage: bytes
 
     def named(self, request: RequestId, low_water: int) -> tuple[ItemKind, bytes]:
-        """Return the kind and payload of the final item, which refers to all parts."""
+        """Return the kind and payload of the log item that follows the file's parts and performs the restore."""
         parted = Parted(request, low_water, self.size, len(self.pieces), self.sha256)
         return ItemKind.RESTORE, encode_restore(Restore(parted, self.lineage))
 
 
 def send_file(path: Path, lineage: bytes, on_progress: Callable[[int], object] = lambda _: None) -> SentFile:
-    """Hash a file and prepare the parts for sending. The file must not change until sent. Raises OSError."""
+    """Prepare a file for sending through the log as a restore. Nothing is sent yet.
+
+    The file is hashed now and read again part by part, so it must not change until sent. Raises OSError.
+    """
     with path.open("rb") as file:
         digest = hashlib.file_digest(file, "sha256")
         size = file.tell()
     return SentFile(FilePieces(path, size, on_progress), size, digest.digest(), lineage)
 
 
-# The author's side --------------------------------------------------------------------------------------------
+# In the process that sends the restore -------------------------------------------------------------------------
 
 
 def prepare(source: Path, target: Path, layout: Layout, registrars: Iterable[Registrar], mode: int = 0o600) -> None:
-    """Create ``target`` from any SQLite database, as a file that can replace a database with ``layout``.
+    """Copy the SQLite database ``source`` to the new file ``target``, and make the copy fit for a restore.
 
-    The content is checked with PRAGMA integrity_check, and the package's own tables are left out. ``source`` may be
-    open elsewhere, and may have a -wal file. ``target`` must not exist. Raises UnfitFile, OSError and apsw.Error.
+    The copy must pass PRAGMA integrity_check and have the text encoding in ``layout``. It gets the page size in
+    ``layout``, and loses the package's own tables. ``source`` may be open elsewhere, and may have a -wal file.
+    Raises UnfitFile, OSError and apsw.Error.
     """
     problem = explain_non_database(source)
     if problem is not None:
@@ -211,7 +215,7 @@ def _end_keys(connection: apsw.Connection) -> None:
             connection.execute(f"DELETE FROM {table} WHERE {which}")
 
 
-# The side of apply --------------------------------------------------------------------------------------------
+# On each node that applies the restore -------------------------------------------------------------------------
 
 
 def assemble(pieces: Iterator[bytes], target: Path, mode: int) -> None:
@@ -241,7 +245,7 @@ def unfit(path: Path, layout: Layout) -> str | None:
 
 
 def left_tokens(path: Path) -> int:
-    """Return the newest lock token that the file's source database issued, or 0. Raises apsw.Error."""
+    """Return the newest fencing token for locks that :func:`prepare` noted in the file, or 0. Raises apsw.Error."""
     with _opened(path, apsw.SQLITE_OPEN_READONLY) as connection:
         if not connection.execute("SELECT 1 FROM sqlite_schema WHERE name = ?", (_TOKENS,)).fetchall():
             return 0

@@ -19,7 +19,7 @@ from ..text import quoted, tokens
 
 _LARGEST = (1 << 63) - 1
 LARGEST_BYTES = b"\x7f" + b"\xff" * 7
-"""The largest integer, in the encoding of a changeset."""
+"""The largest possible rowid, as the bytes by which it appears in a SQLite changeset."""
 
 
 class Rowids:
@@ -50,7 +50,7 @@ class Rowids:
         return any(tables & _names(body) for (body,) in triggers)
 
     def at_end(self) -> frozenset[str]:
-        """Return the tables without AUTOINCREMENT that contain the largest rowid."""
+        """Return the tables whose new rowids are random: those with the largest rowid and no AUTOINCREMENT."""
         if self._at_end is None:
             self._at_end = self._find()
         return self._at_end
@@ -64,7 +64,7 @@ class Rowids:
         return bool(ended) and (any(ended & _names(each.sql) for each in statements) or self._in_triggers(ended))
 
     def draws(self, run: Callable[[], object], undo: Callable[[], object]) -> bool:
-        """Run and undo a transaction twice, and return whether the two runs produced different rowids."""
+        """Return whether SQLite picks random rowids in a transaction, by running and undoing it twice."""
         return self._trace(run, undo) != self._trace(run, undo)
 
     def _trace(self, run: Callable[[], object], undo: Callable[[], object]) -> bytes:
@@ -78,7 +78,7 @@ class Rowids:
         """Return whether SQLite may have picked ``rowid`` at random for the INSERT ``sql`` that has just run.
 
         That is assumed if the table contains the largest rowid, and ``rowid`` appears neither in the SQL nor among
-        the parameters. This rule applies to entries before :data:`~..entry.REPEATED_SINCE`.
+        the parameters. Only protocol versions before :data:`~..entry.REPEATED_SINCE` use this estimate.
         """
         if not self.at_end() or not self.at_end() & _names(sql):
             return False

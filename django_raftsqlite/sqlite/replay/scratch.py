@@ -30,12 +30,11 @@ _FULL_BELOW_BYTES = 1024 * 1024
 class Scratch:
     """A node's second writable connection, on which transactions are tried but never committed.
 
-    A commit hook rejects every commit, so no work on this connection can affect the file, or the apply connection's
-    plans, cursors or counters. The connection holds SQLite's write lock, so the caller must roll back before the
-    apply connection begins a transaction.
+    A commit hook rejects every commit, so no work here can affect the file, or the plans, cursors or counters of the
+    connection that applies the log. A trial holds SQLite's write lock, so roll it back before applying an entry.
 
-    Several replicated transactions may be stacked within one SQLite transaction. :meth:`begin_on_top` begins the next
-    transaction, :meth:`keep` keeps that transaction, and :meth:`undo` rolls that transaction back.
+    A transaction can be tried on top of earlier ones that are not applied yet, within one SQLite transaction. Start
+    it with :meth:`begin_on_top`, and end it with :meth:`keep` or :meth:`undo`.
 
     Any thread may use the object, but only one at a time. Any thread may call :meth:`interrupt` at any time.
     """
@@ -47,7 +46,7 @@ class Scratch:
         self.open()
 
     def open(self) -> None:
-        """Open the file that is now at the path. Call this again only after :meth:`close`. Raises apsw.Error."""
+        """Connect to the database file, which may have been replaced. Call :meth:`close` first. Raises apsw.Error."""
         self._connection: Connection = open_writer(self._path, self._registrars, durable=self._durable)
         self._connection.set_busy_timeout(_BEGIN_TIMEOUT_MS)
         self._connection.set_commit_hook(lambda: True)
@@ -70,10 +69,10 @@ class Scratch:
         return self._connection.in_transaction
 
     def begin(self, state: Mapping[str, int]) -> Base:
-        """Open a transaction on the newest state and return that state's identity.
+        """Begin a trial transaction on the newest committed state, and return that state as the transaction's base.
 
-        ``state`` holds the state pragmas that differ from the defaults. Raises NodeFault, with ``retry`` set if the
-        write lock was not available.
+        ``state`` holds the transaction's non-default pragmas, such as ``foreign_keys``. Raises NodeFault, with
+        ``retry`` set if the write lock was not available.
         """
         connection = self._connection
         try:
@@ -92,9 +91,9 @@ class Scratch:
             raise NodeFault(f"cannot begin a trial transaction: {error}", retry=busy) from error
 
     def begin_on_top(self, state: Mapping[str, int]) -> None:
-        """Begin another transaction as a savepoint, so that it sees the uncommitted changes of the earlier ones.
+        """Begin the trial of another transaction, in a savepoint that sees the earlier trials' uncommitted changes.
 
-        ``state`` holds the pragmas to set. ``foreign_keys`` is left out, since it cannot change within a transaction.
+        ``state`` holds the pragmas to set. ``foreign_keys`` is ignored, since it cannot change within a transaction.
         """
         connection = self._connection
         self._pragmas.set_within(state)
@@ -104,11 +103,11 @@ class Scratch:
         self._on_top = True
 
     def record(self) -> None:
-        """Record the rows that the new transaction changes, so that :meth:`seen` can return a digest of them."""
+        """Enable the recording of changed rows for the transaction just begun, so that :meth:`seen` can hash them."""
         self._records = self._protocol >= SINCE[ItemKind.SEEN]
 
     def seen(self) -> SeenChanges | None:
-        """Return a digest of the rows that the transaction changed, which each node compares with its own replay.
+        """Return a hash of the rows that the trial changed, which each node checks when it applies the transaction.
 
         Return None if no comparison is possible, as when the cluster's protocol is too old or the schema has changed.
         Raises apsw.InterruptError.
@@ -120,14 +119,14 @@ class Scratch:
         self._records = self._disturbed = False
 
     def keep(self) -> None:
-        """Complete the current transaction, and keep the changes visible to the transactions that follow."""
+        """End the current transaction's trial without committing, and leave its changes visible to later trials."""
         self._record_no_more()
         if self._on_top:
             self._connection.execute(f"RELEASE {_ON_TOP}")
             self._on_top = False
 
     def undo(self) -> None:
-        """Roll back the current transaction, preserving the earlier transactions if possible. Never raises."""
+        """Roll back the current trial. Changes left by :meth:`keep` are preserved if possible. Never raises."""
         if self._on_top and self._connection.in_transaction and not self._changed_schema:
             with suppress(apsw.Error):
                 self._connection.execute(f"ROLLBACK TO {_ON_TOP}")
@@ -186,10 +185,7 @@ class Scratch:
         return self._connection.status(apsw.SQLITE_DBSTATUS_DEFERRED_FKS)[0]
 
     def rollback(self) -> None:
-        """Roll back any open transaction, free the disk space, and discard the planner's uncommitted statistics.
-
-        Never raises.
-        """
+        """Roll back all trials, free their WAL space, and discard statistics from their ANALYZE. Never raises."""
         connection = self._connection
         self._on_top = False
         self._record_no_more()
@@ -208,7 +204,7 @@ class Scratch:
             self._changed_schema = False
 
     def _trim_wal(self) -> None:
-        """Remove the pages that a large transaction left after the WAL's last commit, which SQLite does not do."""
+        """Truncate the WAL after its last commit, where SQLite leaves the pages of a large rolled-back trial."""
         connection = self._connection
         before = connection.pragma("data_version")
         frames, _ = connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_NOOP)

@@ -41,7 +41,7 @@ from .parts import StoredStatements
 from .rowids import LARGEST_BYTES, Rowids
 
 MAX_ROWS = 500
-"""The most changed rows of a direct write that are hashed to compare nodes. Above that, only the count is hashed."""
+"""The most rows that a direct write may change and still have them hashed. Above that, nodes compare the count."""
 
 _RETRIED = (apsw.BusyError, apsw.LockedError, apsw.InterruptError, apsw.ProtocolError)
 _DEFERRED_FAILED = StatementError(apsw.SQLITE_CONSTRAINT_FOREIGNKEY, "FOREIGN KEY constraint failed")
@@ -50,11 +50,11 @@ _NO_ROWID_LEFT = StatementError(apsw.SQLITE_FULL, "database or disk is full: the
 
 @dataclass(slots=True)
 class Decision:
-    """The result of running a transaction.
+    """The result of running a transaction: the outcome for the sender, and the facts that the state machine records.
 
-    ``changed`` means that rows or the schema may have changed, so the transaction creates a new version. ``defined``
-    means that the schema or the statistics may have changed. ``rowcounts`` holds the row counts of the statements,
-    and ``changes`` represents the transaction's changes in the digest.
+    ``changed`` means that rows or the schema may have changed, so the database gets a new version. ``defined`` means
+    that the schema or the statistics may have changed. ``rowcounts`` (one per statement) and ``changes`` (a hash or
+    count of the changes) go into the running digest, by which nodes compare their history.
     """
 
     outcome: Outcome
@@ -76,10 +76,10 @@ def verbs(statements: Statements) -> frozenset[str]:
 
 
 class TransactionLost(Exception):
-    """The item at ``position`` made SQLite roll back the whole SQLite transaction.
+    """The request at ``position`` made SQLite roll back the whole log entry, which must be restarted.
 
-    ``decision`` is the item's result. None means that the cause is unclear: the item must run once more, with
-    ``suspected`` set, to tell a full disk from an exhausted AUTOINCREMENT.
+    ``decision`` is the result to record for that request. It is None after SQLITE_FULL, which may mean a full disk or
+    an exhausted AUTOINCREMENT. The request must then run once more, to find out which.
     """
 
     def __init__(self, position: int, decision: Decision | None) -> None:
@@ -89,19 +89,18 @@ class TransactionLost(Exception):
 
 
 def fault(error: Exception) -> NodeFault:
-    """Convert ``error`` to a fault of this node."""
+    """Wrap an exception in a NodeFault, which says that this node, and not the request, has failed."""
     if isinstance(error, apsw.CorruptError | apsw.NotADBError):
         return Damaged(f"SQLite finds the database file damaged: {error}")
     return NodeFault(f"{type(error).__name__}: {error}", retry=isinstance(error, _RETRIED))
 
 
 class TransactionRunner:
-    """The runner of transactions on the apply connection. No connection state that SQL can see outlives a
-    transaction.
+    """The runner of a log entry's transactions on the apply connection.
 
-    ``statement`` is the SQL of the statement that is running, or that ran last. ``c_functions`` holds the C library
-    functions that any INSERT, UPDATE or DELETE has used
-    (:func:`~..determinism.capabilities.c_functions_of_statement`).
+    No transaction leaves connection state, such as pragmas or `changes()`, that a later one could see. ``statement``
+    is the SQL that is running, or that ran last. ``c_functions`` collects the SQL functions that rely on the C
+    library, such as `sin`, from every INSERT, UPDATE and DELETE.
     """
 
     def __init__(self, connection: Connection) -> None:
@@ -125,16 +124,16 @@ class TransactionRunner:
         self._changed_schema = False
 
     def may_share(self, transaction: Transaction) -> bool:
-        """Return whether the transaction leaves the same rows in every table when batched with other entries.
+        """Return whether the transaction may be applied in one SQLite transaction with other log entries.
 
-        Virtual tables prevent batching, because a virtual table may write to shadow tables at COMMIT.
+        DDL may not. Nor may anything while the database has shadow tables, which a virtual table may write at COMMIT.
         """
         return not self._recorder.shadow and DDL.isdisjoint(verbs(transaction.statements))
 
     def is_brief(self, transaction: Transaction) -> bool:
         """Return whether the transaction is quick enough for a thread that must not block.
 
-        That is true of a direct INSERT of one row, which runs none of the project's code.
+        Only a direct write that inserts one row qualifies, because it runs none of the application's code.
         """
         return transaction.definitions is not None and self._target(transaction) is not None
 
@@ -193,12 +192,12 @@ class TransactionRunner:
         suspected: bool,
         protocol: int,
     ) -> Decision:
-        """Run a transaction in a savepoint, and return the decision.
+        """Run the transaction at ``position`` in the current entry within a savepoint, and return the result.
 
         The savepoint is used even for an entry's only transaction, because savepoints affect virtual tables. ``seen``
-        holds the changes that the author saw, if known. ``protocol`` is the cluster's protocol version. ``suspected``
-        means that the transaction has just failed with SQLITE_FULL, which is a fault of the node unless an
-        AUTOINCREMENT is exhausted.
+        describes the rows changed in the sender's trial, if known. ``solo`` means that the transaction has the entry
+        to itself. ``protocol`` is the cluster's protocol version. ``suspected`` marks a second run after SQLITE_FULL.
+        An exhausted AUTOINCREMENT then fails the transaction, whereas a full disk is a fault of the node.
 
         Raises TransactionLost, NodeFault, or SQLite's error if that error is a fault of the node.
         """
@@ -262,9 +261,9 @@ class TransactionRunner:
         return self._counted(run()) if seen.way is ChangeFormat.COUNTED else self._recorded(run, seen)
 
     def _recorded(self, run: Callable[[], Decision], seen: SeenChanges | None) -> Decision:
-        """Run a transaction, and hash every changed row into the result.
+        """Run a transaction, and return the result with a hash of all changed rows.
 
-        ``seen`` is the digest of the changes in the trial run. If the changes differ now, they are undone.
+        ``seen`` is the hash from the sender's trial. If the two differ, the transaction is undone and fails.
         """
         self._recorder.start()
         try:
@@ -412,7 +411,7 @@ class TransactionRunner:
         return answers
 
     def _run_statement(self, position: int, statement: Statement, suspected: bool) -> Result:
-        """Run one statement. Raises _Undone for an error that counts as the statement's result."""
+        """Run one statement. Raises _Undone for an error that all nodes get, such as a constraint violation."""
         connection = self._connection
         self.statement = statement.sql
         verb = traits(statement.sql).verb
@@ -455,10 +454,10 @@ class TransactionRunner:
         self._connection.execute("ROLLBACK TO _raftsqlite")
 
     def _reload_schema(self) -> None:
-        """Reload the schema and statistics from the file, as a newly started node would.
+        """Reload the schema and statistics from the file, as a newly started node would, and clear related caches.
 
-        The results of a rolled-back ANALYZE stay in memory, and within a batch nothing else would discard those
-        results. A definition may also have set pragmas.
+        The statistics of a rolled-back ANALYZE would otherwise stay in memory for the rest of a batch. The cached
+        pragma values are cleared too, because DDL may have set pragmas.
         """
         self._connection.execute("PRAGMA writable_schema = RESET")
         self._recorder.schema_changed()
@@ -468,7 +467,10 @@ class TransactionRunner:
 
 
 class _Undone(Exception):
-    """A statement failed with an error that is the statement's result. If ``kept``, partial changes may remain."""
+    """A statement failed with an error that all nodes get, so the error is its result and not a fault of this node.
+
+    ``kept`` means that changes made before the error may remain, as with OR FAIL.
+    """
 
     def __init__(self, error: StatementError, *, kept: bool = False) -> None:
         super().__init__(error)

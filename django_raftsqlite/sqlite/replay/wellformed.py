@@ -20,9 +20,10 @@ _LARGEST = 2**63
 
 
 def check_item(kind: ItemKind, payload: object, name: object, solo: object) -> None:
-    """Raise ValueError for an item that no process of this version would send as the request ``name`` (24 bytes).
+    """Raise ValueError if a log item submitted by another process is malformed.
 
-    The SQL is not examined, because a process that may send requests may run any SQL.
+    ``name`` is the request id (24 bytes) that the payload must contain, and ``solo`` says whether the item needs a
+    log entry to itself. The SQL is not examined, because a process that may send requests may run any SQL.
     """
     if type(payload) is not bytes:
         raise ValueError("an item's payload must be bytes")
@@ -42,7 +43,7 @@ def check_item(kind: ItemKind, payload: object, name: object, solo: object) -> N
 
 
 def _request(kind: ItemKind, payload: bytes, solo: bool) -> RequestId:
-    """Validate the rest of a payload, and return the request id in the payload."""
+    """Decode and validate a request's payload according to its kind, and return the request id. Raises ValueError."""
     item, _ = without_seen(Item(kind, payload))
     payload = item.payload
     match item.kind:

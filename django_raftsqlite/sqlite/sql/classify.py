@@ -1,6 +1,6 @@
 """The classification of statements by kind, and the refusal of SQL that cannot be replicated.
 
-Classification runs in the process of the statement's author.
+A statement is classified in the process that issues it, before it is sent to the cluster.
 """
 
 from __future__ import annotations
@@ -89,11 +89,11 @@ class Classified:
 
 
 def classify(connection: apsw.Connection, sql: str) -> Classified:
-    """Classify one statement. Unless the text suffices, prepare the statement on ``connection`` without running it.
+    """Return whether a statement reads, writes or controls a transaction, along with details such as its tables.
 
-    Classifications are cached by text for all connections with the same registrars, and stay valid when the schema
-    changes: READ or WRITE follows from the verb alone, as long as the connection has no temporary or attached tables.
-    Once the connection has such tables (``connection.private``), every statement is classified afresh.
+    If the text alone is not enough, the statement is prepared on ``connection``, but not run. Results are cached by
+    text, for all connections that register the same functions. A schema change leaves them valid, because the verb
+    alone decides between READ and WRITE. A connection with temporary or attached tables does not use the cache.
 
     Raises ProgrammingError for several statements in one text, NotSupportedError for SQL that cannot be replicated,
     and apsw.Error if SQLite cannot prepare the statement.
@@ -343,10 +343,10 @@ def _collations(sql: str) -> frozenset[str]:
 
 
 def _selects(sql: str, verb: str, *, prepared: bool) -> bool:
-    """Return whether a write contains a SELECT.
+    """Return whether a write contains a SELECT, which can make its cost unbounded.
 
-    ``prepared`` says that SQLite reported a SELECT while preparing the write. SQLite also reports one for multi-row
-    VALUES, UPDATE ... FROM and ALTER TABLE, but not for every `IN (SELECT ...)`.
+    ``prepared`` means that SQLite's authorizer reported a SELECT. That alone is unreliable: it also reports one for
+    multi-row VALUES, UPDATE ... FROM and ALTER TABLE, and misses some cases of `IN (SELECT ...)`.
     """
     if verb in DML:
         return "SELECT" in sql.upper() or (prepared and not _inserts(verb)) or _is_in_table(sql)
@@ -386,13 +386,13 @@ _HANDLERS: Final[dict[str, _Handler]] = {
 
 @dataclass(frozen=True, slots=True)
 class _Prepared:
-    """SQLite's description of a statement, from the authorizer's actions
-    (https://sqlite.org/c3ref/c_alter_table.html).
+    """The facts that SQLite's authorizer reports about a statement (https://sqlite.org/c3ref/c_alter_table.html).
 
-    ``schemas`` holds the schemas that the statement touches ("main", "temp" or an attached schema), and ``written``
-    the schemas written to. ``changed`` holds the changed tables and ``functions`` the called functions, in lower
-    case. ``physical`` holds the tables read that describe pages or this connection rather than rows. ``selects``
-    means that SQLite runs a SELECT for the statement. ``updated`` is as in :class:`Classified`.
+    - ``schemas`` holds the schemas used ("main", "temp" or an attached one), and ``written`` those written to.
+    - ``changed`` holds the changed tables, and ``functions`` the called functions, in lower case.
+    - ``physical`` holds the tables read whose content differs between nodes, such as `dbstat`.
+    - ``selects`` means that SQLite runs a SELECT for the statement.
+    - ``updated`` holds the (table, column) pairs that the statement sets.
     """
 
     schemas: frozenset[str]
@@ -492,7 +492,10 @@ def _prepare_once(connection: apsw.Connection, sql: str) -> _Prepared:
 
 
 def _by_text(sql: str) -> _Prepared:
-    """Describe a write to a view, or DROP TRIGGER, from the text, because a read-only connection sees no triggers."""
+    """Estimate from the text alone what a write uses, for a write that a read-only connection cannot prepare.
+
+    Such a connection sees no triggers, so it can prepare neither a write to a view nor DROP TRIGGER.
+    """
     names = frozenset(token.name.lower() for token in tokens(sql))
     main, physical = frozenset({"main"}), frozenset(filter(_is_physical, names))
     return _Prepared(main, main, frozenset(), names, physical, returns_rows="returning" in names, selects=True)

@@ -1,8 +1,7 @@
-"""A check of the names that SQLite resolves only when a definition is used.
+"""A check that CREATE TRIGGER, CREATE VIEW and CREATE VIRTUAL TABLE name only functions and modules that exist.
 
-Such names are the functions in triggers and views, and the modules of virtual tables. A name that no node has would
-make every later write that reaches the definition fail as a node fault, on all nodes at once. So the CREATE statement
-is refused.
+SQLite resolves such names only when the definition is used. With an unknown name, all nodes would at once become
+stuck on the first write that uses the definition. So the CREATE statement is refused.
 """
 
 from __future__ import annotations
@@ -96,7 +95,7 @@ _NOT_CALLS: Final = frozenset(
 
 
 def _unknown_calls(connection: apsw.Connection, words: list[Token], upper: list[str]) -> str | None:
-    """Return the first name before a parenthesis that is not a function, module, keyword or declaration, or None."""
+    """Return the name of the first unknown function that a trigger or view calls, or None."""
     known = _known(connection, "function") | _known(connection, "module")
     for i in range(1, len(words) - 1):
         word = words[i]
@@ -116,14 +115,14 @@ def _unknown_calls(connection: apsw.Connection, words: list[Token], upper: list[
 
 
 def _is_type(upper: list[str], i: int) -> bool:
-    """Return whether word ``i`` is the end of `AS type`, as in `CAST(a AS character varying(10))`."""
+    """Return whether word ``i`` ends a type name, like `varying` in `CAST(a AS character varying(10))`."""
     while i > 0 and upper[i] and upper[i] not in _NOT_CALLS:
         i -= 1
     return upper[i] == "AS"
 
 
 def _is_table(connection: apsw.Connection, name: str) -> bool:
-    """Return whether the name can follow FROM, like `json_each`, which SQLite lists only after first use."""
+    """Return whether ``name`` works as a table. This finds `json_each` and the like, unlisted until first used."""
     try:
         connection.execute(f"SELECT 1 FROM {quoted(name)} LIMIT 0").fetchall()
     except apsw.Error:

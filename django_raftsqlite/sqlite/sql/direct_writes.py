@@ -2,8 +2,8 @@
 
 Every node runs each statement in the log, and a statement cannot be withdrawn. So a direct write must have a bounded
 cost, and must not be able to fail because one machine lacks a feature. Most writes qualify, by scanning at most one
-table and calling no function that could take very long or use much memory. The author tries all other writes first.
-The analysis of the schema is valid only for one schema number, which the transaction carries.
+table and calling no function that could take very long or use much memory. All other writes are first tried on
+scratch. The answer depends on the schema, so a direct write is not applied if the schema has changed meanwhile.
 """
 
 from __future__ import annotations
@@ -49,16 +49,16 @@ _NOT_CALLS: Final = frozenset(_KEYWORDS.split())
 class Schema:
     """The facts about the current schema that decide which writes are direct. Names are in lower case.
 
-    - ``definitions`` is the cluster's schema number, or None before the cluster counts schema changes.
+    - ``definitions`` is the cluster's count of schema changes, or None under an old protocol that keeps no count.
     - ``cookie`` is SQLite's `schema_version` of this node's file.
     - ``plain`` holds the functions and collations that a direct write may use.
     - ``computing`` holds the virtual tables, and the tables whose constraints, columns or indexes make calls that a
       direct write may not make.
     - ``reacting`` holds the ``computing`` tables, and the tables on which a write runs triggers.
-    - ``searched`` holds the tables for which deleting a row makes SQLite scan another table in full. Setting one of
-      the ``keys`` (table, column) causes the same scan.
+    - ``searched`` holds the tables in which deleting a row causes a full scan, for lack of an index on a foreign key.
+      ``keys`` holds their referenced (table, column) pairs, whose update causes the same scan.
     - ``counting`` means that a trigger or a column default may read the connection's counters, such as `changes()`.
-    - ``borrowing`` maps each table to the C library functions that the table's definitions use.
+    - ``borrowing`` maps each table to the functions in its definitions that rely on the C library, such as `sin`.
     """
 
     definitions: int | None
@@ -100,7 +100,7 @@ class Schema:
         )
 
     def c_functions_for(self, found: Classified) -> frozenset[str]:
-        """Return the C library functions that an INSERT, UPDATE or DELETE may call through the schema."""
+        """Return the functions relying on the C library that a write may call through triggers, indexes etc."""
         if not self.borrowing or not found.dml:
             return frozenset()
         # Triggers and views reach other tables, and a statement that could not be prepared lists no tables.
@@ -234,7 +234,7 @@ child in lower case, whether the key has an ON UPDATE or ON DELETE action, and w
 
 
 def _calls(sql: str) -> Iterator[str]:
-    """Yield the functions and collations in a definition, in lower case. Some other names may be included."""
+    """Yield the functions and collations that a DDL statement names, in lower case, and possibly other names too."""
     words = [token for token in tokens(sql) if token.text != ";"]
     # In CREATE TABLE, a parenthesis directly inside the column list follows a type or a referenced table, not a call.
     depth, min_depth = 0, 2 if [word.text.upper() for word in words[:2]] == ["CREATE", "TABLE"] else 1
@@ -252,7 +252,9 @@ def _calls(sql: str) -> Iterator[str]:
 
 @lru_cache(maxsize=DEFINITIONS_KEPT)
 def _examine(sql: str) -> tuple[frozenset[str], bool, bool, frozenset[str]]:
-    """Return four facts about a definition: the functions called, whether the calls are bounded, whether SQLite's
-    counters are read, and the C library functions used.
+    """Analyse a CREATE statement, and return a tuple of four facts.
+
+    These are the functions called, whether the calls have a limited cost, whether `changes()` or a related function
+    is called, and the functions that rely on the C library.
     """
     return frozenset(_calls(sql)), is_bounded(sql), may_count(sql), c_functions_of_statement(sql, ())

@@ -1,6 +1,6 @@
 """Detection of calls to SQLite's built-in functions whose time or memory grows faster than the size of the arguments.
 
-SQLite cannot interrupt a single call, so the author first tries a write with such a call (:mod:`.direct_writes`).
+SQLite cannot interrupt a single call, so a write with such a call is tried on scratch before it enters the log.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _GROWING: Final = {"concat_ws", "hex", "quote"} | {f"{kind}_{name}" for kind in 
 COSTLY: Final = SEARCHING | _GROWING
 
 _LONG: Final = 1000
-"""The length in characters of a search text above which a search may take minutes."""
+"""The most characters in a text that a direct write may search for. Searching for a longer text may take minutes."""
 _DEEPEST: Final = 3
 _END: Final = Token("other", ";")
 

@@ -18,10 +18,13 @@ STATE: Final[dict[str, int]] = {
     "legacy_alter_table": 0,
     "recursive_triggers": 0,
 }
-"""The pragmas that change the meaning of statements, with this package's defaults. Transactions carry the values."""
+"""The pragmas that change the meaning of statements, with this package's defaults.
+
+Each transaction takes its values into the log, so that all nodes run the transaction with the same settings.
+"""
 
 REPLICATED: Final = frozenset({"application_id", "user_version"})
-"""The fields of the file header that are read locally and written through the log."""
+"""The pragmas that store a value in the file header. Setting one is a replicated write."""
 
 READS: Final = frozenset(
     {
@@ -94,9 +97,7 @@ IGNORED: Final = {
     "optimize": "its effect depends on the history of one connection; ANALYZE is replicated",
     "secure_delete": "the node owns the file",
 }
-"""The pragmas that are accepted but ignored, with the reasons. Guides to SQLite in production recommend such
-settings, but the node handles the matters concerned.
-"""
+"""The pragmas that are ignored, each with the reason. They are not refused because SQLite guides recommend them."""
 
 NODE_OWNED: Final[dict[str, str]] = {
     "case_sensitive_like": "it changes what LIKE means on one connection; use GLOB",
@@ -124,11 +125,10 @@ _UNREADABLE: Final = frozenset({"case_sensitive_like", "incremental_vacuum", "op
 
 
 class StatePragmas:
-    """The pragmas of one connection that change the meaning of statements, set as each transaction requires.
+    """The setter of the pragmas that change the meaning of statements (:data:`STATE`), for one connection.
 
-    Setting a pragma expires every prepared statement, so a pragma is set only when the value changes. `_present`
-    holds the known values. SQLite ignores `foreign_keys` within a transaction, and resets `defer_foreign_keys`
-    outside of one.
+    Setting a pragma expires every prepared statement, so the values are cached and only changes are set. There are
+    two methods because `foreign_keys` must be set outside a transaction, and `defer_foreign_keys` within one.
     """
 
     def __init__(self, connection: apsw.Connection) -> None:
@@ -140,7 +140,7 @@ class StatePragmas:
         self._set("foreign_keys", state)
 
     def set_within(self, state: Mapping[str, int]) -> None:
-        """Set the pragmas that a transaction carries, except `foreign_keys`, from within the transaction."""
+        """Set every pragma of :data:`STATE` but `foreign_keys`, after BEGIN. ``state`` overrides the defaults."""
         if not state and self._present == STATE:
             return
         for name in STATE:
@@ -148,12 +148,12 @@ class StatePragmas:
                 self._set(name, state)
 
     def transaction_ended(self) -> None:
-        """Mark `defer_foreign_keys` as unknown unless it was off. Call this method after each COMMIT and ROLLBACK.
+        """Forget the cached value of `defer_foreign_keys`, unless it was off. Call after each COMMIT and ROLLBACK.
 
-        The pragma is "automatically switched off at each COMMIT or ROLLBACK" (https://sqlite.org/pragma.html), but
-        that does not expire the statements that were prepared while the pragma was on. Such statements have no
-        statement journal for an immediate foreign key violation, and would keep the row. With the value unknown, the
-        next transaction sets the pragma explicitly, which expires the statements.
+        SQLite switches the pragma off at those points (https://sqlite.org/pragma.html), but does not expire the
+        statements that were prepared while it was on. Such a statement could not undo itself after violating an
+        immediate foreign key, and would keep the row. Without a cached value, the next transaction sets the pragma
+        explicitly, which expires those statements.
         """
         if self._present.get("defer_foreign_keys") != 0:
             self._present.pop("defer_foreign_keys", None)
@@ -172,7 +172,7 @@ class StatePragmas:
             self._connection.execute(f"EXPLAIN PRAGMA defer_foreign_keys = {value}", can_cache=False).close()
 
     def forget(self) -> None:
-        """Discard the known values, because a statement may have set any state pragma."""
+        """Discard the cached values, because a statement may have changed the pragmas without using this object."""
         self._present.clear()
 
     def _set(self, name: str, state: Mapping[str, int]) -> None:
