@@ -60,9 +60,9 @@ class ArchiveStore(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ArchiveConfig:
-    """The settings of the log's archive.
+    """The settings of the archive, a copy of the Raft log that is kept outside the cluster.
 
-    ``open`` returns the store. Committed entries are shipped every ``interval`` seconds. While shipping fails, the
+    ``open`` returns the store. Committed entries are uploaded every ``interval`` seconds. While uploads fail, the
     node keeps up to ``hold`` bytes of the log beyond the usual limit.
     """
 
@@ -72,10 +72,10 @@ class ArchiveConfig:
 
 
 class Named(NamedTuple):
-    """The addresses that a lookup of members returned.
+    """The result of looking up the members' addresses.
 
-    ``found`` says whether the nodes at these ``addresses`` may create a new cluster. If they may not, ``search`` can
-    give the reason.
+    ``found`` says whether the nodes at these ``addresses`` may found (create) a new cluster. If they may not,
+    ``search`` may hold the reason, for the status.
     """
 
     addresses: frozenset[str]
@@ -91,7 +91,7 @@ class Discovery(Protocol):
         """The number of nodes that together create the cluster, or None if this node only joins one."""
 
     def look(self) -> frozenset[str] | Named:
-        """Look up the members' addresses, and return all that exist now. May block for seconds, or raise anything."""
+        """Look up the members' current addresses. May block for seconds, and may raise any exception."""
 
     def __str__(self) -> str:
         """Return a description of the source for messages."""
@@ -108,24 +108,26 @@ class NodeConfig:
         ``peers == (address,)``.
     ``join``, ``learner``, ``readmit``
         A node that joins later has no peers, and requests admission from an address in ``join``, as a learner or a
-        future voter. A member that lost its folder requests admission again. These settings matter only until the log
-        contains the members.
+        future voter. With ``readmit``, a member that lost its folder requests admission again. These settings matter
+        only until the log contains the members.
     ``discovery``
         The source in which members are looked up, in place of ``peers`` and ``join``.
     ``group``
         An optional name of the cluster, which all members share.
     ``secret``, ``second_secret``
-        Either secret is accepted, so that one can replace the other.
+        The secrets that authenticate members. Either is accepted, so that a secret can be rotated.
     ``election_timeout``, ``fixed_election_timeout``
         The shortest election timeout. Unless fixed, the timeout grows when members are far apart.
-    ``lease_timeout``, ``durable``
-        With None, an idle holder keeps the write lease. With False, nothing is fsynced. Both are for test databases.
+    ``lease_timeout``
+        How long an idle transaction keeps the write lease while others wait. None, for tests, means no limit.
+    ``durable``
+        Whether files are fsynced. False is for test databases.
     ``fixed_lease_timeout``
-        Whether the user set ``lease_timeout``. If so, it also applies to transactions that have requested a lock.
+        Whether the user set ``lease_timeout``. If so, it also applies after ``select_for_update()`` and the like.
     ``apply_timeout``
         The longest time by which deadlines are extended while one long statement is being applied.
     ``max_transaction_bytes``, ``wal_limit``
-        The largest encoded transaction; the size of the -wal file above which the node searches for old readers.
+        The largest encoded transaction; the size of the -wal file above which the node looks for slow readers.
     ``page_size``
         The page size of a database file that does not exist yet.
     ``log_entries``, ``log_bytes``, ``snapshot_rate``
@@ -137,7 +139,7 @@ class NodeConfig:
         The node's reaction if its content differs from the majority's; the callables that are notified of a
         divergence and of other :mod:`~.events`, in a separate thread.
     ``reluctant``
-        This process will soon end, so its node leaves leadership to others.
+        Whether this process will soon end, so its node leaves leadership to others.
     ``priority``, ``zone``
         The healthy voter with the highest priority leads. The zone names a set of nodes that may fail together.
     ``archive``
@@ -145,10 +147,10 @@ class NodeConfig:
     ``protocols``
         The oldest and the newest protocol version that the node supports.
     ``holds_cache``
-        The database holds a cache, which other machines read a moment after a write. Entries are therefore applied
-        without delay, and writers wait for the nearby members.
+        Whether the database holds a cache. Other machines may read a cache entry right after the write, so entries
+        are applied without delay, and a write waits until the nearby members have applied it.
     ``founding_delay``
-        How long an empty single-node cluster with an open port listens for former members before it starts.
+        How long a sole founder with an empty log listens for an existing cluster before creating a new one.
     """
 
     name: Path
@@ -202,10 +204,10 @@ class NodeConfig:
 class Allowance(NamedTuple):
     """The time limits, in seconds, for a transaction that holds the write lease and so blocks other writers.
 
-    - ``wanted`` is the longest time that a statement may run while other writers wait. A statement is exempt if it
-      is sure to end, or follows a schema change.
+    - ``wanted`` is the longest time that a statement may run while other writers wait. Unless ``at_most`` is finite,
+      this applies only to statements that could run forever, such as a SELECT.
     - ``at_most`` is the longest time that a statement may run even if no writer waits. This limit is finite for an
-      autocommit write that runs on scratch.
+      autocommit write that runs on scratch. Neither limit applies once the transaction has changed the schema.
     - ``idle`` is the longest time between two statements while other writers wait. The node's ``lease_timeout``
       applies instead if that is longer.
     - ``step_aside`` is the idle time after which a concurrent transaction should give up its turn to waiting writers.
@@ -239,10 +241,10 @@ NOBODY = Author()
 
 
 class Moved(Exception):
-    """The node has rolled back a transaction's work on scratch, in order to apply earlier log entries.
+    """The node has rolled back a transaction's statements on scratch, to free SQLite's writer for log entries.
 
-    The transaction was based on those entries, and still holds the write lease. The caller must call
-    :meth:`~WriteSession.resume` and run the statements again.
+    The transaction's base already included the entries to be applied, and the transaction still holds the write
+    lease. The caller must call :meth:`~WriteSession.resume` and run the statements again.
     """
 
 
@@ -254,7 +256,7 @@ class LeaseLost(Exception):
 
 
 class Ended(OperationalError):
-    """An operator has ended the transaction, which must not be retried automatically. The message names who did."""
+    """An operator, named in the message, has ended the transaction. It must not be retried automatically."""
 
 
 class _Session(Protocol):
@@ -291,14 +293,14 @@ class _Session(Protocol):
         """Replace the session's time limits for running statements and for idling. Raises LeaseLost or HostLost."""
 
     def step_aside(self) -> None:
-        """Record that the transaction is only giving up the turn, and will continue in a later session.
+        """Record that the transaction is stepping aside, so the coming rollback ends only this session.
 
-        Raises LeaseLost or HostLost.
+        The transaction continues in a later session. Raises LeaseLost or HostLost.
         """
 
     @property
     def in_transaction(self) -> bool:
-        """False when SQLite itself ended the transaction (OR ROLLBACK, RAISE(ROLLBACK))."""
+        """Whether the transaction is open. SQLite itself may end it, with OR ROLLBACK or RAISE(ROLLBACK)."""
 
     def rollback(self) -> None:
         """Roll scratch back and release the lease. Never raises, and may be called again."""
@@ -336,7 +338,7 @@ class Watcher(Protocol):
     id: str
 
     def watch(self, transaction: str, step_aside: Callable[[], object]) -> None:
-        """Call ``step_aside`` in another thread whenever the transaction blocks others."""
+        """Call ``step_aside`` in another thread whenever this idle transaction keeps other writers waiting."""
 
     def forget(self, transaction: str) -> None:
         """Stop watching a transaction, if it is watched."""
@@ -405,12 +407,12 @@ class Node(Protocol):
         """
 
     def request_lock(self, request: LockRequest, *, timeout: float, claim: bytes | None = None) -> tuple[int, str]:
-        """Send a request about a cluster-wide lock. Return the fencing token, and a description of who has the lock.
+        """Send a request about a cluster-wide lock. Return the fencing token, and a description of the lock's holder.
 
-        The token is 0 if the caller did not get the lock. The request waits only for the transaction that holds the
-        write lease. To avoid waiting for itself, that transaction passes its session's ``claim``; the transaction is
-        then run again afterwards. Raises the same errors as :meth:`submit`, and NotSupportedError while a member's
-        protocol version has no locks.
+        The token is 0 if the caller did not get the lock. The request does not wait for the lock, but does wait for
+        the transaction that holds the write lease. If the caller is that transaction, it must pass its session's
+        ``claim`` to avoid waiting for itself, and its statements are then run again. Raises the same errors as
+        :meth:`submit`, and NotSupportedError while a member's protocol version has no locks.
         """
 
     def begin(
@@ -425,8 +427,8 @@ class Node(Protocol):
     ) -> WriteSession:
         """Wait for the write lease, and return a session that runs a transaction on the newest state, on scratch.
 
-        ``reason`` is the first statement's text, for messages and the status. ``allowance`` holds the time limits for
-        each statement. Raises LeaseTimeout, Unavailable, HostLost (no host answers in time), or Ended.
+        ``reason`` is the first statement's text, for messages and the status. With ``nowait``, the call fails instead
+        of waiting for another transaction. Raises LeaseTimeout, Unavailable, HostLost (no host answers), or Ended.
         """
 
     def read_barrier(self, *, timeout: float) -> None:
@@ -436,17 +438,17 @@ class Node(Protocol):
         """
 
     def limit_staleness(self, limit: float, *, timeout: float) -> None:
-        """Wait until this node has applied everything that was committed up to ``limit`` seconds before the call.
+        """Wait until this node has applied every entry that was committed more than ``limit`` seconds ago.
 
         Only this node's clock is used. If the node is known to be recent enough, no other member is consulted.
         Otherwise the call waits and raises like :meth:`read_barrier`.
         """
 
     def reach(self, lineage: bytes, version: int, *, timeout: float) -> bool:
-        """Wait until this node has applied at least ``version`` of the database's ``lineage``, and return True.
+        """Wait until this node has caught up with a state that the caller has seen on some node, and return True.
 
-        The caller has seen that version on some node. Return False if this node has applied all committed entries
-        without reaching the version. The version then came from another cluster, or from before a restore. Raises
+        The state is number ``version`` within ``lineage``. Return False if this node has applied all committed
+        entries without reaching that state, which then came from another cluster or from before a restore. Raises
         Unavailable or HostLost.
         """
 
@@ -471,17 +473,17 @@ class Node(Protocol):
 
 
 class BackendSession(_Session, Protocol):
-    """An interactive transaction on the host's scratch.
+    """An interactive transaction as a :class:`Backend` offers it. The statements run on the host's scratch.
 
-    Unlike in WriteSession, the COMMIT is a request that the author's process has already numbered and encoded. That
-    process resends the request through the next host if this host ends.
+    Unlike in WriteSession, :meth:`commit` takes a request that the calling process has already numbered and encoded.
+    That process can therefore resend the request through the next host if this host ends.
     """
 
     def seal(self) -> None:
-        """Finish running statements and free scratch, but keep the write lease until COMMIT or ROLLBACK.
+        """End the transaction's statements and release scratch, but keep the write lease until COMMIT or ROLLBACK.
 
-        This is for a large transaction, whose parts must be sent before the COMMIT. Raises like :meth:`commit` if a
-        deferred foreign key is violated, or if the lease is lost.
+        A parted transaction calls this before sending its parts, which precede the COMMIT. Raises like :meth:`commit`
+        if a deferred foreign key is violated, or if the lease is lost.
         """
 
     def commit(self, request: Request, *, timeout: float) -> Outcome:
@@ -512,13 +514,13 @@ class Backend(Protocol):
         """
 
     def close_origin(self, origin: bytes) -> None:
-        """Let the cluster forget an origin and its outcomes. Never waits or raises.
+        """Unregister an origin, so that the cluster may discard its requests' outcomes. Never waits or raises.
 
-        The origin must have no open request.
+        The origin must have no unfinished request.
         """
 
     def execute(self, request: Request, *, timeout: float) -> Outcome:
-        """Have the request applied exactly once, however often and through however many hosts it is sent.
+        """Replicate a write request, which is applied only once even if it is resent, also through another host.
 
         Return the outcome as soon as this node knows it. Unavailable, LeaseTimeout, LeaseLost, DataError and
         OriginClosed are raised only if the request was certainly not executed. CommitOutcomeUnknown is raised when
@@ -552,8 +554,8 @@ class Backend(Protocol):
     def require_content(self, *, timeout: float) -> None:
         """Wait until a new node has caught up with its cluster for the first time, or raise Unavailable.
 
-        Unlike :meth:`permit_reads`, this does not wait for the other nodes of a new cluster if they are slow to
-        start.
+        Unlike :meth:`permit_reads`, this gives up early if no leader appears, as when other founders have not
+        started.
         """
 
     def availability(self) -> Availability:
@@ -562,16 +564,15 @@ class Backend(Protocol):
     def read_barrier(self, *, timeout: float) -> None: ...
 
     def staleness(self, limit: float, *, timeout: float) -> float:
-        """Wait until this node lags at most ``limit`` seconds behind the cluster, and return an upper bound of the
-        lag.
+        """Wait until this node is at most ``limit`` seconds behind the cluster. Return an upper bound of that lag.
 
-        The leader is consulted only if the lag may be larger. Raises Unavailable or HostLost.
+        The leader is consulted only if the lag may exceed ``limit``. Raises Unavailable or HostLost.
         """
 
     def reach(self, lineage: bytes, version: int, *, timeout: float) -> bool: ...
 
     def wait_for_entry(self, index: int, *, timeout: float) -> int:
-        """Return the newest applied log index as soon as it is above ``index``, or when the timeout expires."""
+        """Wait until an entry after ``index`` is applied or the timeout expires. Return the newest applied index."""
 
     def verify(self, *, timeout: float) -> str:
         """Have all members hash their content at one log index, and return once this node has begun.
@@ -581,9 +582,9 @@ class Backend(Protocol):
         """
 
     def claim_backup(self, name: bytes, *, timeout: float) -> None:
-        """Record in the database that the backup ``name`` (16 bytes) belongs to this database. May be repeated.
+        """Record in the database that the backup with the 16-byte id ``name`` was made from it. Idempotent.
 
-        Return when this node has applied the record, and so everything that was committed anywhere before the call.
+        Return when this node has applied the record. The node then also has every write committed before the call.
         Raises Unavailable, LeaseTimeout, and NotSupportedError while a member's protocol lacks such records.
         """
 

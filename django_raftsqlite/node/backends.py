@@ -132,7 +132,10 @@ class Backends:
                     raise
 
     def recheck_before_read(self, answer: T) -> T:
-        """Make the next read check whether the file was replaced, and return ``answer`` unchanged."""
+        """Make the next read check afresh whether the database file is suspect or was replaced. Return ``answer``.
+
+        That check is normally cached briefly, but a read must be at least as new as the host's latest answer.
+        """
         if self._mark is not None:
             self._mark.recheck()
         return answer
@@ -191,7 +194,10 @@ class Backends:
                 reserve_next_start(self.config.folder)
 
     def _reopen(self) -> None:
-        """Close the failed host and open the next backend. Readers stay open, and attached processes reconnect."""
+        """Close the hosted node if it has failed, and open a new backend.
+
+        This process's read-only connections stay open, and attached processes reconnect.
+        """
         with self._mutex:
             host, server = self._backend, self._server
             if not isinstance(host, HostedNode) or host.failed is None or server is None:
@@ -291,7 +297,7 @@ class Backends:
         return pool
 
     def oldest_snapshot(self) -> Snapshot | None:
-        """Return the oldest snapshot that a reader of this process holds, if any."""
+        """Return the longest-running read transaction among this process's connections, if any."""
         readers = self._readers
         return None if readers is None else readers.oldest_snapshot()
 
@@ -341,7 +347,7 @@ class Backends:
 
 
 def left(deadline: float) -> float:
-    """Return the seconds until ``deadline``, but at least enough to receive an answer that is ready."""
+    """Return the seconds until ``deadline``, but at least MIN_WAIT_SECONDS, so that a ready answer is received."""
     return max(deadline - monotonic(), MIN_WAIT_SECONDS)
 
 
@@ -351,7 +357,7 @@ def _port_in_use(error: OperationalError) -> bool:
 
 
 def _disown() -> None:
-    """Disown all backends in a forked child.
+    """Mark all inherited backends as unusable in a forked child, and keep them from being garbage collected.
 
     The child must not touch the parent's threads, sockets or SQLite handles, not even to close them.
     """

@@ -105,7 +105,7 @@ class Calls:
     def open_origin(self, origin: bytes, *, timeout: float) -> None:
         item = PendingItem(origin, self._deadline_clock.now() + timeout)
         self._order(item, self._open, "this process could not register with the cluster for its first write")
-        # A new cluster is about to raise its protocol, and a write before that would be applied by the oldest rules.
+        # A new cluster soon raises its protocol version. Wait for that, or the write would follow the oldest rules.
         now = monotonic()
         self._raised_by = min(self._raised_by, now + RAISE_GRACE_SECONDS)
         until = min(self._raised_by, now + (item.deadline - self._deadline_clock.now()) / 2)
@@ -142,7 +142,7 @@ class Calls:
     def commit(self, request: Request, *, timeout: float, sent: Callable[[], None]) -> Outcome:
         """Send a session's COMMIT to the leader, and wait for the outcome.
 
-        ``sent`` is called as soon as the request is queued, when no later COMMIT can overtake the request.
+        ``sent`` is called as soon as the request is queued. From then on, no later COMMIT can overtake this one.
         """
         attempt = PendingRequest(request, self._deadline_clock.now() + timeout)
         return self._execute(attempt, timeout, lambda: self._group_commit.send(attempt, sent))
@@ -206,9 +206,10 @@ class Calls:
         return left + ABORT_GRACE_SECONDS if all_there else left
 
     def _require_disk_space(self, request: Request) -> None:
-        """Raise Unavailable for a new write if the disk is so full that an abort of the write could not be recorded.
+        """Raise Unavailable for a new write if this node's disk is nearly full.
 
-        Lock requests and writes that delete something are still accepted.
+        The node would have no space to record an abort if the write failed. Lock requests and writes that delete
+        something are still accepted.
         """
         if not self._reserve.lacking or request.sent or request.kind is ItemKind.LOCK:
             return
@@ -266,7 +267,7 @@ class Calls:
         return self._lease_queue.next_to_step_aside(watcher, timeout)
 
     def left_for_scratch(self) -> Callable[[], float]:
-        """Return a countdown of the seconds that a session may wait for scratch to become free."""
+        """Start the timeout for a session's wait for scratch. Return a function that gives the remaining seconds."""
         return self._deadline_clock.until(self._deadline_clock.now() + self.config.timeout)
 
     def _not_granted(self, turn: Turn) -> Error:
@@ -295,7 +296,7 @@ class Calls:
             raise stuck(self._applier.stuck)
         self._serving.require_leader(NOT_CONFIRMED, timeout)
         began = monotonic()
-        # Allow twice the distance, because a barrier may have to wait for the barrier in flight.
+        # Add twice the network delay between members, because a barrier may have to wait for the one in flight.
         allowed = timeout + 2 * self._driver.distance
         deadline = self._deadline_clock.now() + allowed
         answer: Latch[int] = Latch()
@@ -357,7 +358,7 @@ class Calls:
         return self._applied.index
 
     def _apply_collected(self) -> None:
-        """Wake the applier for the committed entries that accumulated while no caller waited."""
+        """Apply at once any committed entries that are being held back to form a larger batch. Does not wait."""
         if self._applier.collected:
             self._driver.call(self._applier.wake)
 
@@ -472,7 +473,7 @@ class Calls:
         self._measures.figures.note(counts)
 
     def _need(self, protocol: int, what: str, *, timeout: float) -> None:
-        """Wait until the cluster uses this protocol version. Raises NotSupportedError."""
+        """Wait until the cluster uses at least this protocol version, or raise NotSupportedError naming ``what``."""
         left = self._serving.countdown(timeout)
         self._serving.require_content(left, await_leader=True)  # an empty file has the oldest protocol
         lacking = self._await_protocol(protocol, left)
@@ -497,7 +498,7 @@ class Calls:
         return None
 
     def _order(self, item: PendingItem, send: Callable[[PendingItem], object], failure: str) -> None:
-        """Have the loop thread ``send`` an item, and wait until the item is applied.
+        """Call ``send(item)`` on the loop thread to submit a log item, and wait until this node has applied it.
 
         A timeout raises Unavailable with the text ``failure``.
         """
@@ -519,8 +520,8 @@ class Calls:
     def settle(self, outcomes: Outcomes) -> None:
         """Pass the outcomes of applied requests to the threads that wait for them.
 
-        Also notify the members that wait for this node to apply an entry, and the callers whose origin or backup is
-        now registered.
+        Also confirm applied cache writes to the members that wait for that, and wake the callers of
+        :meth:`open_origin` and :meth:`claim_backup` whose entries are now applied.
         """
         for request, outcome in outcomes:
             self._requests.settle(request, outcome)

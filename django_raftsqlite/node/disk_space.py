@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 MIB = 1024 * 1024
 
 SHARE = 8
-"""The floor and the Raft log's size limit are each 1/SHARE of the disk space that is available to the node."""
+"""The divisor for the floor and the Raft log's size limit: each is 1/SHARE of the space that the node could use."""
 MIN_FLOOR_BYTES = 2 * MIB
 MAX_FLOOR_BYTES = 64 * MIB
 MIN_LIMIT_BYTES = MIB
@@ -39,8 +39,7 @@ SMALL_BYTES = MIB
 
 MEASURE_SECONDS = 2.0
 MEASURE_TIGHT_SECONDS = 0.1
-"""The interval between measurements of the disk while entries are being applied and less than AMPLE_BYTES is spare.
-"""
+"""The interval between disk measurements while entries are being applied and the disk is short of AMPLE_BYTES."""
 OLD_REPORT_SECONDS = 7.0
 """The assumed age of a report from an older release, which does not say when the disk was measured."""
 LATE_REPORT_SECONDS = 10.0
@@ -57,7 +56,7 @@ Space = dict[str, int]
 
 
 class _Sample(NamedTuple):
-    """A record that at ``time`` the entries up to ``entry`` were committed, with ``total`` bytes in all."""
+    """A sample, taken at ``time``, of the ``total`` bytes that were committed up to log index ``entry``."""
 
     time: float
     entry: int
@@ -65,11 +64,11 @@ class _Sample(NamedTuple):
 
 
 class Budget(NamedTuple):
-    """One member's disk space, in bytes, after all writes that are still on their way to that member.
+    """An estimate of one member's disk space, in bytes, once the member has applied all writes now in progress.
 
     ``spare`` is the free space above the ``floor``, and may be negative. ``reusable`` is the size of the database's
-    free pages. Those pages take new data, and also make up for most of the floor. Otherwise deleting rows, which
-    frees no disk space, would never let a full cluster write again.
+    free pages. Free pages can hold new data, and also count towards most of the floor. Deleting rows frees only
+    pages, not disk space, so a full cluster could otherwise never write again.
     """
 
     spare: int
@@ -77,15 +76,19 @@ class Budget(NamedTuple):
     floor: int
 
     def after(self, stored: int, passing: int) -> Budget:
-        """Return the budget left after ``stored`` bytes in the database and ``passing`` bytes in the WAL and log."""
+        """Return the budget left after a write.
+
+        The write adds ``stored`` bytes to the database, and temporarily ``passing`` bytes to the WAL and the Raft
+        log.
+        """
         reused = min(stored, self.reusable)
         return Budget(self.spare - passing - (stored - reused), self.reusable - reused, self.floor)
 
     @property
     def lendable(self) -> int:
-        """The bytes of the floor that transactions which delete data may use.
+        """The part of the floor, in bytes, that transactions which delete data may use up.
 
-        The rest stays free, because a smaller cluster on the same disk needs a floor too.
+        The rest stays free, because the node of a smaller database on the same disk needs a floor too.
         """
         return self.floor - max(self.floor // (2 * SHARE), MIN_FLOOR_BYTES // 2)
 
@@ -96,7 +99,7 @@ class Budget(NamedTuple):
 
     @property
     def room(self) -> int:
-        """The bytes that the database may still take."""
+        """The number of bytes that can still be stored in the database before writes are refused."""
         return max(self.spare + self.reusable, 0) if self.margin >= 0 else 0
 
 
@@ -106,8 +109,8 @@ class DiskSpace:
     The object also measures this node's disk, and limits the sizes of the WAL and the Raft log to suit the free
     space.
 
-    Every member keeps a *floor* of free space, for cleanup and for needs that no estimate foresees. A member's report
-    names the log index of the measurement, and the bytes committed since then count against the reported space. A
+    Every member keeps a *floor* of free space, for cleanup and for unforeseen needs. Each member reports its free
+    space together with the log index at which it measured, and the bytes committed after that index are subtracted. A
     member without a recent report is assumed to have enough space.
 
     The loop thread owns the object. Only :meth:`_measure` runs on the apply thread, and replaces ``report`` and the
@@ -143,7 +146,7 @@ class DiskSpace:
         self._announced = self.report
 
     def on_commit(self, index: int, size: int) -> None:
-        """Count a committed entry of ``size`` bytes."""
+        """Add a committed entry's ``size`` to the running total from which the members' free space is estimated."""
         self._entry = index
         self._total += size
 
@@ -193,10 +196,10 @@ class DiskSpace:
         return self._explain(full & self._driver.view.members.voters, stored + passing)
 
     def of_member(self, address: str, space: Space) -> Space:
-        """Return a member's disk usage as the status shows it.
+        """Return a member's disk usage as the status shows it, given the ``space`` that the member reported.
 
-        If the member's report is recent, add ``pending`` (the bytes committed since the report) and ``room`` (the
-        bytes that the database may still take).
+        If the report is recent, add ``pending`` (the bytes committed since the report) and ``room`` (the bytes that
+        can still be stored in the database).
         """
         shown = {key: size for key, size in space.items() if key not in {"index", "pages"}}
         if space and address in self._reports():
@@ -223,7 +226,7 @@ class DiskSpace:
         )
 
     def _reports(self) -> dict[str, Space]:
-        """Return the space that this node and the reachable members have reported."""
+        """Return the recent disk space reports of this node and of the reachable members, by address."""
         peers, since = self._leader_client.peers, monotonic() - LATE_REPORT_SECONDS
         recent = [peer for peer in self._driver.view.connected if peer in peers and peers[peer]["heard"] > since]
         reports = {peer: peers[peer].get("space") or {} for peer in recent}
@@ -237,7 +240,7 @@ class DiskSpace:
             samples.popleft()
 
     def _pending(self, space: Space) -> int:
-        """Return the bytes that were committed since a member measured its disk, or somewhat more."""
+        """Return an upper bound of the bytes committed since a member measured the ``space`` that it reported."""
         index, before = space.get("index"), monotonic() - OLD_REPORT_SECONDS
         for sample in reversed(self._samples):
             if sample.time < before if index is None else sample.entry <= index:
@@ -289,10 +292,10 @@ class DiskSpace:
 
 
 def _cost(item: Item) -> tuple[int, int]:
-    """Estimate the bytes that an item needs in the database, and in the WAL and the log together.
+    """Estimate the disk space that a log item needs: (bytes in the database, bytes in the WAL and the Raft log).
 
-    Parts are stored in the database until their transaction is applied, all at once. A part therefore needs space for
-    its own bytes, and for applying all parts so far.
+    The parts of a large transaction are stored in the database until the whole transaction is applied. A part
+    therefore needs space for its own bytes, plus the space to apply all the parts so far.
     """
     size = len(item.payload)
     if item.kind is ItemKind.SEEN and item.payload[0] == ItemKind.PARTED_TRANSACTION:

@@ -101,10 +101,10 @@ def locked(holder: str, busy: object = None) -> LeaseTimeout:
 def unavailable(
     what: str, view: RaftView, address: str, busy: object = None, lacking: Collection[str] = ()
 ) -> Unavailable:
-    """Return the error for a timeout: the text ``what``, and the cause as seen from this node, ``address``.
+    """Return the Unavailable error for a timeout. The message is ``what``, followed by the likely cause.
 
-    ``busy`` is the long statement that occupies this node or the leader, if any. ``lacking`` lists the members that
-    need a copy of the database before anything can be committed.
+    ``view`` and ``address`` are this node's. ``busy`` is the long statement that occupies this node or the leader, if
+    any. ``lacking`` lists the members that need a copy of the database before anything can be committed.
     """
     if view.role == "failed":
         return Unavailable(f"{what}: this node stopped itself: {view.reason}", "failed")

@@ -41,8 +41,9 @@ class Origin:
     """The identity under which one process numbers its requests to one node.
 
     The origin is the same whether the process hosts the node or is attached, and survives a change of hosts. ``id``
-    is 16 random bytes, and sequence numbers count from 1. The low-water mark is the oldest open request, and the
-    cluster may forget all requests below the mark.
+    is 16 random bytes, and sequence numbers count from 1. A request is *open* until its outcome is known or its
+    caller gives up. The *low-water mark* is the number of the oldest open request, and the cluster may forget all
+    requests below the mark.
 
     Invariants: a number is assigned once, and an abandoned id is never reused. A request that is still open under an
     abandoned id is never answered under the new id, because a request's id includes the origin.
@@ -62,7 +63,7 @@ class Origin:
         self.id = secrets.token_bytes(16)
 
     def mark_opened(self, origin: bytes) -> None:
-        """Record that the cluster has registered ``origin``. Does nothing if that id has been replaced."""
+        """Record that the cluster has registered the id ``origin``. Does nothing if ``id`` has changed since."""
         with self._mutex:
             if self.id == origin:
                 self.opened = True
@@ -88,9 +89,9 @@ class Origin:
     def create(
         self, encode: Callable[[RequestId, int], Encoded], *, solo: bool, lease: bytes | None = None
     ) -> Request:
-        """Number a request, encode it with ``encode(id, low_water)``, and record it as open.
+        """Number a new request, encode it with ``encode(id, low_water)``, and track it until :meth:`forget`.
 
-        Exceptions from ``encode`` propagate.
+        ``low_water`` is the number of the oldest unfinished request. Exceptions from ``encode`` propagate.
         """
 
         def fill(request: Request, low_water: int) -> None:
@@ -104,7 +105,7 @@ class Origin:
     def part(self, whole: Request, number: int) -> Request:
         """Create the request that carries part ``number`` of the large request ``whole``.
 
-        ``whole`` stays open meanwhile, so the cluster keeps the outcomes of all its parts.
+        ``whole`` is older than its parts and still unfinished, so the cluster keeps the outcomes of all the parts.
         """
 
         def fill(request: Request, low_water: int) -> None:
@@ -131,9 +132,9 @@ class Origin:
         return request
 
     def forget(self, request: Request) -> None:
-        """Stop counting a request as open, because its outcome is known or its caller gave up.
+        """Stop tracking a request, because its outcome is known or its caller gave up.
 
-        Later requests then allow the cluster to discard this request's outcome.
+        Later requests then carry a higher low-water mark, which lets the cluster discard this request's outcome.
         """
         with self._mutex:
             if self._open.get(request.id.sequence) is request:
@@ -166,7 +167,7 @@ class RequestSender:
         groups: Sequence[int] = (),
         fences: Sequence[Fence] = (),
     ) -> Encode:
-        """Return a function that encodes a transaction for :meth:`settle`.
+        """Return a function that encodes a transaction, given the request id that :meth:`settle` assigns later.
 
         The function raises DataError if the transaction is too large.
         """
@@ -190,7 +191,7 @@ class RequestSender:
         return encode
 
     def _need_locks(self) -> None:
-        """Raise NotSupportedError if the cluster's protocol version has no locks, so no write can depend on one."""
+        """Raise NotSupportedError if the cluster's protocol version is too old for writes that depend on a lock."""
         readers = self._backends.readers
         reader = readers.acquire()
         try:
@@ -228,7 +229,7 @@ class RequestSender:
         while True:
             if session is None:
                 self.need_origin(deadline)
-                # A registration may wait out a long statement, which must not use up the write's own time.
+                # Registering may have waited for a long statement, which must not use up the write's own timeout.
                 if monotonic() >= deadline:
                     deadline = monotonic() + timeout
             request = self.origin.create(encode, solo=solo, lease=lease if session is None else session.claim)
@@ -251,7 +252,7 @@ class RequestSender:
             return outcome
 
     def _seal(self, session: BackendSession) -> bool:
-        """Have a session free scratch before the transaction's parts are sent. Return False if the host is lost."""
+        """Make a session release scratch before its parts are sent. Return False if the host is lost."""
         try:
             session.seal()
         except HostLost:
@@ -259,7 +260,7 @@ class RequestSender:
         return True
 
     def _send_parts(self, request: Request, timeout: float) -> None:
-        """Have the parts of a transaction applied, so that the final request can refer to them.
+        """Replicate the parts of a large transaction, so that the final request can refer to them.
 
         The parts are sent one at a time, so that other writes can go between them and no message delays a heartbeat
         for long. Each part may take ``timeout`` seconds. Raises like :meth:`Backend.execute`, but never
@@ -300,7 +301,11 @@ class RequestSender:
                 raise Unavailable(f"the write was not sent: {error}", "too slow") from error
 
     def _backend_for(self, request: Request, deadline: float) -> Backend:
-        """Return the current backend. If the request may already be in the log, keep trying until the deadline."""
+        """Return the backend through which to send a request.
+
+        If none can be opened and the request may already be in the log, retry until the deadline, and then raise
+        CommitOutcomeUnknown.
+        """
         while True:
             try:
                 return self._backends.current(deadline)

@@ -18,7 +18,7 @@ VARIABLE = "RAFT_FENCE"
 
 
 def environment(path: Path, fence: Fence) -> Mapping[str, str]:
-    """Return the environment variables that make all of a command's writes to ``path`` depend on the lock."""
+    """Return environment variables with which a child process can write to ``path`` only while ``fence`` holds."""
     return {VARIABLE: json.dumps([*_named(), [os.path.realpath(path), *fence]])}
 
 

@@ -82,7 +82,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("django_raftsqlite.node")
 
 TICK_SECONDS = 0.05
-"""The seconds between two ticks while a caller waits, or soon after a change of role, leader or connections."""
+"""The seconds between two ticks while a caller waits, and for SETTLE_SECONDS after the Raft state has changed."""
 IDLE_TICK_SECONDS = 0.5
 """The seconds between two ticks at all other times."""
 APPLY_INTERVAL_SECONDS = 0.025
@@ -111,7 +111,7 @@ class _Tick(NamedTuple):
 
 
 class _Part(NamedTuple):
-    """A part's work on the loop thread: a periodic ``tick``, and the messages whose type begins with ``prefix``."""
+    """One component's work on the loop thread: a periodic ``tick``, and handling messages of type ``prefix*``."""
 
     tick: Callable[[_Tick], object] | None = None
     prefix: str = ""
@@ -279,7 +279,7 @@ class HostedNode(Calls):
         machine.file.observe_checkpoints(self._note.written_back)
 
     def _parts(self) -> list[_Part]:
-        """Return the parts that have periodic work or receive messages, in the order in which they tick."""
+        """Return the components that have periodic work or receive messages, in the order in which they tick."""
         driver, lookup, archiver = self._driver, self._member_lookup, self._archiver
         divergence, verification = self._divergence, self._verification
         return [
@@ -407,7 +407,10 @@ class HostedNode(Calls):
             self._leader_client.open_origin(PendingItem(os.urandom(16), deadline, ItemKind.VERIFY))
 
     def on_commit_announced(self) -> None:
-        """Have committed entries applied: at once if a local caller may be waiting, otherwise later as a batch."""
+        """Schedule the applying of newly committed entries.
+
+        They are applied at once if a local caller may be waiting, and otherwise a little later, as one batch.
+        """
         if not self._applier.collected:
             return
         now = monotonic()
@@ -534,7 +537,7 @@ class HostedNode(Calls):
             self._lease_queue.spare()
 
     def _tick_expiry(self, tick: _Tick) -> None:
-        """Have the leader propose the entries that expire overdue locks, old origins and abandoned parts."""
+        """On the leader, propose entries that remove expired locks, idle origins, and parts of abandoned writes."""
         now, (view, reports) = monotonic(), tick
         applying = self._busy.here() is not None or any(report.get("applying") for report in reports.values())
         behind = self._applied.index < view.last_index

@@ -20,7 +20,7 @@ Outcomes = list[tuple[RequestId, Outcome]]
 
 
 class RaftPort(Protocol):
-    """The methods that a node's parts need from the consensus layer, which is the driver or a simulation."""
+    """The interface through which a node's components use Raft. The Raft driver implements it, as do simulations."""
 
     @property
     def view(self) -> RaftView: ...
@@ -30,7 +30,10 @@ class RaftPort(Protocol):
         """Whether this member leads, and heard from a quorum so recently that no other leader can be elected yet."""
 
     def receiving(self, peer: str) -> float:
-        """Return the seconds since bytes of an incomplete message arrived from a peer; infinite if none did."""
+        """Return the seconds since a peer last sent part of an incomplete message, or infinity if it never did.
+
+        A small value shows that the peer is alive while a large message is in transit.
+        """
 
     def propose(self, payload: bytes) -> tuple[int, int] | None: ...
 
@@ -38,7 +41,7 @@ class RaftPort(Protocol):
         """Send the current entries and their commit index to a peer without delay, because a caller there waits."""
 
     def expect_protocol(self, protocol: int) -> None:
-        """Admit no new member for now, because an entry that raises the protocol to this version will be proposed."""
+        """Stop admitting new members until the protocol is raised to this version, which they might not support."""
 
     def send(self, peer: str, message: Message) -> bool: ...
 
@@ -46,18 +49,18 @@ class RaftPort(Protocol):
 
 
 class Host(Protocol):
-    """The methods that a node's parts call on the :class:`~.host.HostedNode`. No method waits for another thread."""
+    """The interface through which components call their :class:`~.host.HostedNode`. No method waits for a thread."""
 
     # Any thread
 
     view: RaftView
-    """The latest announced view of this member's Raft state. The role is "failed" once the node has failed."""
+    """The Raft state that the driver last passed to the node. The role is "failed" once the node has failed."""
     failed: str | None
     """The reason why the node stopped itself, or None."""
 
     @property
     def term(self) -> int:
-        """The newest term that this member has seen, even before ``view`` shows that term."""
+        """The newest term that this member has seen, which may be newer than the term in ``view``."""
 
     @property
     def protocol_used(self) -> int:
@@ -67,7 +70,7 @@ class Host(Protocol):
         """Return whether there is no other member."""
 
     def oldest_snapshot(self) -> Snapshot | None:
-        """Return the oldest snapshot that a reader of this process holds, if any."""
+        """Return the longest-running read transaction among this process's connections, if any."""
 
     def fail(self, reason: str) -> None:
         """Stop this hosted node permanently, because its disk has lost data or cannot be written."""
@@ -80,18 +83,18 @@ class Host(Protocol):
         """
 
     def stop_applying(self) -> None:
-        """Apply nothing after the current entry."""
+        """Stop applying the log once the current entry is finished."""
 
     def on_suspect(self, reason: str) -> None:
         """Refuse requests and hand leadership over, because the database file has been marked as untrustworthy."""
 
-    # The write lease; any thread. Claims reach the loop in order with COMMITs.
+    # The write lease; any thread. These calls and COMMITs reach the loop thread in the order in which they were made.
 
     def claim_lease(self, claim: bytes, who: str, nowait: bool) -> None:
-        """Request the write lease from the leader."""
+        """Request the write lease from the leader, under the id ``claim``. ``who`` describes the transaction."""
 
     def release_lease(self, claim: bytes) -> None:
-        """Release the write lease, after the COMMITs that were made under the lease."""
+        """Release the write lease, after first sending any COMMITs that are still queued under it."""
 
     def defer_lease(self, claim: bytes, index: int) -> None:
         """Let other nodes use the write lease until this node has caught up to log index ``index``."""
@@ -102,13 +105,13 @@ class Host(Protocol):
     # The loop thread
 
     def progress(self) -> Message:
-        """Return this node's report to the other members."""
+        """Return the report that this node regularly sends to the other members."""
 
     def may_propose(self) -> bool:
-        """Return False while applying lags far behind, or while leadership is about to be handed over."""
+        """Return whether to propose new entries: not while applying lags far behind, or during a leader handover."""
 
     def order_verification(self) -> None:
-        """Have all members compare their contents."""
+        """Submit a log entry that makes all members hash their databases and compare the results."""
 
     def on_installed(self, resync: bool) -> None:
         """Resume work after a copy from another node has replaced the database file.
@@ -128,10 +131,13 @@ class Host(Protocol):
         """Handle an entry that was applied without one of its requests, which the cluster had aborted."""
 
     def on_wrong_file(self, error: Distrust) -> None:
-        """Handle a file that cannot be trusted. Nothing more is applied until a copy is installed over the file."""
+        """Handle the discovery that the database file cannot be trusted.
+
+        Nothing more is applied until the file is replaced by another member's copy.
+        """
 
     def on_adopted(self, reason: str, index: int) -> None:
-        """Handle the news that a single-node cluster has accepted changes that another program made to its file."""
+        """Handle another program's changes to the database file, which this single-node cluster has accepted."""
 
     def on_verify(self, verification: bytes, index: int) -> None:
         """Start hashing the database for a comparison between members, as log entry ``index`` orders."""

@@ -28,16 +28,15 @@ from .watcher import TurnWatcher
 
 LOST = "the write was committed, but its rows (over 64 KiB) were lost with the leader that first sent it"
 FOLLOW_INTERVAL_MS = 250
-"""The milliseconds between two readings of the host's log time."""
+"""The milliseconds after which this process synchronizes its copy of the log time with the host's again."""
 
 
 class ProcessNode:
-    """This process's handle on a node, which stays the same object when the host changes. Implements
-    :class:`~.api.Node`.
+    """This process's handle on a node. The object stays the same when the host changes.
 
-    Calls go to the current backend of ``backends`` (by default, a new :class:`.backends.Backends`), and writes go
-    through ``request_sender``. The class is thread-safe: if threads race to update ``_as_of``, an older value only
-    costs one more call to the backend.
+    The class implements :class:`~.api.Node`. Calls go to the current backend of ``backends`` (by default, a new
+    :class:`.backends.Backends`), and writes go through ``request_sender``. The class is thread-safe: a race on the
+    cached staleness (``_as_of``) only costs one more call to the backend.
     """
 
     def __init__(self, config: NodeConfig, backends: Backends | None = None) -> None:
@@ -72,9 +71,10 @@ class ProcessNode:
         return self._backends.closed
 
     def ordered(self) -> ProcessNode:
-        """Return a handle on the same node with a separate origin, whose requests take effect in order.
+        """Return a second handle on the same node, for one thread whose writes must take effect in order.
 
-        A request of that origin is never executed after a later one. The handle is closed together with this object.
+        The handle has its own origin, so none of its requests is executed after a later one. The handle is closed
+        together with this object.
         """
         if self._ordered is None:
             self._ordered = ProcessNode(self.config, self._backends)
@@ -186,7 +186,7 @@ class ProcessNode:
         )
 
     def limit_staleness(self, limit: float, *, timeout: float) -> None:
-        """Wait until this node has applied everything that was committed up to ``limit`` seconds ago.
+        """Wait until this node has applied every entry that was committed more than ``limit`` seconds ago.
 
         The host's last answer is cached, so most reads need no call to the host.
         """
@@ -205,7 +205,7 @@ class ProcessNode:
         )
 
     def wait_for_entry(self, index: int, *, timeout: float) -> int:
-        """Return the newest applied log index as soon as it is above ``index``, or when the timeout expires."""
+        """Wait until an entry after ``index`` is applied or the timeout expires. Return the newest applied index."""
         deadline = monotonic() + timeout
         return self._backends.call_idempotent(
             lambda backend, left: backend.wait_for_entry(index, timeout=left), deadline
@@ -242,8 +242,8 @@ class ProcessNode:
         """Return the current log time, which is approximately what `raftsqlite_time()` would return now.
 
         After a restart of the machine, the node's log time lags behind the cluster's until another member reports. A
-        caller that is about to write passes ``writes``: this process then registers with the cluster first, and the
-        result is not earlier than that registration. Raises the same errors as :meth:`status`.
+        caller that is about to write avoids that lag with ``writes=True``. The process then first registers its
+        origin through the log, and the result is no earlier than that entry. Raises like :meth:`status`.
         """
         if writes:
             self.request_sender.need_origin(monotonic() + self.config.timeout)

@@ -27,16 +27,17 @@ RECEIPTS = 4
 LOCKS = 3
 """The first protocol version with cluster-wide locks."""
 LEAVE_ARCHIVE = 3
-"""The first protocol version in which a cluster can start a new archive because another database writes to the old
-one.
+"""The first protocol version in which a cluster starts a new archive if another database writes to its current one.
 """
 HELD = 2
-"""The first protocol version in which a request for the write lease names the log index of an earlier grant."""
+"""The first protocol version in which a node that claims the write lease again says that it already held the lease.
+
+The claim names the log index of the earlier grant, so that a new leader can serve the running transaction first.
+"""
 
 
 class Protocol:
-    """The part that tracks the cluster's protocol version, and raises the version when all members support a newer
-    one.
+    """The component that tracks the cluster's protocol version, and raises it when all members support a newer one.
 
     No member uses a version's features (kinds of log entries, kinds of messages, fields) before a log entry has
     switched the cluster to that version, and all members use them from that entry on. The leader proposes the entry
@@ -77,10 +78,10 @@ class Protocol:
         return min((newest or 0 for newest in self._supported_by_members().values()), default=0)
 
     def _confirm(self, wanted: int) -> bool:
-        """Return whether all members still support version ``wanted``. If so, stop admitting new members for now.
+        """Return whether all members still support version ``wanted``, and if so, stop admitting new members for now.
 
-        This second check is needed because an older node may have been admitted since the tick. In that case a later
-        tick tries again.
+        The leader calls this just before proposing the upgrade, because an older node may have been admitted since
+        :meth:`tick` decided on it. In that case a later tick tries again.
         """
         if self._common() < wanted:
             self._raised = None

@@ -12,7 +12,7 @@ Settlement = Outcome | Exception
 
 
 class Pieces(Protocol):
-    """The pieces of a request that is sent in parts. A piece that was sent is replaced by empty bytes."""
+    """The payloads of a large request's parts, by number. Each is emptied when it is sent, to free memory."""
 
     def __len__(self) -> int: ...
 
@@ -28,10 +28,10 @@ class Encoded(Protocol):
     def pieces(self) -> Pieces: ...
 
     def named(self, request: RequestId, low_water: int) -> tuple[ItemKind, bytes]:
-        """Return the kind and payload of the log item for this request, under the given id.
+        """Return the kind and payload of the log item that carries this request under the id ``request``.
 
-        ``low_water`` is the number of the process's oldest open request. If the kind is not TRANSACTION, the
-        ``pieces`` must be sent before the item.
+        ``low_water`` is the number of the process's oldest unfinished request. If the kind is not TRANSACTION, the
+        item only refers to the ``pieces``, which must be sent first.
         """
 
 
@@ -84,9 +84,10 @@ class Request:
 class PendingRequest(Latch[Settlement]):
     """One attempt to execute a request through this host, and the latch on which the caller's thread waits.
 
-    ``deadline`` is in seconds on the host's DeadlineClock. ``sent`` counts how often the request went to a leader.
-    With 0, the request was certainly not executed. With 1, a leader's refusal is final. With more, only applying the
-    log reveals the outcome. The apply thread or the loop thread sets the latch, whichever is first.
+    ``deadline`` is in seconds on the host's DeadlineClock. ``sent`` counts how often the request went to a leader. If
+    never, the request was certainly not executed. If once, a leader's refusal proves the same. If more often, an
+    earlier copy may be in the log, so only applying the log reveals the outcome. The apply thread or the loop thread
+    sets the latch, whichever is first.
     """
 
     __slots__ = ("deadline", "request", "sent", "sent_to")

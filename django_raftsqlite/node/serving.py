@@ -1,4 +1,4 @@
-"""The rules for which calls a node can serve. Reads, writes, the services and the readiness probes depend on them."""
+"""The rules for when a node may serve reads, and how long calls wait for a leader. Readiness probes use them too."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Serving:
     """The part that decides whether the node's file may be read, and how long a call may wait for a leader.
 
     =================================  ===============================  =============================================
-    the node                           local reads                      calls that need the leader, and sent nothing
+    the node                           local reads                      calls that need the leader, and are not sent
     =================================  ===============================  =============================================
     has never caught up                wait, then raise                 as below
     has lost power (:class:`ReadGate`) wait, then raise                 as below
@@ -49,11 +49,11 @@ class Serving:
     has had no leader for ``timeout``  are served                       raise at once
     =================================  ===============================  =============================================
 
-    Waiting is right during an election. In an outage, waiting writes would occupy all threads of the web server, and
-    starve the pages that only read. A sent request is never abandoned early, since its outcome would be unknown.
+    Waiting is right during an election. In a long outage, waiting writes would occupy all of the web server's threads
+    and starve the pages that only read. A sent request is never abandoned early, since its outcome would be unknown.
 
     The loop thread calls :meth:`begin`, :meth:`on_view`, :meth:`tick`, :meth:`when_caught_up` and
-    :meth:`availability`. Any thread may call the others. ``unavailable`` adds the cause to an error's text.
+    :meth:`availability`. Any thread may call the others. ``unavailable`` builds the error for a given text.
     """
 
     def __init__(
@@ -93,9 +93,9 @@ class Serving:
         self.on_view(self._driver.view)
 
     def on_view(self, view: RaftView) -> None:
-        """Record whether the node has a leader, and since when it has had none.
+        """Record from a new Raft state whether the node has a leader, and if not, when the outage began.
 
-        When a majority becomes reachable again, that time is reset, so that calls wait for the coming election.
+        The outage's timer restarts when a majority becomes reachable again, so that calls wait for the election.
         """
         self._start_gate.on_view(view)
         if view.role == "leader" or view.leader in view.connected:
@@ -112,7 +112,7 @@ class Serving:
     def tick(self, view: RaftView) -> None:
         """Let waiting readers proceed if the node has caught up, and keep track of the time without a leader.
 
-        That time is reset while a leader's data is still arriving over a slow link, because the leader is then alive.
+        That time restarts from zero while a leader's message is arriving over a slow link, since the leader is alive.
         """
         if self._outage is not None and is_receiving(self._driver, view):
             self._outage = self._outage._replace(since=self._clock.now())
@@ -120,7 +120,7 @@ class Serving:
         self._start_gate.tick(view)
 
     def when_caught_up(self, listener: Callable[[int | None], None]) -> None:
-        """Call ``listener`` with a log index once the node has caught up since its start, and so counts as ready."""
+        """Call ``listener`` with the leader's commit index once the node has applied that index after starting."""
         self._start_gate.when_caught_up(listener)
 
     # ---- calls that need the leader
@@ -154,9 +154,9 @@ class Serving:
     def countdown(self, timeout: float, *, grace: float = 0.0) -> Callable[[], float]:
         """Start the timeout of a call that needs the leader, and return a function that gives the remaining seconds.
 
-        The time runs out early if the node has long been without a leader, so this is only for calls that have sent
-        nothing yet. While there is a leader, ``grace`` seconds are added, so that a refusal that the leader sends at
-        the deadline can still arrive.
+        The time runs out early if the node has long been without a leader. So use this only for calls that have sent
+        nothing yet, and can safely give up. While there is a leader, ``grace`` seconds are added, so that a refusal
+        that the leader sends at the deadline can still arrive.
         """
         deadline = self._clock.now() + timeout
 
@@ -187,10 +187,10 @@ class Serving:
             )
 
     def require_content(self, left: Callable[[], float], *, await_leader: bool) -> None:
-        """Wait until the node has caught up with its cluster at least once. Raises Unavailable.
+        """Wait until a new node has caught up with its cluster for the first time. Raises Unavailable.
 
-        A caller with ``await_leader`` also waits while no leader is known, because the other founders may be
-        starting.
+        ``left`` returns the remaining seconds. Without ``await_leader``, the wait ends early if no leader appears.
+        With it, the wait continues, because the other founders may still be starting.
         """
         gate = self._start_gate
         if self._note.new and not gate.wait(

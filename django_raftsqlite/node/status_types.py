@@ -88,8 +88,8 @@ class SpaceStatus(TypedDict, total=False):
     """The sizes of a member's files, and the free space on their disk. Unknown sizes are missing.
 
     ``size`` is the size of the disk, ``reusable`` that of the database's free pages, and ``floor`` is kept free for
-    cleanup. Only a member with a recent report has ``pending``, the bytes committed since the report, and ``room``,
-    the bytes that the database may still take before writes are refused.
+    cleanup. Two keys exist only if the member's report is recent: ``pending``, the bytes committed since the report,
+    and ``room``, the bytes that can still be stored before writes are refused.
     """
 
     database: int
@@ -247,7 +247,7 @@ class BackupStatus(TypedDict):
 
 
 class NodeMeasures(TypedDict):
-    """The keys of a node's status that give its readiness, last backup, leader's tenure and software versions.
+    """The keys of a node's status for its readiness, last backup, software versions, and the leader's time in office.
 
     ``ready`` means that the node has caught up once since starting.
     """

@@ -16,7 +16,7 @@ T = TypeVar("T")
 class Latch(Generic[T]):
     """A value that any thread may set once, and that one thread waits for.
 
-    After a wait has returned None, the latch can no longer be set, so the setter knows whether the value arrived.
+    Once :meth:`wait` has timed out, :meth:`set` fails, so the setter always knows whether the waiter got the value.
     """
 
     __slots__ = ("_first", "_value", "_wake")
@@ -99,14 +99,14 @@ class Applied:
         return self._waiters > 0
 
     def advance(self, index: int) -> None:
-        """Record that ``index`` is applied, and wake the waiters. The index never decreases here."""
+        """Record that ``index`` is applied, and wake the waiters. A lower index than the current one is ignored."""
         with self._changed:
             self._index = max(self._index, index)
             if self._waiters:
                 self._changed.notify_all()
 
     def jump(self, index: int) -> None:
-        """Set the index, even to a lower one, because the file now holds the state after entry ``index``."""
+        """Set the index, even to a lower one, because a copy as of entry ``index`` has replaced the database."""
         with self._changed:
             self._index = index
             self._changed.notify_all()

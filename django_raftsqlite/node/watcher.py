@@ -12,12 +12,11 @@ from ..exceptions import OperationalError
 from .backends import RETRY_SECONDS, Backends
 
 POLL_SECONDS = 0.5
-"""The longest time for which the host may delay its answer to one poll."""
+"""The timeout of one long poll, which asks the host whether a transaction should step aside."""
 
 
 class TurnWatcher:
-    """A thread that polls the host to learn which of this process's concurrent transactions should give up their
-    turn.
+    """A thread that long-polls the host to learn which of this process's concurrent transactions should step aside.
 
     Each such transaction's callback runs in a new thread. A transaction passes this object's ``id`` to the host when
     it begins. The polling thread runs only while transactions are watched, and the host answers a poll early only
@@ -33,7 +32,7 @@ class TurnWatcher:
         self._closed = False
 
     def watch(self, transaction: str, step_aside: Callable[[], object]) -> None:
-        """Call ``step_aside`` whenever the transaction blocks others. The callback must not hang or raise."""
+        """Call ``step_aside`` whenever the transaction keeps other writers waiting. It must not hang or raise."""
         with self._mutex:
             self.id = self.id or secrets.token_bytes(8).hex()
             self._watched[transaction] = step_aside

@@ -140,7 +140,7 @@ class AttachedNode:
         return self._call([verb, *arguments, timeout], timeout)
 
     def watch(self, ended: Callable[[], None]) -> None:
-        """Start a thread that calls ``ended`` as soon as the host has ended, unless :meth:`close` comes first.
+        """Start a thread that calls ``ended`` when the hosting process ends, unless :meth:`close` was called before.
 
         Raises HostLost.
         """
@@ -214,11 +214,11 @@ class AttachedNode:
         raise raised
 
     def _await(self, sock: socket.socket, timeout: float | None) -> None:
-        """Wait until a reply begins to arrive, pinging the host meanwhile.
+        """Wait until a reply begins to arrive on ``sock``, and ping the host on another socket meanwhile.
 
-        The wait has no limit while the host answers pings: a statement on scratch may take any time. A ping must be
-        answered before the request's ``timeout`` (seconds; None means the configured timeout) expires, but gets at
-        least CONNECT_TIMEOUT_SECONDS. Raises HostLost, wire.Closed or TimeoutError if the host has ended or hangs.
+        The wait has no limit while the host answers pings, because a statement on scratch may take any time. The host
+        counts as hung if a ping is unanswered after both CONNECT_TIMEOUT_SECONDS and the request's ``timeout`` (None:
+        the configured one). Raises HostLost, wire.Closed or TimeoutError if the host has ended or hangs.
         """
         deadline = monotonic() + (self.config.timeout if timeout is None else timeout)
         while not wire.readable(sock, ALIVE_INTERVAL_SECONDS):

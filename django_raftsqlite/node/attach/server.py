@@ -34,8 +34,9 @@ MAX_WAIT_SECONDS = 30 * 86400.0
 _LAST = -1
 
 SERVICE_VERBS: dict[str, Callable[..., Any]] = {}
-"""The request handlers that higher layers add, by verb. Each gets the node's configuration, the arguments and
-``timeout``.
+"""The handlers for extra request types (verbs) that higher layers register in the host.
+
+Each handler receives the node's configuration, the request's arguments and ``timeout``.
 """
 
 
@@ -300,7 +301,7 @@ class _Connection:
 def _checked(value: Sequence[Any]) -> Request:
     """Decode a client's write request. Raises ValueError if its payload is not a valid log item.
 
-    The check keeps an item that the nodes could not decode out of the log.
+    An item that the nodes cannot decode must never enter the log, where it would stop all of them.
     """
     request = wire.decode_request(value)
     check_item(request.kind, request.payload, request.id.to_bytes(), request.solo)

@@ -37,7 +37,7 @@ MAX_HELLO = 4096
 """The size limit in bytes of the first message, which arrives before the client's version is checked."""
 SEND_TIMEOUT_SECONDS = 30.0
 _FITS = 2048
-"""The number of bytes that a Unix socket's buffer holds on every system."""
+"""A size in bytes that fits in a Unix socket's buffer on every system. Smaller messages need no send timeout."""
 _FIRST_PIECE = 16 * 1024
 _PIECE = 1024 * 1024
 _LENGTH = struct.Struct(">I")
@@ -246,9 +246,9 @@ def _receive(sock: socket.socket, most: int, deadline: float | None) -> bytes:
 
 
 def _set_timeout(sock: socket.socket, seconds: float | None) -> None:
-    """Set the socket's timeout, unless the value is unchanged.
+    """Set the socket's timeout, unless the value is unchanged. Skipping the call saves a system call.
 
-    Setting a timeout costs a system call, and so does the wait before each operation that has a timeout.
+    A socket with a timeout also costs an extra system call before each send or receive.
     """
     if sock.gettimeout() != seconds:
         sock.settimeout(seconds)
